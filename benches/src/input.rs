@@ -162,7 +162,7 @@ impl Input {
     pub(super) fn records(&self) -> usize {
         match self.spec.form {
             VectorForm::Dense(_) => self.vectors.len() / vectors::words(&self.spec).max(1),
-            VectorForm::Sparse | VectorForm::Multi(_) => {
+            VectorForm::Sparse | VectorForm::Multi(_) | VectorForm::Passages(_) => {
                 self.vectors.len() / (self.dims * self.members).max(1)
             }
         }

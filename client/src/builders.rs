@@ -64,6 +64,12 @@ impl_for_each! {
             self
         }
 
+        /// Sets the number of [passages](crate::Hit::passages) of a hit, or returns each one as a hit.
+        pub fn passages(mut self, options: crate::PassageOptions) -> Self {
+            self.wire.passages = Some(options);
+            self
+        }
+
         /// Counts all matches; see [`crate::SearchResult::total`].
         pub fn with_total(mut self) -> Self {
             self.wire.with_total = true;

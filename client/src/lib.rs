@@ -80,7 +80,7 @@ pub use flotilla_model::schema::{
 };
 pub use flotilla_proto::v1::{
     AnalyzeResponse, CollectionStatus, CompactCollectionResponse, Coverage, ModelInfo, PartitionPlan,
-    ReplicaDigest, TextToken, VerifyResponse,
+    Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
 pub use hosts::Hosts;

@@ -409,6 +409,8 @@ pub struct Hit {
     pub highlights: Vec<String>,
     /// The field of each fragment.
     pub highlight_fields: Vec<String>,
+    /// The best passages of the searched derived vector, the best first.
+    pub passages: Vec<v1::Passage>,
 }
 
 /// The hits that share a field value.
@@ -498,8 +500,8 @@ impl SearchResult {
 
 fn hit_from_response(hit: v1::Hit) -> Result<Hit> {
     let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
-    let v1::Hit { score, highlights, highlight_fields, .. } = hit;
-    Ok(Hit { record: record_from_response(record)?, score, highlights, highlight_fields })
+    let v1::Hit { score, highlights, highlight_fields, passages, .. } = hit;
+    Ok(Hit { record: record_from_response(record)?, score, highlights, highlight_fields, passages })
 }
 
 fn group_from_response(group: v1::Group) -> Result<Group> {

@@ -103,7 +103,7 @@ const INLINE_KEYS_MAX: usize = 8;
 const VIEW_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The parts of a record that a read returns.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecordParts {
     /// True to return the payload (default false).
     pub payload: bool,
@@ -111,6 +111,8 @@ pub struct RecordParts {
     pub fields: Option<Projection>,
     /// True to return the vectors (default false).
     pub vectors: bool,
+    /// Return only this vector, and replace the values of each passage by its score for this query.
+    pub scored: Option<Arc<(String, Vec<f32>)>>,
 }
 
 /// Resources and settings that all replicas of a node share.

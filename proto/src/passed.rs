@@ -149,9 +149,12 @@ pub struct Hit {
     /// Passages that contain the words found.
     #[prost(string, repeated, tag = "3")]
     pub highlights: Vec<String>,
-    /// The field of each passage.
+    /// The field of each highlight.
     #[prost(string, repeated, tag = "4")]
     pub highlight_fields: Vec<String>,
+    /// The best passages of the derived vector.
+    #[prost(message, repeated, tag = "5")]
+    pub passages: Vec<v1::Passage>,
 }
 
 /// [`v1::Group`].
@@ -283,12 +286,14 @@ mod tests {
     fn search_responses_match_the_service_messages() {
         let highlights = || vec!["a <em>b</em>".to_owned()];
         let expected_hit = |n| v1::Hit {
+            passages: vec![v1::Passage { line: 1, ..Default::default() }],
             record: Some(record(n)),
             score: n as f32 - 0.5,
             highlights: highlights(),
             highlight_fields: vec!["t".into()],
         };
         let hit = |n| Hit {
+            passages: vec![v1::Passage { line: 1, ..Default::default() }],
             record: record(n).encode_to_vec().into(),
             score: n as f32 - 0.5,
             highlights: highlights(),

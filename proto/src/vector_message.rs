@@ -14,8 +14,10 @@ pub struct VectorMessage {
     pub values: Vec<f32>,
     /// Sparse only: strictly ascending, at most 16,384.
     pub indices: Vec<u32>,
-    /// Multivector only: at most 2,048 vectors with at most 262,144 components in total.
+    /// Multivector: at most 2,048 vectors with at most 262,144 components in total.
     pub members: Vec<MultivectorMember>,
+    /// Passages: the start and the end of each member in the text, in bytes.
+    pub spans: Vec<u32>,
 }
 
 impl prost::Message for VectorMessage {
@@ -23,6 +25,7 @@ impl prost::Message for VectorMessage {
         encode_floats(1, &self.values, buf);
         encoding::uint32::encode_packed(2, &self.indices, buf);
         encoding::message::encode_repeated(3, &self.members, buf);
+        encoding::uint32::encode_packed(4, &self.spans, buf);
     }
 
     fn merge_field(
@@ -36,6 +39,7 @@ impl prost::Message for VectorMessage {
             1 => merge_floats(kind, &mut self.values, buf, context),
             2 => encoding::uint32::merge_repeated(kind, &mut self.indices, buf, context),
             3 => encoding::message::merge_repeated(kind, &mut self.members, buf, context),
+            4 => encoding::uint32::merge_repeated(kind, &mut self.spans, buf, context),
             _ => encoding::skip_field(kind, tag, buf, context),
         }
     }
@@ -44,6 +48,7 @@ impl prost::Message for VectorMessage {
         encoding::float::encoded_len_packed(1, &self.values)
             + encoding::uint32::encoded_len_packed(2, &self.indices)
             + encoding::message::encoded_len_repeated(3, &self.members)
+            + encoding::uint32::encoded_len_packed(4, &self.spans)
     }
 
     fn clear(&mut self) {
@@ -110,6 +115,8 @@ mod tests {
         indices: Vec<u32>,
         #[prost(message, repeated, tag = "3")]
         members: Vec<MultivectorMember>,
+        #[prost(uint32, repeated, tag = "4")]
+        spans: Vec<u32>,
     }
 
     #[test]
@@ -118,9 +125,9 @@ mod tests {
             let values: Vec<f32> = (0..len).map(|i| i as f32 * 0.37 - 5.0).collect();
             let indices: Vec<u32> = (0..len).map(|i| i * 1_000).collect();
             let members = vec![MultivectorMember { values: values.clone() }; 2];
-            let derived = DerivedVector { values, indices, members };
-            let DerivedVector { values, indices, members } = derived.clone();
-            let vector = VectorMessage { values, indices, members };
+            let derived = DerivedVector { values, indices, members, spans: vec![0, 300] };
+            let DerivedVector { values, indices, members, spans } = derived.clone();
+            let vector = VectorMessage { values, indices, members, spans };
             let bytes = derived.encode_to_vec();
             assert_eq!(vector.encode_to_vec(), bytes);
             assert_eq!(VectorMessage::decode(&*bytes).unwrap(), vector);

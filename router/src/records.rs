@@ -5,5 +5,6 @@ mod duplicates;
 pub mod fill;
 pub(crate) mod read;
 pub(crate) mod replace;
+mod text_vectors;
 pub(crate) mod verify;
 pub(crate) mod write;

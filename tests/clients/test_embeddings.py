@@ -88,9 +88,9 @@ def http(endpoint, tmp_path_factory):
 
 
 @pytest.fixture
-def tickets(http, endpoint):
+def tickets(http, endpoint, request):
     tickets = Tickets(http, f"tickets-{uuid.uuid4().hex}")
-    tickets.create()
+    tickets.create(**getattr(request, "param", {}))
     embedded(endpoint)
     yield tickets
     endpoint.fault = None
@@ -151,6 +151,7 @@ def test_retry_is_recognized_although_its_vector_differs(tickets):
     assert tickets.upsert(["a"], request=request)["inserted"] == 1
 
 
+@pytest.mark.parametrize("tickets", [{"kind": "dense"}], indirect=True)
 def test_warnings_name_truncated_and_missing_texts(tickets):
     truncated, missing = tickets.upsert(["a", "long " * 30, " ", 5])["coverage"]["warnings"]
     assert truncated.endswith("for model `m16`, and were truncated: `1`")
@@ -208,7 +209,7 @@ def test_token_budget_of_a_tenant_rejects_requests_and_delays_fills(tmp_path):
         return [f"{number} {letter * 200}" for number in range(count)]
 
     command = [BINARY, "keys", "create", "--file", tmp_path / "keys.json", "--grant", "admin"]
-    keys = [subprocess.check_output([*command, "--name", name, "--tenant", name], text=True).strip() for name in "ab"]
+    keys = [subprocess.check_output([*command, "--name", name, "--tenant", name], text=True).strip() for name in "abc"]
     environment = {
         "FLOTILLA_HUB_ENABLED": "true",
         "FLOTILLA_HUB_TENANT_LIMITS_DEFAULT_MAX_REQUESTS_PER_MINUTE": "1000000",
@@ -218,8 +219,8 @@ def test_token_budget_of_a_tenant_rejects_requests_and_delays_fills(tmp_path):
     with ModelEndpoint() as endpoint, running_server(environment | endpoint.environment("m16", **SETTINGS)) as server:
         with client(server, keys[0]) as first, client(server, keys[1]) as second:
             tickets, neighbour = Tickets(first, "tickets"), Tickets(second, "tickets")
-            tickets.create()
-            neighbour.create()
+            tickets.create(kind="dense")
+            neighbour.create(kind="dense")
             with pytest.raises(ValueError, match="max_model_tokens_per_minute = 1200: the request alone needs 1225"):
                 tickets.upsert(texts("a", 49))
             tickets.upsert(texts("a", 48))
@@ -232,6 +233,16 @@ def test_token_budget_of_a_tenant_rejects_requests_and_delays_fills(tmp_path):
             wait_until(lambda: tickets.vector(0), "the fill embeds the record")
             [usage] = tickets.post("cluster/usage")["tenants"]
             assert usage["model_tokens_last_minute"] >= 1225 and usage["max_model_tokens_per_minute"] == 1200
+
+        # The passages of one text need several batches of the fill, and none is embedded twice.
+        with client(server, keys[2]) as third:
+            tickets = Tickets(third, "tickets")
+            tickets.create()
+            tickets.upsert([""])
+            embedded(endpoint)
+            tickets.records("patch", matching={"filter": "key = 0", "set": {"title": " ".join(map(str, range(1000, 1150)))}})
+            wait_until(lambda: tickets.vector(0), "the fill embeds the long text")
+            assert len(embedded(endpoint)) == len(tickets.vector(0)["members"]) > 10
 
 
 def test_rejection_names_the_record_that_is_the_cause(tickets):
@@ -289,6 +300,7 @@ def test_document_replaces_the_text_of_only_its_point_and_vector(tickets, endpoi
     assert embedded(endpoint) == ["a", "a", "b", "document"]
 
 
+@pytest.mark.parametrize("tickets", [{"kind": "dense"}], indirect=True)
 def test_earlier_warnings_of_a_qdrant_batch_hide_no_truncation(tickets):
     operations = [{"upsert": {"points": [{"id": key, "payload": {"title": title}}]}} for key, title in enumerate(["", "", "long " * 30])]
     response = tickets.http.post(f"/collections/{tickets.name}/points/batch", json={"operations": operations})

@@ -88,13 +88,14 @@ def test_mistakes_create_no_collection():
 
 @pytest.mark.parametrize(("name", "options"), [("upsert", ""), ("merge", "--mode merge"), ("replace", "--replace true")])
 def test_import_reports_cut_texts(name, options):
-    create(name)
+    run(f"collections create {name} --vector default:16 --embed body --model small")
+    run(f"import --collection {name} --records rows.jsonl --key id")
     write_rows(row | {"body": "long " * 50} for row in ROWS)
     assert re.search("warning: .*small", run(f"import --collection {name} --records rows.jsonl --key id {options}").stderr)
 
 
 def test_import_uses_small_batches_and_limits_its_warnings():
-    run("collections create many --embed body --model small")
+    run("collections create many --vector default:16 --embed body --model small")
     write_rows({"body": f"text {row} " * 50} for row in range(7 * 32))
     assert "first 5 of 7 warnings" in run("import --collection many --records rows.jsonl").stderr
 

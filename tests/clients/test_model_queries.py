@@ -42,10 +42,10 @@ def http(server):
 class Notes:
     """A collection with a derived vector and two partitions."""
 
-    def __init__(self, http):
+    def __init__(self, http, **params):
         self.http = http
         self.name = f"notes-{uuid.uuid4().hex}"
-        spec = {"name": self.name, "partitions": 2, "fields": {"body": "text"}, "vectors": {"default": derived("Org/M64")}}
+        spec = {"name": self.name, "partitions": 2, "fields": {"body": "text"}, "vectors": {"default": derived("Org/M64") | params}}
         self.call("collections/create", spec=spec)
         self.upsert({key: {"body": text, "parity": key % 2} for key, text in enumerate(TEXTS)})
 
@@ -177,7 +177,8 @@ def test_reranking_combines_with_other_options(notes, endpoint):
             notes.search(text={"query": "disk"}, rerank=RANKER)
 
 
-def test_missing_and_long_texts_are_reported(notes):
+def test_missing_and_long_texts_are_reported(http):
+    notes = Notes(http, kind="dense")
     notes.upsert({5: {}, 6: {"body": ""}, 7: {"body": LONG}})
     stage = {"inputs": [{"source": {"scan": {}}}], "by": {**RANKER, "query": "disk", "fields": ["body"]}}
     response = notes.query(rerank=stage)
@@ -298,7 +299,7 @@ def test_derived_vector_in_qdrant_api(client, notes, http):
     client.batch_update_points(notes.name, [upsert(6, {}, body="fan"), upsert(7, document("cable"), body="cable")])
     assert [client.query_points(notes.name, document(text)).points[0].id for text in ["fan", "cable"]] == [6, 7]
 
-    points = f"/collections/{notes.name}/points"
+    points = f"/collections/{Notes(http, kind='dense').name}/points"
     assert "Org/M64" in http.put(points, json={"points": [{"id": 8, "payload": {"body": LONG}}]}).headers["flotilla-warning"]
     query = {"query": {"text": LONG, "model": "Org/M64"}}
     assert "truncated" in http.post(f"{points}/query", json=query).headers["flotilla-warning"]

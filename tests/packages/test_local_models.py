@@ -47,8 +47,8 @@ def reference_vectors(texts):
 
 
 def create(server, name, model="m"):
-    # The dot product stores the model's vectors unchanged.
-    vector = {"distance": "dot", "embedding": {"model": model, "fields": ["text"]}}
+    # The dot product stores the model's vectors unchanged. A dense vector cuts long texts like the reference.
+    vector = {"kind": "dense", "distance": "dot", "embedding": {"model": model, "fields": ["text"]}}
     request = {"spec": {"name": name, "vectors": {"default": vector}}}
     return requests.post(f"{server.url}/v1/collections/create", json=request, timeout=TIMEOUT_S)
 

@@ -110,6 +110,12 @@ pub struct SearchArgs {
     /// Show only these payload fields, separated by commas
     #[arg(long, value_name = "FIELD", value_delimiter = ',', value_parser = field_arg::parse, conflicts_with = "with_payload")]
     fields: Vec<String>,
+    /// Number of passages to show for each hit, 0 to 100 [default: 1 in a table without fields, 3 in JSON]
+    #[arg(long, value_name = "N")]
+    passages: Option<u32>,
+    /// Each hit is one passage, so a record can occur several times
+    #[arg(long, conflicts_with = "group_by")]
+    passages_as_hits: bool,
     /// Also count all records that would be hits without the limit
     #[arg(long)]
     total: bool,
@@ -268,6 +274,10 @@ impl SearchArgs {
         if let Some(times) = self.oversampling {
             request = request.oversampling(times);
         }
+        if self.passages.is_some() || self.passages_as_hits {
+            request =
+                request.passages(v1::PassageOptions { limit: self.passages, as_hits: self.passages_as_hits });
+        }
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
@@ -317,7 +327,20 @@ impl SearchArgs {
     fn hits_table(&self, hits: &[Hit]) -> String {
         let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
         let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
-        format!("{}{}", output::records_table(rows, &fields), format_highlights(hits, &self.words))
+        let mut text = output::records_table(rows, &fields) + &format_highlights(hits, &self.words);
+        // Requested fields may contain the same text.
+        let count = self
+            .passages
+            .unwrap_or(u32::from(self.passages_as_hits || fields.is_empty() && !self.with_payload));
+        for hit in hits {
+            text.extend(
+                hit.passages
+                    .iter()
+                    .take(count as usize)
+                    .map(|passage| format_passage(&hit.record.key, passage)),
+            );
+        }
+        text
     }
 
     fn document(&self, result: &SearchResult, millis: f64) -> serde_json::Value {
@@ -370,8 +393,27 @@ impl SearchArgs {
             json["highlights"] = hit.highlights.clone().into();
             json["highlight_fields"] = hit.highlight_fields.clone().into();
         }
+        if !hit.passages.is_empty() {
+            json["passages"] = hit.passages.iter().map(passage_json).collect();
+        }
         json
     }
+}
+
+fn passage_json(
+    v1::Passage { text, score, start, end, line, page, heading }: &v1::Passage,
+) -> serde_json::Value {
+    json!({"text": text, "score": score, "start": start, "end": end, "line": line, "page": page, "heading": heading})
+}
+
+/// Shows a passage below its source.
+fn format_passage(key: &Key, passage: &v1::Passage) -> String {
+    let place =
+        if passage.page > 0 { format!("page {}", passage.page) } else { format!("line {}", passage.line) };
+    let separator = if passage.heading.is_empty() { "" } else { ", " };
+    let source = output::one_line(&format!("{key}, {place}{separator}{}", passage.heading));
+    let lines = passage.text.lines().filter(|line| !line.trim().is_empty());
+    lines.fold(format!("\n  {source}\n"), |text, line| text + "    " + &output::one_line(line) + "\n")
 }
 
 fn format_cost(cost: v1::RequestCost) -> String {

@@ -82,11 +82,16 @@ pub fn key_of(value: &Value) -> Option<Key> {
 }
 
 /// Converts a vector to JSON. A dense vector is a list of components, a multi-vector is a list of such lists,
-/// and a sparse vector is `{"indices": [...], "values": [...]}`.
+/// a sparse vector is `{"indices": [...], "values": [...]}`, and passages have `members` and `spans`.
 pub fn vector_to(vector: &Vector) -> serde_json::Value {
     match vector {
         Vector::Dense(values) => serde_json::json!(values),
         Vector::Multi(vectors) => serde_json::json!(vectors),
+        Vector::Passages(passages) => {
+            let (members, spans): (Vec<_>, Vec<_>) =
+                passages.iter().map(|passage| (&passage.values, passage.span)).unzip();
+            serde_json::json!({"members": members, "spans": spans.as_flattened()})
+        }
         Vector::Sparse(pairs) => {
             let (indices, values): (Vec<u32>, Vec<f32>) = pairs.iter().copied().unzip();
             serde_json::json!({"indices": indices, "values": values})
@@ -102,6 +107,9 @@ pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
     let vector = match json {
         serde_json::Value::Array(list) if list.first().is_some_and(serde_json::Value::is_array) => {
             list.iter().map(numbers_from).collect::<Option<_>>().map(Vector::Multi)
+        }
+        serde_json::Value::Object(parts) if parts.len() == 2 && parts.contains_key("spans") => {
+            passages_from(json)
         }
         serde_json::Value::Object(parts) if !parts.is_empty() && !parts.contains_key("indices") => {
             let pairs =
@@ -119,6 +127,11 @@ pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
         json => numbers_from(json).map(Vector::Dense),
     };
     vector.ok_or(VECTOR_FORMAT)
+}
+
+fn passages_from(json: &serde_json::Value) -> Option<Vector> {
+    let spans: Vec<u32> = json["spans"].as_array()?.iter().map(index_from).collect::<Option<_>>()?;
+    Vector::from_spans(json["members"].as_array()?.iter().map(numbers_from).collect::<Option<_>>()?, &spans)
 }
 
 fn index_from(json: &serde_json::Value) -> Option<u32> {

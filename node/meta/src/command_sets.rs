@@ -26,6 +26,8 @@ const LOCKED_COMMAND_SET_MIN: u32 = 9;
 pub(crate) const TEXT_COMMAND_SET: u32 = 5;
 const ANNOTATIONS_COMMAND_SET: u32 = 6;
 const EMBEDDINGS_COMMAND_SET: u32 = 7;
+/// The first command set with passages, and with changes of a model that keep the name of the vector.
+const PASSAGES_COMMAND_SET: u32 = 9;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
@@ -66,6 +68,20 @@ impl Change {
         let (target_recalls, text_settings, annotations, embeddings) = self.extension();
         match self {
             Change::RaiseCommandSet { command_set, .. } => *command_set,
+            Change::Create { spec, .. }
+            | Change::Restore(restore::RestoredCollection { spec, .. })
+            | Change::RestoreOver(restore::RestoredCollection { spec, .. }, ..)
+                if needs_passages_set(spec) =>
+            {
+                PASSAGES_COMMAND_SET
+            }
+            Change::Update { change, .. }
+                if change.add_vectors.iter().any(|(name, vector)| {
+                    vector.form.has_passages() || change.name_after_fill(name).is_some()
+                }) =>
+            {
+                PASSAGES_COMMAND_SET
+            }
             Change::RestoreOver(..) | Change::CompleteFill(..) => EMBEDDINGS_COMMAND_SET,
             _ if !embeddings.is_empty() => EMBEDDINGS_COMMAND_SET,
             _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
@@ -97,9 +113,15 @@ pub(crate) fn without_prefix(command: &Bytes) -> Bytes {
 /// Whether the collection proves that all nodes had the command set when it was created or changed.
 pub(crate) fn is_proven_by(spec: &CollectionSpec, command_set: u32) -> bool {
     let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
-    (!spec.embeddings.is_empty() && command_set <= EMBEDDINGS_COMMAND_SET)
+    (needs_passages_set(spec) && command_set <= PASSAGES_COMMAND_SET)
+        || (!spec.embeddings.is_empty() && command_set <= EMBEDDINGS_COMMAND_SET)
         || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
         || (has_text_options && command_set <= TEXT_COMMAND_SET)
+}
+
+fn needs_passages_set(spec: &CollectionSpec) -> bool {
+    spec.stored_vectors().iter().any(|slot| slot.spec.form.has_passages())
+        || spec.vectors.keys().any(|name| spec.name_after_fill(name).is_some())
 }
 
 fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {

@@ -2,7 +2,7 @@
 
 use flotilla_index::clusters::{ClusterPart, PartResult};
 use flotilla_index::{Clusters, Effort, VectorIndex as _};
-use flotilla_storage::{Fault, FilterMatches, SegmentView};
+use flotilla_storage::{FIRST_PASSAGES_PER_HIT, Fault, FilterMatches, PASSAGES_GROWTH, SegmentView};
 
 use super::RunningRound;
 use super::execute::{self, filtered_input, rerank_count};
@@ -20,7 +20,8 @@ impl RunningRound<'_> {
     pub(super) fn search_clusters(&mut self, segments: &[&dyn SegmentView]) -> Result<(), Fault> {
         let planned = self.clustered_segments(segments)?;
         let rows: u64 = planned.iter().map(|segment| segment.input.rows).sum();
-        if rows == 0 || rows > u64::from(u32::MAX) {
+        let values: u64 = planned.iter().map(|segment| segment.input.rows * segment.input.passages).sum();
+        if rows == 0 || values > u64::from(u32::MAX) {
             return Ok(());
         }
         let efforts = planned.iter().map(|segment| segment.input.ef as u64 * segment.input.rows);
@@ -77,12 +78,26 @@ impl RunningRound<'_> {
                 sketches_max: segment.input.listed_sketches_max(),
             });
         }
-        let rerank_count = rerank_count(&self.round, self.round.limit).filter(|_| planned[0].input.has_codes);
-        let mut results =
-            Clusters::search_together(&parts, self.round.limit, Effort { width: ef, rerank_count });
-        for (result, vectors) in results.iter_mut().zip(&accepted) {
-            vectors.convert_to_rows(&mut result.found);
-        }
+        let limit = self.round.limit;
+        let passages = planned.iter().map(|segment| segment.input.passages as usize).fold(1, usize::max);
+        let mut count = limit.saturating_mul(passages.min(FIRST_PASSAGES_PER_HIT));
+        let results = loop {
+            let rerank_count = rerank_count(&self.round, count).filter(|_| planned[0].input.has_codes);
+            let mut results = Clusters::search_together(&parts, count, Effort { width: ef, rerank_count });
+            let is_complete = found_count(&results) < count;
+            for (result, vectors) in results.iter_mut().zip(&accepted) {
+                vectors.convert_to_rows(&mut result.found);
+            }
+            if is_complete || found_count(&results) >= limit {
+                break results;
+            }
+            // The nearest passages belong to too few records.
+            count = count.saturating_mul(PASSAGES_GROWTH);
+        };
         parts.iter().all(|part| part.index.verify_reads()).then_some(results)
     }
+}
+
+fn found_count(results: &[PartResult]) -> usize {
+    results.iter().map(|result| result.found.len()).sum()
 }

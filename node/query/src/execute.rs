@@ -126,6 +126,7 @@ pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
     PlanInput {
         rows: u64::from(segment.rows()),
         accepted: u64::from(segment.live()),
+        passages: if round.has_passages { segment.passages_per_row(vector) as u64 } else { 1 },
         is_filtered: round.filter.is_some(),
         is_indexed,
         has_codes,

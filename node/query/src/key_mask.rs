@@ -229,6 +229,10 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.has_codes(vector)
     }
 
+    fn passages_per_row(&self, vector: &str) -> usize {
+        self.segment.passages_per_row(vector)
+    }
+
     fn creates_codes(&self, vector: &str) -> bool {
         self.segment.creates_codes(vector)
     }

@@ -171,6 +171,7 @@ struct SearchRound<'a> {
     recall_min: Option<f32>,
     /// Whether a record has several vectors.
     is_multi: bool,
+    has_passages: bool,
 }
 
 impl<'a> SearchRound<'a> {
@@ -187,6 +188,7 @@ impl<'a> SearchRound<'a> {
             avoids_index: false,
             recall_min: None,
             is_multi: false,
+            has_passages: false,
         }
     }
 
@@ -226,6 +228,7 @@ impl<'a> SearchRound<'a> {
             collection_share,
             recall_min: has_target.then(|| spec.target_recall(&search.vector, records)),
             is_multi: matches!(form, Some(VectorForm::Multi(_))),
+            has_passages: form.is_some_and(VectorForm::has_passages),
             ..self
         }
     }
@@ -266,7 +269,7 @@ pub fn estimated_time(
     if search.text.is_some() || vector?.form == VectorForm::Sparse {
         return estimated_postings_time(segments, search);
     }
-    let vector = vector.filter(|vector| !vectors::is_list(vector))?;
+    let vector = vector.filter(|vector| vectors::has_dense_queries(vector))?;
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     let round = SearchRound::new(search, filter.as_ref()).bind(segments, spec);
     let costs = segments.iter().map(|segment| execute::estimated_cost(*segment, &round));

@@ -128,6 +128,8 @@ pub(super) struct PlanInput {
     pub(super) rows: u64,
     /// Live rows that pass the filter.
     pub(super) accepted: u64,
+    /// Mean number of passages of a row, at least 1.
+    pub(super) passages: u64,
     pub(super) is_filtered: bool,
     /// Whether the segment has a graph.
     pub(super) is_indexed: bool,
@@ -169,15 +171,18 @@ impl PlanInput {
     fn index_cost(&self) -> u64 {
         let (rows, accepted) = self.acceptance_rate();
         if let Some(cluster_rows) = self.cluster_rows {
-            let scanned =
-                ((cluster_rows as f64 * (rows as f64 / accepted as f64).sqrt()) as u64).min(self.rows);
+            let scanned = ((cluster_rows as f64 * (rows as f64 / accepted as f64).sqrt()) as u64)
+                .min(self.rows * self.passages);
             return scanned * LISTED_SKETCH + CODES_BASE;
         }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
         let reads = if self.has_codes {
-            vertices.min(self.rows).saturating_mul(CODED_VERTEX)
+            vertices.min(self.rows * self.passages).saturating_mul(CODED_VERTEX)
         } else {
-            vertices.saturating_mul(DISTANCES_PER_CANDIDATE).min(self.rows).saturating_mul(GRAPH_VECTOR)
+            vertices
+                .saturating_mul(DISTANCES_PER_CANDIDATE)
+                .min(self.rows * self.passages)
+                .saturating_mul(GRAPH_VECTOR)
         };
         // Each insertion moves a part of the list.
         let moved = (self.width() as u64).saturating_sub(SHORT_BEAM);
@@ -186,9 +191,9 @@ impl PlanInput {
 
     /// Returns the cheapest method without a graph, and its cost.
     fn scan_cost(&self) -> (u64, SegmentPlan) {
-        let exact = self.accepted.saturating_mul(SCANNED_VECTOR);
+        let exact = (self.accepted * self.passages).saturating_mul(SCANNED_VECTOR);
         let sketch_cost = if self.is_packed { PACKED_SKETCH } else { SCATTERED_SKETCH };
-        let codes = self.accepted.saturating_mul(sketch_cost).saturating_add(CODES_BASE);
+        let codes = (self.accepted * self.passages).saturating_mul(sketch_cost).saturating_add(CODES_BASE);
         // If most accepted rows are hits anyway, reading their codes first only adds work.
         let is_limit_small = (self.limit as u64).saturating_mul(2) < self.accepted;
         if self.has_codes && is_limit_small && codes < exact {
@@ -201,7 +206,7 @@ impl PlanInput {
     /// Returns the cost of the method that [`choose`] returns.
     pub(super) fn cost(&self) -> u64 {
         match self.scan_cost().0 {
-            _ if self.exact => self.accepted.saturating_mul(SCANNED_VECTOR),
+            _ if self.exact => (self.accepted * self.passages).saturating_mul(SCANNED_VECTOR),
             scan if self.is_indexed => scan.min(self.index_cost()),
             scan => scan,
         }
@@ -267,6 +272,7 @@ mod tests {
         PlanInput {
             rows,
             accepted,
+            passages: 1,
             is_filtered,
             is_indexed: true,
             has_codes,

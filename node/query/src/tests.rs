@@ -2,6 +2,7 @@
 
 mod candidates;
 mod groups;
+mod passages;
 mod recall;
 mod sparse;
 mod text;

@@ -32,6 +32,7 @@ pub(super) fn admit(
     ownership: &Ownership,
     write: WriteOperation,
 ) -> Result<Operation, ApiError> {
+    ownership.check_vector_names(spec)?;
     Ok(match write {
         WriteOperation::Upsert(batch, mut conditions) => {
             if let Some(conditions) = &mut conditions

@@ -19,6 +19,7 @@ use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::key_set::KeySet;
 use flotilla_model::placement::{CollectionPlacement, Replacements};
 use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_model::tenant::Tenancy;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyMask;
@@ -37,6 +38,12 @@ pub struct Ownership {
     pub tenancy: Option<Arc<Tenancy>>,
     /// The partition's share of the tenant's record limit for the collection.
     pub records_max: Option<u64>,
+    /// Number of vectors that were dropped up to this epoch; `None` without derived vectors.
+    pub dropped_vectors: Option<usize>,
+}
+
+fn dropped_vectors(spec: &CollectionSpec) -> usize {
+    spec.vector_slots.iter().filter(|slot| slot.is_dropped).count()
 }
 
 impl Ownership {
@@ -49,12 +56,20 @@ impl Ownership {
             replaces,
             tenancy: placement.tenancy.clone().map(Arc::new),
             records_max: placement.records_max(partition),
+            dropped_vectors: (!placement.spec.embeddings.is_empty())
+                .then(|| dropped_vectors(&placement.spec)),
         }
     }
 
     /// Returns the error for a request that used an outdated placement.
     pub fn stale(&self) -> ApiError {
         ApiError::StaleEpoch { seen: self.epoch.0, current: self.epoch.0 + 1, placement: None }
+    }
+
+    /// Returns an error if `spec` is so much newer that a name may refer to the vector of another model.
+    pub fn check_vector_names(&self, spec: &CollectionSpec) -> Result<(), ApiError> {
+        let is_current = self.dropped_vectors.is_none_or(|known| dropped_vectors(spec) <= known);
+        if is_current { Ok(()) } else { Err(self.stale()) }
     }
 
     /// Returns an error if the partition does not own one of the keys.

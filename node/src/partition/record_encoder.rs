@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_meter as meter;
+use flotilla_model::query::similarity::{dense_score, normalize};
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
@@ -125,6 +126,20 @@ impl<'a> RecordEncoder<'a> {
 
     fn vectors(&self, segment: &dyn SegmentView, row: u32) -> Result<BTreeMap<String, Vector>, Fault> {
         let mut vectors = BTreeMap::new();
+        if let Some((name, query)) = self.parts.scored.as_deref() {
+            let stored = segment.vector(self.spec.column_name(name), row)?;
+            if let Some((mut vector, spec)) = stored.zip(self.spec.vectors.get(name)) {
+                if !flotilla_storage::vectors::is_normalized(spec) || vector.dense().is_some() {
+                    normalize(spec.distance, &mut vector);
+                }
+                let mut passages = vector.into_passages();
+                for passage in &mut passages {
+                    passage.values = vec![dense_score(spec.distance, query, &passage.values)];
+                }
+                vectors.insert(name.clone(), Vector::Passages(passages));
+            }
+            return Ok(vectors);
+        }
         for name in self.spec.vectors.keys() {
             vectors.extend(
                 segment.vector(self.spec.column_name(name), row)?.map(|values| (name.clone(), values)),

@@ -178,7 +178,7 @@ fn search_from_wire(
     Ok(PartitionSearch {
         vector: name.to_owned(),
         column: Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned),
-        query: vectors::into_query(vector, query),
+        query: vectors::into_query(vector, query.pooled()),
         ef: ef as usize,
         is_share: request.is_share && partition_search.grouping.is_none(),
         recall_goal: if search.ef == 0 { RecallGoal::Collection } else { RecallGoal::Ef },
@@ -215,5 +215,5 @@ pub(super) fn parts_from_wire(
     with_vectors: bool,
 ) -> Result<RecordParts, Violation> {
     let fields = Projection::new(fields)?;
-    Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors })
+    Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors, scored: None })
 }

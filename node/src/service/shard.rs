@@ -203,6 +203,7 @@ impl ShardService {
         for mut request in searches {
             converted.push(search_with_cache_key(&mut request, first, others as u32, &mut memory).await?);
         }
+        targets[0].1.check_vector_names(&first.spec())?;
         let partitions: Vec<_> = targets
             .iter()
             .map(|(replica, ownership, fresh)| (&**replica, ReadTerms { at: view, fresh: *fresh, ownership }))
@@ -292,6 +293,7 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut memory = Reservation::empty();
             let (search, key) = search_with_cache_key(&mut request, &replica, 0, &mut memory).await?;
+            ownership.check_vector_names(&replica.spec())?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let found = replica.search(search, Some(key), read_terms).await?;
             output.response(&replica, &found).await
@@ -331,13 +333,23 @@ impl shard_server::Shard for ShardService {
 
     async fn get(&self, request: Request<shard::GetRequest>) -> RpcResult<shard::GetResponse> {
         let timeout = time_left(&request);
-        let shard::GetRequest { target, keys, with_payload, with_vectors, view, fields } =
-            request.into_inner();
+        let shard::GetRequest {
+            target,
+            keys,
+            with_payload,
+            with_vectors,
+            view,
+            fields,
+            scored_vector,
+            query,
+        } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (records, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
-            let parts = parts_from_wire(with_payload, &fields, with_vectors)?;
+            let mut parts =
+                parts_from_wire(with_payload, &fields, with_vectors || !scored_vector.is_empty())?;
+            parts.scored = (!scored_vector.is_empty()).then(|| Arc::new((scored_vector, query)));
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             replica.get(keys_from_wire(keys)?, parts, read_terms).await
         })

@@ -3,7 +3,8 @@
 //! Values are stored in consecutive **slots**. If every row of the block has the vector, the slot number
 //! equals the row number; otherwise an ascending table contains the row of each slot. A slot of a sparse
 //! vector or a multi-vector contains a list: the values are then the rows of all lists, and a table contains
-//! the end of each list.
+//! the end of each list. So does a slot with passages. Their indexes contain these rows, and a search keeps
+//! the nearest one of each slot.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
@@ -18,6 +19,11 @@ use super::row::StoredVector;
 use super::shape::VectorShape;
 use super::{NearestQuery, vectors};
 
+/// Maximum number of passages per hit that the first search of an index requests.
+pub const FIRST_PASSAGES_PER_HIT: usize = 3;
+/// Each further search requests this many times as many.
+pub const PASSAGES_GROWTH: usize = 4;
+
 /// The borrowed values of one vector.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VectorColumn<'a> {
@@ -25,6 +31,8 @@ pub(super) struct VectorColumn<'a> {
     pub rows: Rows<'a>,
     /// End of each slot's list in `rows`; `None` if each slot is one row.
     pub ends: Option<&'a [u32]>,
+    /// Two numbers for each of `rows` if they are passages, otherwise none.
+    pub spans: &'a [u32],
     /// The vector's declaration.
     pub shape: &'a VectorShape,
     /// The distance function.
@@ -83,21 +91,28 @@ impl RowVisibility<'_> {
 pub struct AcceptedVectors<'a> {
     pub(super) column: VectorColumn<'a>,
     pub(super) rows: RowFilter<'a>,
-    /// Replaces `rows` if some rows lack the vector.
-    pub(super) slots: Option<Bitset>,
+    /// Replaces `rows` unless the column [is aligned](VectorColumn::is_aligned).
+    pub(super) values: Option<Bitset>,
 }
 
 impl AcceptedVectors<'_> {
-    /// Returns the query for the index. Its rows are slots.
+    /// Returns the query for the index. Its rows are those of the values.
     pub fn query<'q>(&'q self, vector: &'q [f32], distance_max: f32) -> VectorQuery<'q> {
         let VectorColumn { rows, distance, .. } = self.column;
-        let filter = self.slots.as_ref().map_or(self.rows, RowFilter::Bits);
+        let filter = self.values.as_ref().map_or(self.rows, RowFilter::Bits);
         VectorQuery { rows, distance, vector, filter, distance_max }
     }
 
-    /// Converts the results of that query to rows of the segment.
-    pub fn convert_to_rows(&self, found: &mut [Neighbor]) {
-        found.iter_mut().for_each(|neighbor| *neighbor = self.column.in_segment(*neighbor, 0));
+    /// Converts the results of that query to rows of the segment, each once.
+    pub fn convert_to_rows(&self, found: &mut Vec<Neighbor>) {
+        self.column.convert_to_rows(found, 0);
+    }
+}
+
+impl NearestQuery<'_> {
+    /// Returns the number of values to re-rank if `count` of them are requested for the limit.
+    pub(super) fn rerank_count_for(&self, count: usize) -> Option<usize> {
+        self.rerank_count.map(|rows| rows.saturating_mul(count.div_ceil(self.limit.max(1))))
     }
 }
 
@@ -110,7 +125,8 @@ pub(super) fn stored_vectors<'a>(
     let vectors = (0..).zip(columns).filter_map(|(ordinal, column)| {
         let column = column?;
         let slot = column.slot(row)?;
-        Some(StoredVector { ordinal, norm: column.norm(slot), values: column.words(slot).to_vec() })
+        let values = [column.words(slot), bytemuck::cast_slice(column.spans_of(slot))].concat();
+        Some(StoredVector { ordinal, norm: column.norm(slot), values })
     });
     vectors.collect()
 }
@@ -141,7 +157,84 @@ impl<'a> VectorColumn<'a> {
 
     /// Returns the list of each slot; `None` if each slot is one row.
     pub fn lists(&self) -> Option<RowLists<'a>> {
-        self.ends.map(|ends| RowLists::from_checked(self.rows, ends))
+        // Short texts are searched exactly like dense vectors.
+        let ends =
+            self.ends.filter(|ends| !self.shape.spec.form.has_passages() || ends.len() != self.rows.len());
+        ends.map(|ends| RowLists::from_checked(self.rows, ends))
+    }
+
+    /// Whether each row of the block is the row of the values with the same number.
+    pub fn is_aligned(&self) -> bool {
+        self.slot_rows.is_none() && self.lists().is_none()
+    }
+
+    /// Returns the rows of the values of a slot.
+    pub fn members(&self, slot: u32) -> Range<u32> {
+        let (start, end) = self.lists().map_or((slot, slot + 1), |lists| lists.bounds(slot));
+        start..end
+    }
+
+    /// Returns the rows of the values of these rows of the block.
+    pub fn values_of(&self, rows: &Bitset) -> Bitset {
+        let mut values = Bitset::new(self.rows.len());
+        let mut insert = |slot| {
+            let members = self.members(slot);
+            meter::charge(2 * members.len());
+            members.for_each(|row| _ = values.insert(row));
+        };
+        match self.slot_rows {
+            Some(map) => {
+                meter::charge(map.len());
+                (0..).zip(map).filter(|(_, row)| rows.contains(**row)).for_each(|(slot, _)| insert(slot));
+            }
+            None => rows.iter().for_each(insert),
+        }
+        values
+    }
+
+    /// Returns the start and the end of each passage of a slot.
+    pub fn spans_of(&self, slot: u32) -> &'a [u32] {
+        let Range { start, end } = self.members(slot);
+        self.spans.get(2 * start as usize..2 * end as usize).unwrap_or_default()
+    }
+
+    /// Returns the mean number of passages of a slot, rounded up; 1 for other vectors.
+    pub fn passages_per_slot(&self) -> usize {
+        (self.spans.len() / 2).div_ceil(self.len().max(1)).max(1)
+    }
+
+    /// Returns the `limit` nearest rows of the segment, in which the block starts at `base`. `search` returns
+    /// a number of the nearest values. It is repeated if these are the passages of too few rows.
+    pub fn nearest_rows(
+        &self,
+        limit: usize,
+        base: u32,
+        mut search: impl FnMut(usize) -> Option<Vec<Neighbor>>,
+    ) -> Option<Vec<Neighbor>> {
+        let mut count = limit.saturating_mul(self.passages_per_slot().min(FIRST_PASSAGES_PER_HIT));
+        loop {
+            let mut found = search(count)?;
+            let is_complete = found.len() < count;
+            self.convert_to_rows(&mut found, base);
+            if is_complete || found.len() >= limit.min(self.len()) {
+                found.truncate(limit);
+                return Some(found);
+            }
+            count = count.saturating_mul(PASSAGES_GROWTH);
+        }
+    }
+
+    /// Converts rows of the values, nearest first, to rows of the segment. Keeps the first one of each slot.
+    fn convert_to_rows(&self, found: &mut Vec<Neighbor>, base: u32) {
+        if let Some(lists) = self.lists() {
+            let mut seen = rustc_hash::FxHashSet::default();
+            found.retain_mut(|neighbor| {
+                meter::charge(100);
+                neighbor.row = lists.list_of(neighbor.row);
+                seen.insert(neighbor.row)
+            });
+        }
+        found.iter_mut().for_each(|neighbor| *neighbor = self.in_segment(*neighbor, base));
     }
 
     pub fn words(&self, slot: u32) -> &'a [f32] {
@@ -150,7 +243,7 @@ impl<'a> VectorColumn<'a> {
 
     /// Returns the position of a slot's words among those of all slots.
     pub fn word_range(&self, slot: u32) -> Range<usize> {
-        let (start, end) = self.lists().map_or((slot, slot + 1), |lists| lists.bounds(slot));
+        let Range { start, end } = self.members(slot);
         start as usize * self.rows.dims()..end as usize * self.rows.dims()
     }
 
@@ -169,7 +262,7 @@ impl<'a> VectorColumn<'a> {
     pub fn vector(&self, row: u32) -> Option<Vector> {
         let slot = self.slot(row)?;
         meter::read(size_of_val(self.words(slot)));
-        Some(vectors::unpack(&self.shape.spec, self.words(slot), self.norm(slot)))
+        Some(vectors::unpack_split(&self.shape.spec, self.words(slot), self.spans_of(slot), self.norm(slot)))
     }
 
     /// Whether the row's vector matches its checksum. Checked before a vector is returned or copied, but not
@@ -234,15 +327,26 @@ impl<'a> VectorColumn<'a> {
         top: &mut TopK,
         stats: &mut Stats,
     ) {
-        let accepted = self.accepted_slots(visibility);
-        let NearestQuery { query, rerank_count, .. } = *request;
         let distance_max = request.distance_max.min(top.bound());
-        let vector_query = VectorQuery { distance_max, ..VectorQuery::new(self.rows, self.distance, query) };
-        let found =
-            self.has_codes().then(|| self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats));
-        let Some(found) = found.flatten() else { return self.scan(request, visibility, top, stats) };
+        let vector_query =
+            VectorQuery { distance_max, ..VectorQuery::new(self.rows, self.distance, request.query) };
+        let found = self.nearest_rows(top.k(), visibility.base, |count| {
+            let accepted = self.has_codes().then(|| self.accepted_slots(visibility))?;
+            let rerank_count = request.rerank_count_for(count);
+            if self.lists().is_none() {
+                return self.codes.scan(&vector_query, accepted, count, rerank_count, stats);
+            }
+            self.codes.scan(
+                &vector_query,
+                accepted.flat_map(|slot| self.members(slot)),
+                count,
+                rerank_count,
+                stats,
+            )
+        });
+        let Some(found) = found else { return self.scan(request, visibility, top, stats) };
         for neighbor in found {
-            top.push(self.in_segment(neighbor, visibility.base));
+            top.push(neighbor);
         }
     }
 
@@ -282,6 +386,14 @@ impl<'a> VectorColumn<'a> {
                 let multi_distance =
                     |slot| Some(self.multi_distance(lists, slot, query, sums_squares, stats));
                 lists.scan(accepts, multi_distance, nearest);
+            }
+            (VectorForm::Passages(_), Ok(query)) => {
+                let negated = |distance: f32| -distance;
+                lists.scan(
+                    accepts,
+                    |slot| Some(lists.late_interaction(slot, self.distance, query, negated, stats)),
+                    nearest,
+                );
             }
             _ => {
                 let sparse_distance = |slot| {

@@ -423,6 +423,11 @@ impl SegmentView for GrowingView {
         self.columns(vector).any(|(_, column)| column.has_codes())
     }
 
+    fn passages_per_row(&self, vector: &str) -> usize {
+        let passages: usize = self.columns(vector).map(|(_, column)| column.spans.len() / 2).sum();
+        passages.div_ceil(self.rows().max(1) as usize).max(1)
+    }
+
     fn creates_codes(&self, vector: &str) -> bool {
         self.columns(vector).any(|(_, column)| column.creates_codes())
     }

@@ -51,7 +51,7 @@ pub mod vector_cache;
 pub mod vectors;
 mod view;
 
-pub use column::AcceptedVectors;
+pub use column::{AcceptedVectors, FIRST_PASSAGES_PER_HIT, PASSAGES_GROWTH};
 pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
@@ -312,6 +312,10 @@ pub trait SegmentView: Send + Sync {
     /// segment without a graph creates the codes when they are needed.
     fn has_codes(&self, _vector: &str) -> bool {
         false
+    }
+    /// Returns about the mean number of passages of a row; 1 for other vectors.
+    fn passages_per_row(&self, _vector: &str) -> usize {
+        1
     }
     /// Whether a search by codes may have to create them first, which takes up to 0.3 s.
     fn creates_codes(&self, _vector: &str) -> bool {

@@ -118,8 +118,7 @@ impl StoredRow {
         let slots = spec.stored_vectors();
         for vector in &self.vectors {
             let slot = slots.get(usize::from(vector.ordinal))?;
-            if !slot.is_dropped {
-                let name = VectorSlot::vector_name(&slot.column).to_owned();
+            if let Some(name) = VectorSlot::name(&slots, usize::from(vector.ordinal)) {
                 found.insert(name, vectors::unpack(&slot.spec, &vector.values, vector.norm));
             }
         }

@@ -10,7 +10,8 @@
 //!                         expires
 //!   vectors.<o>.<type>    values of the vector with ordinal <o>, slot by slot; <type> is f32, f16, i8 or bit
 //!   vectors.<o>.<type>.<n>  further parts of these values, from 1 on; merges share parts through hard links
-//!   ends.<o>              end of each slot's values, for sparse vectors and multi-vectors
+//!   ends.<o>              end of each slot's values, for sparse vectors, multi-vectors and passages
+//!   spans.<o>             start and end of each passage in its text
 //!   inverted.<o>          inverted index of a sparse vector
 //!   rows.<o>  norms.<o>   row of each slot, if some rows lack the vector; original lengths, if any vector
 //!                         was normalized
@@ -305,11 +306,8 @@ impl SealedSegment {
 
     /// Returns (number of vectors without a graph, number of all vectors that need one).
     pub fn unindexed(&self, rows_min: u32) -> (u64, u64) {
-        let header = &self.files.header;
-        let counts = header.columns.iter().map(|column| column.count).zip(&header.shapes);
-        let wanted = counts.filter(|(count, shape)| shape.has_index() && *count >= rows_min);
-        let missing = self.missing_graphs(rows_min).map(|ordinal| u64::from(header.columns[ordinal].count));
-        (missing.sum(), wanted.map(|(count, _)| u64::from(count)).sum())
+        let count = |ordinal: usize| u64::from(self.files.header.columns[ordinal].count);
+        (self.missing_graphs(rows_min).map(count).sum(), self.wanted_graphs(rows_min).map(count).sum())
     }
 
     /// Returns the segment's graphs.

@@ -94,7 +94,7 @@ impl VectorShape {
 
     /// Whether rows without a graph may be searched by codes. Like a graph search, this may miss rows.
     pub fn has_lazy_codes(&self) -> bool {
-        let is_supported = self.spec.has_codes() && !vectors::is_list(&self.spec);
+        let is_supported = self.spec.has_codes() && vectors::has_dense_queries(&self.spec);
         is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.has_index()
     }
 

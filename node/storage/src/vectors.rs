@@ -5,7 +5,8 @@
 //! * **dense**: one word per 32-bit component; two 16-bit, four 8-bit or 32 one-bit components per word (bit
 //!   `i` is bit `i % 8` of byte `i / 8`). Unused bits of the last word are zero;
 //! * **sparse**: two words per pair, the index and the value;
-//! * **multi**: one dense vector after the other.
+//! * **multi**: one dense vector after the other;
+//! * **passages**: the same, followed by the start and the end of each one. Segments keep these in a table.
 //!
 //! A word has the type `f32`, but it may contain any bits: only the vector's distance function interprets
 //! them.
@@ -13,11 +14,12 @@
 //! **Cosine.** The index compares unit vectors with 32-bit components. A vector with a length within
 //! [`UNIT_LENGTH_TOLERANCE`] of 1 is stored unchanged. Any other is divided by its length, and the length is
 //! stored too, so that a read returns the user's values (up to rounding). Vectors with narrower components
-//! and multi-vectors are never normalized; their distance function divides by the lengths.
+//! and multi-vectors are never normalized; their distance function divides by the lengths. The passages of a
+//! long text are normalized, and lose their lengths.
 
 use flotilla_index::row_lists::pairs;
 use flotilla_index::{Distance, PackedMetric};
-use flotilla_model::record::Vector;
+use flotilla_model::record::{PassageVector, Vector};
 use flotilla_model::schema;
 use flotilla_model::schema::{Datatype, VectorForm, VectorSpec};
 use half::f16;
@@ -68,9 +70,30 @@ pub fn is_normalized(spec: &VectorSpec) -> bool {
 /// Returns the words of a vector that fits the spec, and the factor that restores the user's values.
 pub fn pack(spec: &VectorSpec, vector: &Vector) -> (Vec<f32>, f32) {
     match vector {
-        Vector::Dense(values) if is_normalized(spec) => normalized(values),
+        Vector::Dense(values) => {
+            let (mut words, norm) = pack_dense(spec, values);
+            if spec.form.has_passages() {
+                words.extend(PassageVector::WHOLE_TEXT.map(f32::from_bits));
+            }
+            (words, norm)
+        }
         vector => (query(spec, vector), 1.0),
     }
+}
+
+fn pack_dense(spec: &VectorSpec, values: &[f32]) -> (Vec<f32>, f32) {
+    if is_normalized(spec) {
+        normalized(values)
+    } else {
+        (pack_components(spec.form.datatype(), values), 1.0)
+    }
+}
+
+/// Splits the result of [`pack`] into the values and the spans of passages.
+pub(crate) fn split_spans<'a>(spec: &VectorSpec, packed: &'a [f32]) -> (&'a [f32], &'a [u32]) {
+    let passages = if spec.form.has_passages() { packed.len() / (words(spec) + 2) } else { 0 };
+    let (values, spans) = packed.split_at(packed.len() - 2 * passages);
+    (values, bytemuck::cast_slice(spans))
 }
 
 /// Returns the words of a query vector, without normalization.
@@ -79,6 +102,10 @@ pub fn query(spec: &VectorSpec, vector: &Vector) -> Vec<f32> {
         Vector::Dense(values) => pack_components(spec.form.datatype(), values),
         Vector::Sparse(pairs) => {
             pairs.iter().flat_map(|(index, value)| [f32::from_bits(*index), *value]).collect()
+        }
+        Vector::Passages(passages) => {
+            let values = passages.iter().flat_map(|passage| pack_dense(spec, &passage.values).0);
+            values.chain(passages.iter().flat_map(|passage| passage.span.map(f32::from_bits))).collect()
         }
         Vector::Multi(vectors) => {
             vectors.iter().flat_map(|values| pack_components(spec.form.datatype(), values)).collect()
@@ -96,9 +123,24 @@ pub fn into_query(spec: &VectorSpec, vector: Vector) -> Vec<f32> {
 
 /// Converts words back to a vector.
 pub fn unpack(spec: &VectorSpec, packed: &[f32], norm: f32) -> Vector {
+    let (values, spans) = split_spans(spec, packed);
+    unpack_split(spec, values, spans, norm)
+}
+
+/// Like [`unpack`], for the result of [`split_spans`].
+pub(crate) fn unpack_split(spec: &VectorSpec, packed: &[f32], spans: &[u32], norm: f32) -> Vector {
     let dims = spec.dims as usize;
     match spec.form {
-        VectorForm::Dense(datatype) => Vector::Dense(unpack_components(datatype, packed, dims, norm)),
+        VectorForm::Passages(datatype) if spans != PassageVector::WHOLE_TEXT => {
+            let passages =
+                packed.chunks(words(spec).max(1)).zip(spans.as_chunks().0).map(|(words, &span)| {
+                    PassageVector { span, values: unpack_components(datatype, words, dims, norm) }
+                });
+            Vector::Passages(passages.collect())
+        }
+        VectorForm::Dense(datatype) | VectorForm::Passages(datatype) => {
+            Vector::Dense(unpack_components(datatype, packed, dims, norm))
+        }
         VectorForm::Sparse => Vector::Sparse(pairs(packed).collect()),
         VectorForm::Multi(datatype) => {
             let vectors = packed.chunks(words(spec).max(1));
@@ -112,6 +154,7 @@ pub fn fits(spec: &VectorSpec, packed: &[f32]) -> bool {
     match spec.form {
         VectorForm::Dense(_) => packed.len() == words(spec),
         VectorForm::Sparse => packed.len().is_multiple_of(2) && pairs(packed).is_sorted_by(|a, b| a.0 < b.0),
+        VectorForm::Passages(_) => packed.len().is_multiple_of(words(spec) + 2) && !packed.is_empty(),
         VectorForm::Multi(_) => packed.len().is_multiple_of(words(spec).max(1)) && !packed.is_empty(),
     }
 }
@@ -119,6 +162,11 @@ pub fn fits(spec: &VectorSpec, packed: &[f32]) -> bool {
 /// Whether a record contains a list of rows instead of a single row.
 pub fn is_list(spec: &VectorSpec) -> bool {
     !matches!(spec.form, VectorForm::Dense(_))
+}
+
+/// Whether the distance of a record is that of one row, so that an index of the rows finds records.
+pub fn has_dense_queries(spec: &VectorSpec) -> bool {
+    matches!(spec.form.of_query(), VectorForm::Dense(_))
 }
 
 /// Packs the components into words.

@@ -24,6 +24,7 @@ pub mod limits;
 mod nesting;
 pub mod order;
 pub mod parse_memory;
+pub mod passages;
 pub mod patch;
 pub mod payload_change;
 pub mod placement;

@@ -9,6 +9,12 @@ pub const SPARSE_PAIRS_MAX: usize = 16_384;
 pub const MULTI_VECTORS_MAX: usize = 2_048;
 /// Maximum number of components of all vectors of a multivector.
 pub const MULTI_VALUES_MAX: usize = 262_144;
+/// Maximum number of passages of a text.
+pub const PASSAGES_MAX: usize = 4_096;
+/// Maximum number of components of all passages of a text.
+pub const PASSAGE_VALUES_MAX: usize = 2 << 20;
+/// Maximum number of passages that a request can select for each hit.
+pub const HIT_PASSAGES_MAX: u32 = 100;
 /// Maximum number of named vectors of a collection.
 pub const VECTORS_MAX: usize = 16;
 /// Maximum number of declared fields of a collection.

@@ -342,14 +342,65 @@ pub enum Vector {
     Sparse(Vec<(u32, f32)>),
     /// Several dense vectors of the same dimensions.
     Multi(Vec<Vec<f32>>),
+    /// The vectors of a long text, in its order. A text with one passage has a dense vector instead.
+    #[from(skip)]
+    Passages(Vec<PassageVector>),
+}
+
+/// The vector of a part of a text.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PassageVector {
+    /// Its start and its end in the text, in bytes.
+    pub span: [u32; 2],
+    /// One value per dimension.
+    pub values: Vec<f32>,
+}
+
+impl PassageVector {
+    /// The span of a dense vector.
+    pub const WHOLE_TEXT: [u32; 2] = [0, u32::MAX];
+
+    /// Returns a valid range of the text, even if a caller has supplied the span for another text.
+    pub fn bytes_in(&self, text: &str) -> std::ops::Range<usize> {
+        let [start, end] = self.span.map(|offset| text.floor_char_boundary(offset as usize));
+        start..end.max(start)
+    }
 }
 
 impl Vector {
+    /// Combines the members with their spans. Returns `None` unless each member has two numbers.
+    pub fn from_spans(members: Vec<Vec<f32>>, spans: &[u32]) -> Option<Vector> {
+        let spans = (spans.len() == 2 * members.len()).then_some(spans.as_chunks().0)?;
+        let passages = members.into_iter().zip(spans).map(|(values, &span)| PassageVector { span, values });
+        Some(Vector::Passages(passages.collect()))
+    }
+
+    /// Returns the passages. A dense vector is a single one.
+    pub fn into_passages(self) -> Vec<PassageVector> {
+        match self {
+            Vector::Dense(values) => vec![PassageVector { span: PassageVector::WHOLE_TEXT, values }],
+            Vector::Passages(passages) => passages,
+            Vector::Sparse(_) | Vector::Multi(_) => Vec::new(),
+        }
+    }
+
+    /// Replaces passages by their mean, which represents the whole text as one dense vector.
+    #[must_use]
+    pub fn pooled(self) -> Vector {
+        let Vector::Passages(passages) = self else { return self };
+        let mut mean = vec![0.0; passages.first().map_or(0, |passage| passage.values.len())];
+        for PassageVector { values, .. } in &passages {
+            flotilla_meter::charge(values.len());
+            mean.iter_mut().zip(values).for_each(|(mean, value)| *mean += value / passages.len() as f32);
+        }
+        Vector::Dense(mean)
+    }
+
     /// Returns the components of a dense vector.
     pub fn dense(&self) -> Option<&[f32]> {
         match self {
             Vector::Dense(values) => Some(values),
-            Vector::Sparse(_) | Vector::Multi(_) => None,
+            Vector::Sparse(_) | Vector::Multi(_) | Vector::Passages(_) => None,
         }
     }
 
@@ -359,6 +410,7 @@ impl Vector {
             Vector::Dense(_) => "dense",
             Vector::Sparse(_) => "sparse",
             Vector::Multi(_) => "multi",
+            Vector::Passages(_) => "passages",
         }
     }
 
@@ -368,6 +420,7 @@ impl Vector {
             Vector::Dense(values) => values.len(),
             Vector::Sparse(pairs) => 2 * pairs.len(),
             Vector::Multi(vectors) => vectors.iter().map(Vec::len).sum(),
+            Vector::Passages(passages) => passages.iter().map(|passage| passage.values.len()).sum(),
         }
     }
 }

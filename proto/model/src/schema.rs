@@ -17,7 +17,7 @@ mod vector;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use annotations::{AnnotationSubject, Annotations, annotation_bytes, check_annotation_bytes};
-pub use change::{CollectionChange, VectorSlot};
+pub use change::{CollectionChange, VectorSlot, next_name};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use embedding::{Embedding, joined_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};

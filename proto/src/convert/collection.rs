@@ -103,7 +103,9 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
         if params.distance == 0 { Some(form.distance()) } else { Distance::from_wire(params.distance) };
     let distance = distance.ok_or_else(|| unknown_option(name, "distance", "a distance", params.distance))?;
     let index = match v1::IndexKind::try_from(params.index) {
-        Ok(v1::IndexKind::Unspecified) if !matches!(form, VectorForm::Dense(_)) && params.hnsw.is_none() => {
+        Ok(v1::IndexKind::Unspecified)
+            if !matches!(form.of_query(), VectorForm::Dense(_)) && params.hnsw.is_none() =>
+        {
             IndexKind::Flat
         }
         Ok(v1::IndexKind::Hnsw | v1::IndexKind::Unspecified) => {
@@ -145,6 +147,7 @@ fn form_from_wire(name: &str, params: &v1::VectorParams) -> Result<VectorForm, V
         .ok_or_else(|| unknown_option(name, "datatype", "a datatype", params.datatype))?;
     match v1::VectorKind::try_from(params.kind) {
         Ok(v1::VectorKind::Dense | v1::VectorKind::Unspecified) => Ok(VectorForm::Dense(datatype)),
+        Ok(v1::VectorKind::Passages) => Ok(VectorForm::Passages(datatype)),
         Ok(v1::VectorKind::Multi) => Ok(VectorForm::Multi(datatype)),
         Ok(v1::VectorKind::Sparse) if datatype == Datatype::F32 => Ok(VectorForm::Sparse),
         Ok(v1::VectorKind::Sparse) => Err(Violation::new(
@@ -187,7 +190,10 @@ fn nonzero_or(given: u32, preset: u32) -> u32 {
 
 pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
     let kind = match v.form {
+        // Only a new derived vector has no dimensions.
+        VectorForm::Dense(_) if v.dims == 0 => v1::VectorKind::Unspecified,
         VectorForm::Dense(_) => v1::VectorKind::Dense,
+        VectorForm::Passages(_) => v1::VectorKind::Passages,
         VectorForm::Sparse => v1::VectorKind::Sparse,
         VectorForm::Multi(_) => v1::VectorKind::Multi,
     };

@@ -71,9 +71,10 @@ fn target_changes_from_wire(
 /// Converts the change of the collection `name` to a message.
 pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::UpdateCollectionRequest {
     let WireFields { types: add_fields, languages, analyzers } = fields_to_wire(&change.add_fields);
-    let add_vectors = change.add_vectors.iter().map(|(name, spec)| {
+    let add_vectors = change.add_vectors.keys().chain(change.embeddings.keys()).map(|name| {
+        let params = change.add_vectors.get(name).map(vector_to_wire).unwrap_or_default();
         let embedding = change.embeddings.get(name).cloned().map(embedding_to_wire);
-        (name.clone(), v1::VectorParams { embedding, ..vector_to_wire(spec) })
+        (name.clone(), v1::VectorParams { embedding, ..params })
     });
     let targets = change.target_recalls.iter();
     let resets = targets.clone().filter(|(_, target)| target.is_none());

@@ -80,7 +80,7 @@ fn encode_vectors(vectors: &BTreeMap<String, Vector>, out: &mut Vec<u8>) {
                 encoding::float::encode_packed(number::VALUES, values, out);
                 end_field(start, out);
             }
-            Vector::Sparse(_) | Vector::Multi(_) => {
+            Vector::Sparse(_) | Vector::Multi(_) | Vector::Passages(_) => {
                 let vector = vector_to_wire(vector.clone());
                 encoding::message::encode(number::VALUE, &vector, out);
             }

@@ -436,7 +436,7 @@ fn fusion_from_wire(fuse: &v1::Fuse, inputs: &[StageDraft]) -> Result<Fusion, Vi
         (0..count).map(|index| weights.get(index).map_or(1.0, |weight| f64::from(*weight))).collect();
     let can_grow =
         inputs.iter().all(|input| input.limit.is_none() && matches!(input.kind, Some(Kind::Source(_))));
-    Ok(Fusion { method, weights, can_grow })
+    Ok(Fusion { method, weights, can_grow, adapts_to_length: false })
 }
 
 fn formula_from_wire(

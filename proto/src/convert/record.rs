@@ -2,7 +2,7 @@
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
-use flotilla_model::limits::{MULTI_VECTORS_MAX, PAYLOAD_DEPTH_MAX, SPARSE_PAIRS_MAX};
+use flotilla_model::limits::{MULTI_VECTORS_MAX, PASSAGES_MAX, PAYLOAD_DEPTH_MAX, SPARSE_PAIRS_MAX};
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::check_max;
 
@@ -84,13 +84,19 @@ fn value_into_wire(value: Value) -> v1::Value {
 /// [`flotilla_model::schema`] checks whether it fits the collection.
 pub fn vector_from_wire(field: &str, vector: Option<v1::Vector>) -> Result<Vector, Violation> {
     let vector = vector.ok_or_else(|| Violation::new(field, "a vector is needed"))?;
-    let v1::Vector { values, indices, members } = vector;
-    if !members.is_empty() {
+    let v1::Vector { values, indices, members, spans } = vector;
+    if !members.is_empty() || !spans.is_empty() {
         if !values.is_empty() || !indices.is_empty() {
             return Err(Violation::new(field, "has members and also values or indices"));
         }
-        check_max(field, "vectors", MULTI_VECTORS_MAX, members.len())?;
-        return Ok(Vector::Multi(members.into_iter().map(|member| member.values).collect()));
+        let count = members.len();
+        check_max(field, "vectors", if spans.is_empty() { MULTI_VECTORS_MAX } else { PASSAGES_MAX }, count)?;
+        let members = members.into_iter().map(|member| member.values).collect();
+        let vector =
+            if spans.is_empty() { Some(Vector::Multi(members)) } else { Vector::from_spans(members, &spans) };
+        return vector.ok_or_else(|| {
+            Violation::new(field, format!("{count} members need {} spans, got {}", 2 * count, spans.len()))
+        });
     }
     // Only a sparse vector can be empty.
     if indices.is_empty() && !values.is_empty() {
@@ -112,6 +118,12 @@ pub fn vector_to_wire(vector: Vector) -> v1::Vector {
         Vector::Sparse(pairs) => {
             let (indices, values) = pairs.into_iter().unzip();
             v1::Vector { values, indices, ..Default::default() }
+        }
+        Vector::Passages(passages) => {
+            let spans = passages.iter().flat_map(|passage| passage.span).collect();
+            let members =
+                passages.into_iter().map(|passage| v1::MultivectorMember { values: passage.values });
+            v1::Vector { members: members.collect(), spans, ..Default::default() }
         }
         Vector::Multi(vectors) => {
             let members = vectors.into_iter().map(|values| v1::MultivectorMember { values }).collect();

@@ -631,6 +631,11 @@ pub struct GetRequest {
     /// return only these payload fields; overrides with_payload
     #[prost(string, repeated, tag = "6")]
     pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Return only this vector, with a single component for each passage: its score for `query`, or 0 if that is empty.
+    #[prost(string, tag = "7")]
+    pub scored_vector: ::prost::alloc::string::String,
+    #[prost(float, repeated, tag = "8")]
+    pub query: ::prost::alloc::vec::Vec<f32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResponse {

@@ -733,7 +733,7 @@ pub struct VectorParams {
     /// Not for index flat. Absent: the server's default, or else 0.98 for collections of up to 200,000 records and 0.95 for larger ones.
     #[prost(float, optional, tag = "10")]
     pub target_recall: ::core::option::Option<f32>,
-    /// Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0.
+    /// Only for passages and dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0.
     #[prost(message, optional, tag = "11")]
     pub embedding: ::core::option::Option<Embedding>,
 }
@@ -753,7 +753,8 @@ pub struct Embedding {
     #[prost(string, optional, tag = "4")]
     pub passage_prefix: ::core::option::Option<::prost::alloc::string::String>,
     /// Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
-    /// add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+    /// add_vectors: the vector that such searches use now, if it has the same fields. Empty: none. The vector's own name changes its
+    /// model: the cluster fills NAME.next, which inherits the absent settings, and then atomically renames it to NAME.
     #[prost(string, optional, tag = "5")]
     pub replaces: ::core::option::Option<::prost::alloc::string::String>,
     /// Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them.
@@ -762,7 +763,7 @@ pub struct Embedding {
     /// mean | cls | last; empty: an endpoint decides
     #[prost(string, tag = "7")]
     pub pooling: ::prost::alloc::string::String,
-    /// longer texts are cut, with a warning; 0: an endpoint decides
+    /// the limit of a passage; a dense vector cuts longer texts; 0: an endpoint decides
     #[prost(uint32, tag = "8")]
     pub max_tokens: u32,
     /// output only: the cluster still computes the vector for records that existed before it
@@ -1551,7 +1552,7 @@ impl Datatype {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum VectorKind {
-    /// dense
+    /// passages with an embedding, otherwise dense
     Unspecified = 0,
     /// one value per dimension
     Dense = 1,
@@ -1560,6 +1561,9 @@ pub enum VectorKind {
     /// Several dense vectors of the same dimensions. The score is the sum, over the vectors of the query, of the score of the most
     /// similar vector of the record (late interaction, MaxSim).
     Multi = 3,
+    /// Requires an embedding. A short text has a dense vector, and a long one a member for each passage: at most 4,096 with at most
+    /// 2,097,152 components. A query is a dense vector, and the score is that of the best passage.
+    Passages = 4,
 }
 impl VectorKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1572,6 +1576,7 @@ impl VectorKind {
             Self::Dense => "VECTOR_KIND_DENSE",
             Self::Sparse => "VECTOR_KIND_SPARSE",
             Self::Multi => "VECTOR_KIND_MULTI",
+            Self::Passages => "VECTOR_KIND_PASSAGES",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1581,6 +1586,7 @@ impl VectorKind {
             "VECTOR_KIND_DENSE" => Some(Self::Dense),
             "VECTOR_KIND_SPARSE" => Some(Self::Sparse),
             "VECTOR_KIND_MULTI" => Some(Self::Multi),
+            "VECTOR_KIND_PASSAGES" => Some(Self::Passages),
             _ => None,
         }
     }
@@ -2410,6 +2416,43 @@ pub struct SearchRequest {
     /// hits to rerank: offset + limit to 1,000; 0: 50, or offset + limit if that is more
     #[prost(uint32, tag = "30")]
     pub rerank_candidates: u32,
+    /// absent: the defaults if the search compares a vector with passages, otherwise none
+    #[prost(message, optional, tag = "31")]
+    pub passages: ::core::option::Option<PassageOptions>,
+}
+/// How to return the passages of a derived vector: see VECTOR_KIND_PASSAGES.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PassageOptions {
+    /// passages per record, 0 to 100; absent: 3, or all with as_hits
+    #[prost(uint32, optional, tag = "1")]
+    pub limit: ::core::option::Option<u32>,
+    /// each hit is one passage, so a record can occur several times; not with groups
+    #[prost(bool, tag = "2")]
+    pub as_hits: bool,
+}
+/// A part of the text of a derived vector, which joins its fields by line breaks.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Passage {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// its similarity, raised by the words of a full-text query; or the score of a reranker
+    #[prost(float, tag = "2")]
+    pub score: f32,
+    /// position of its first character, in Unicode code points from 0
+    #[prost(uint32, tag = "3")]
+    pub start: u32,
+    /// position after its last character
+    #[prost(uint32, tag = "4")]
+    pub end: u32,
+    /// its first line, from 1
+    #[prost(uint32, tag = "5")]
+    pub line: u32,
+    /// from 1; a form feed ends a page; 0: the text has none
+    #[prost(uint32, tag = "6")]
+    pub page: u32,
+    /// the Markdown heading of its section
+    #[prost(string, tag = "7")]
+    pub heading: ::prost::alloc::string::String,
 }
 /// A full-text query on fields declared as text. The score is BM25 with statistics over all partitions. The stop words and synonyms
 /// of each field apply.
@@ -2546,9 +2589,12 @@ pub struct Hit {
     /// with highlight: the passages, best first
     #[prost(string, repeated, tag = "3")]
     pub highlights: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// the field of each passage
+    /// the field of each highlight
     #[prost(string, repeated, tag = "4")]
     pub highlight_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// best first: see PassageOptions
+    #[prost(message, repeated, tag = "5")]
+    pub passages: ::prost::alloc::vec::Vec<Passage>,
 }
 /// The hits with the same value of the field group_by. A record with several values belongs to several groups.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2743,6 +2789,9 @@ pub struct QueryRequest {
     /// vectors, as Qdrant does, instead of the sum of the distances.
     #[prost(bool, tag = "14")]
     pub sum_squares: bool,
+    /// as in SearchRequest
+    #[prost(message, optional, tag = "15")]
+    pub passages: ::core::option::Option<PassageOptions>,
     /// absent: the first hits
     #[prost(oneof = "query_request::Page", tags = "3, 4")]
     pub page: ::core::option::Option<query_request::Page>,

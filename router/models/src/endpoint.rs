@@ -164,6 +164,11 @@ impl Model for Endpoint {
         estimate_tokens(truncated_len(query, chars_max) + truncated_len(text, chars_max))
     }
 
+    fn text_tokens_max(&self) -> usize {
+        // An estimated token has at most 4 characters.
+        self.connection.config.max_chars as usize / 4
+    }
+
     fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
         batches(texts, &self.connection.config)
     }

@@ -23,6 +23,22 @@ pub trait Model: Debug + Send + Sync {
         estimate_tokens(query.len() + text.len())
     }
 
+    /// Returns the number of tokens that the model reads of an embedded text. Requires a description.
+    fn text_tokens_max(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Returns the tokens of a word with the white space before it. Requires a description. Without a
+    /// tokenizer, the result is rather too high, also for code and for Chinese.
+    fn word_tokens(&self, word: &str) -> usize {
+        let quarters = word.chars().map(|character| match character {
+            'a'..='z' | 'A'..='Z' | '\0'..=' ' => 1,
+            '0'..='9' | '\u{80}'..='\u{7ff}' => 2,
+            _ => 4,
+        });
+        quarters.sum::<usize>().div_ceil(4)
+    }
+
     /// Divides the texts of a call into the batches for `embed` and `rerank`, in the same order.
     fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
         vec![texts]

@@ -1,6 +1,6 @@
 //! The models that an operator has allowed, and the checks of their results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +13,13 @@ use tokio::time::Instant;
 use crate::model::check_count;
 use crate::splitting::{AfterRejection, BatchLimit, send_in_parts, text_bytes};
 use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
+
+/// Limits of the length of a passage. The vector of a longer one represents each of its facts too weakly.
+const PASSAGE_TOKENS: (usize, usize) = (8, 384);
+/// Maximum number of words whose tokens a call remembers.
+const COUNTED_WORDS_MAX: usize = 20_000;
+/// The work to tokenize one word.
+const WORD_WORK: usize = 2_000;
 
 /// The allowed models by name. Each error names its model. Clones share the models.
 #[derive(Clone, Debug, Default)]
@@ -82,6 +89,31 @@ impl Models {
         let model = &self.find(name)?.model;
         schedule::prepare(text_bytes(texts) + texts.len() * query.len()).await;
         Ok(texts.iter().map(|text| model.estimate_tokens(query, text)).collect())
+    }
+
+    /// Returns the maximum tokens of a passage after this prefix, and a function that returns the tokens of a
+    /// word. Requires a [description](Models::describe).
+    pub fn passage_limit(
+        &self,
+        name: &str,
+        prefix: &str,
+    ) -> Result<(usize, impl FnMut(&str) -> usize), Error> {
+        let model = &self.find(name)?.model;
+        let tokens_max = model.text_tokens_max().saturating_sub(model.word_tokens(prefix));
+        let tokens_max = tokens_max.clamp(PASSAGE_TOKENS.0, PASSAGE_TOKENS.1);
+        let is_local = model.provider() == "local";
+        let mut counted: HashMap<String, usize> = HashMap::new();
+        let count = move |word: &str| {
+            counted.get(word).copied().unwrap_or_else(|| {
+                meter::charge(if is_local { WORD_WORK } else { word.len() });
+                let tokens = model.word_tokens(word);
+                if is_local && counted.len() < COUNTED_WORDS_MAX {
+                    counted.insert(word.to_owned(), tokens);
+                }
+                tokens
+            })
+        };
+        Ok((tokens_max, count))
     }
 
     /// Describes an embedding model. Only the first successful call is expensive.

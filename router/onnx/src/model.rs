@@ -71,6 +71,10 @@ impl LazyModel {
         self.current_load()?.await.or_faulty("the load ended early")?.result
     }
 
+    fn loaded(&self) -> Option<Arc<Encoder>> {
+        self.load.lock().as_ref()?.peek()?.as_ref().ok()?.result.as_ref().ok().cloned()
+    }
+
     fn current_load(&self) -> Result<Load, Error> {
         let mut latest = self.load.lock();
         if let Some(load) = &*latest {
@@ -111,10 +115,19 @@ impl Model for LazyModel {
     }
 
     fn estimate_tokens(&self, query: &str, text: &str) -> u64 {
-        let load = self.load.lock();
-        let encoder = load.as_ref().and_then(|load| load.peek()?.as_ref().ok()?.result.as_ref().ok());
-        let tokens_max = encoder.map_or(u64::MAX, |encoder| encoder.settings.tokens_max as u64);
+        let tokens_max = self.loaded().map_or(u64::MAX, |encoder| encoder.settings.tokens_max as u64);
         estimate_tokens(query.len() + text.len()).min(tokens_max)
+    }
+
+    fn text_tokens_max(&self) -> usize {
+        // Special tokens need room, and a tokenizer can split a text differently than its words.
+        self.loaded().map_or(usize::MAX, |encoder| (encoder.settings.tokens_max * 31 / 32).saturating_sub(2))
+    }
+
+    fn word_tokens(&self, word: &str) -> usize {
+        let encoding =
+            self.loaded().and_then(|encoder| catch_panic(|| encoder.tokenizer.encode_all(word)).ok());
+        encoding.map_or(word.len(), |encoding| encoding.len())
     }
 
     fn embed(

@@ -80,7 +80,7 @@ impl Tokenizer {
         Ok((self.encode_all(&text[..end])?, end < text.len()))
     }
 
-    fn encode_all(&self, text: &str) -> Result<Encoding, Error> {
+    pub fn encode_all(&self, text: &str) -> Result<Encoding, Error> {
         let lowercased = self.is_lowercased.then(|| text.to_lowercase());
         self.inner.encode_fast(lowercased.as_deref().unwrap_or(text), false).or_faulty(FAILURE)
     }

@@ -194,6 +194,10 @@ impl Selection {
     pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
         meter::charge(200 + 4 * encoded.len());
         let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
+        // For Qdrant, a vector with passages is a dense one.
+        for vector in record.vectors.values_mut() {
+            *vector = std::mem::replace(vector, Vector::Dense(Vec::new())).pooled();
+        }
         // The response contains the point as text, and outlives the record.
         let numbers: usize = record.vectors.values().map(Vector::value_count).sum();
         RequestAccount::reserve_for_response(encoded.len() + NUMBER_TEXT_BYTES * numbers)
@@ -202,7 +206,7 @@ impl Selection {
             match record.vectors.get_mut(name) {
                 Some(Vector::Dense(values)) => scale_to_unit_length(values),
                 Some(Vector::Multi(rows)) => rows.iter_mut().for_each(|row| scale_to_unit_length(row)),
-                Some(Vector::Sparse(_)) | None => {}
+                Some(Vector::Sparse(_) | Vector::Passages(_)) | None => {}
             }
         }
         let values = self.order.as_ref().map_or(Ok(Vec::new()), |field| field.values_of(&record))?;

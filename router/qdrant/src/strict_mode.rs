@@ -128,7 +128,7 @@ impl StrictMode {
         let (limits, len, form, items) = match vector {
             Vector::Multi(rows) => (&self.multivector_config, rows.len(), "Multivector", "vectors"),
             Vector::Sparse(pairs) => (&self.sparse_config, pairs.len(), "Sparse vector", "indices"),
-            Vector::Dense(_) => return Ok(()),
+            Vector::Dense(_) | Vector::Passages(_) => return Ok(()),
         };
         let name = shown_vector(stored_name);
         match limits.get(&*name).and_then(|limit| limit.max_length) {

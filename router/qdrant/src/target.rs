@@ -179,7 +179,7 @@ impl VectorField<'_> {
 
     fn check_dimensions(&self, vector: &Vector) -> Result<(), Failure> {
         let expected = self.spec.dims as usize;
-        let wrong = match (self.spec.form, vector) {
+        let wrong = match (self.spec.form.of_query(), vector) {
             (VectorForm::Dense(_), Vector::Dense(values)) => {
                 Some(values.len()).filter(|len| *len != expected)
             }

@@ -313,6 +313,7 @@ impl Serialize for ShownVector<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             Vector::Dense(values) => values.serialize(serializer),
+            Vector::Passages(_) => ShownVector(&self.0.clone().pooled()).serialize(serializer),
             Vector::Multi(members) => members.serialize(serializer),
             Vector::Sparse(pairs) => {
                 let (indices, values): (Vec<u32>, Vec<f32>) = pairs.iter().copied().unzip();

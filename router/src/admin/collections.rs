@@ -158,7 +158,7 @@ pub(crate) async fn update(
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
     request.add_fields.keys().try_for_each(|path| check_path("add_fields", path)).map_err(invalid)?;
-    record_models(router, "add_vectors", &mut request.add_vectors, deadline).await?;
+    super::model_change::prepare_vectors(router, &mut request, deadline).await?;
     let change = collection_change_from_wire(request.clone()).map_err(invalid)?;
     if let Some(collection) = router.placement.wait_for_map(deadline).await?.aliases.get(&request.name) {
         request.name.clone_from(collection);

@@ -3,7 +3,7 @@
 //!
 //! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records.
 //!    The first call to a partition pins its [view](views), and all later calls read that view.
-//! 2. The [page] selects the hits or [groups] of the response.
+//! 2. The [page] selects the hits or [groups] of the response, with their [passages].
 //! 3. The router fetches the [records] of these hits, once. A single partition returns them with its search.
 //! 4. It adds the [highlights], and the total and the aggregations ([`summary`]).
 //!
@@ -19,6 +19,8 @@ mod highlights;
 mod node_search;
 mod output;
 mod page;
+mod passage_output;
+mod passages;
 mod ranking;
 mod records;
 mod scan;
@@ -48,10 +50,13 @@ use self::groups::HitGroup;
 pub(crate) use self::highlights::HighlightOptions;
 use self::highlights::Highlighter;
 pub(crate) use self::output::Output;
+use self::passage_output::PassageOutput;
 pub(super) use self::views::Interruption;
 use self::views::invalid_response;
 use crate::nodes::task::run_repeatable;
 
+/// The work to copy a passage.
+const PASSAGE_WORK: usize = 2_000;
 /// Warning for a query that could not keep its views.
 const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state for the whole query: its later stages read a newer state";
 
@@ -61,11 +66,16 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     summary::check(&execution).await?;
     // The rare steps are boxed, so that plain searches do not reserve space for them.
     let mut embed_plan = None;
-    if !attempt.context.placement.spec.embeddings.is_empty() {
+    let mut passages = None;
+    if !attempt.context.placement.spec.embeddings.is_empty() || attempt.output.passages.is_some() {
         embed_plan = Some(Box::pin(embed::embed_texts(&mut execution, attempt.query_vectors)).await?);
+        passages = Some(Box::new(PassageOutput::new(&execution)?));
     }
     let (hits, groups) = match &attempt.query.page {
-        Page::Offset(offset) => (page::hits(&mut execution, *offset).await?, Vec::new()),
+        Page::Offset(offset) => match &passages {
+            Some(passages) => (Box::pin(passages.page(&mut execution, *offset)).await?, Vec::new()),
+            None => (page::hits(&mut execution, *offset).await?, Vec::new()),
+        },
         Page::Groups(grouping) => {
             let groups = Box::pin(groups::find(&mut execution, grouping)).await?;
             (distinct_hits(&groups), groups)
@@ -74,6 +84,9 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     // A single source computes its hits in one call, so a newer view is as good as the pinned one.
     let mut is_mixed = execution.views.take_changed() && !attempt.query.root.inputs.is_empty();
     RequestAccount::set_stage("fetch");
+    if let Some(passages) = &passages {
+        Box::pin(passages.read(&mut execution, &hits)).await?;
+    }
     let mut fetched = records::fetch(&mut execution, hits).await?;
     execution.views.take_changed();
     if attempt.output.with_total || !attempt.output.aggregations.list.is_empty() {
@@ -100,6 +113,10 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     if execution.output.highlight.is_some() {
         RequestAccount::set_stage("highlight");
         Box::pin(add_highlights(&mut execution)).await?;
+    }
+    if let Some(passages) = &passages {
+        schedule::prepare(PASSAGE_WORK * execution.passages.values().map(Vec::len).sum::<usize>()).await;
+        passages.add_to_response(&mut execution)?;
     }
     execution.response.stages.extend(embed_plan.filter(|plan| attempt.output.explain && plan.hits > 0));
     Ok(execution.finish()?)

@@ -53,7 +53,7 @@ impl QueryVectors {
             }
             let text_bytes: usize = all.iter().map(|text| text.len()).sum();
             RequestAccount::reserve_for_response(
-                2 * (text_bytes + all.len() * placement.spec.vectors[name].bytes_max()),
+                2 * (text_bytes + all.len() * placement.spec.vectors[name].query_bytes_max()),
             )?;
             let copies = embedding::copy_texts(all.iter().copied());
             let outcome =

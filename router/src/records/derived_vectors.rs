@@ -13,7 +13,6 @@ use flotilla_model::patch::{Patch, PayloadEdit};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::{CollectionSpec, Embedding, squared_length, text_hash};
-use flotilla_models::Priority;
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -22,15 +21,13 @@ use smart_default::SmartDefault;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::text_vectors::{COPIES, PassageCache, VectorRequest};
 use crate::records::read::get_for_step;
 use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
 /// Number of records per read. They fit into one message even with the largest payloads.
 const RECORDS_PER_READ: usize = 50;
-/// A vector exists as the output of its model, in its record, and in encoded form. So does a text on its way
-/// to the model.
-const COPIES: usize = 3;
 /// Memory of the first node of a map, which has room for 11 entries.
 const MAP_BYTES: usize = 640;
 /// The work to compare two paths.
@@ -53,6 +50,8 @@ pub(crate) struct Derivation {
     /// The positions of the records that receive a vector later, by the name of that vector.
     pub(crate) skipped: BTreeMap<String, BTreeSet<usize>>,
     pub(crate) warnings: DerivationWarnings,
+    /// The former passages of the changed texts, by the name of their vector.
+    pub(crate) former: BTreeMap<String, PassageCache>,
 }
 
 /// The number of records and their first keys, by the description of their problem.
@@ -115,6 +114,13 @@ impl Derivation {
                     continue;
                 }
                 let text = text_of(embedding, payload).await;
+                let request = VectorRequest::of_write(context, name);
+                // One vector, such as the mean from the Qdrant API, would hide most of a long text.
+                if let Some((text, Vector::Dense(_))) = text.as_ref().zip(vectors.get(name))
+                    && Box::pin(request.splits(text)).await
+                {
+                    vectors.remove(name);
+                }
                 if let Some(old) = stored.get(key) {
                     let old_text = text_of(embedding, &old.payload).await;
                     if !self.has_computed_vectors && (text.is_some() || old_text.is_some()) {
@@ -124,13 +130,14 @@ impl Derivation {
                         old.vectors.get(name).filter(|_| text.is_some() && text == old_text)
                     {
                         vectors.entry(name.clone()).or_insert_with(|| old_vector.clone());
+                    } else {
+                        self.keep_passages(name, old_text.as_deref(), old).await?;
                     }
                 }
                 match text {
                     _ if vectors.contains_key(name) => {}
                     Some(text) => {
-                        // The model receives a copy.
-                        text_memory.grow(2 * text.len())?;
+                        text_memory.grow(COPIES * text.len())?;
                         new_texts.push(NewText { position, key: key.clone(), text });
                     }
                     None => self.warn_without_text(name, embedding, key),
@@ -140,9 +147,11 @@ impl Derivation {
                 records[new.position].vectors.insert(name.clone(), vector);
             }
         }
-        let derived_bytes: usize = spec.embeddings.keys().map(|name| spec.vectors[name].bytes_max()).sum();
         for (bytes, Record { vectors, .. }) in encoded.iter_mut().zip(records) {
-            charge_pass(bytes.len() + derived_bytes).await;
+            charge_pass(
+                bytes.len() + size_of::<f32>() * vectors.values().map(Vector::value_count).sum::<usize>(),
+            )
+            .await;
             *bytes = record_to_encoded(&Record { vectors, ..decode(bytes)? }).into();
         }
         Ok(())
@@ -187,9 +196,13 @@ impl Derivation {
                 if !self.has_computed_vectors && (change.is_some() || is_affected(embedding, &patch.edit)) {
                     self.warn_if_ignored(name, patch.vectors.remove(name).as_ref(), record);
                 }
-                if patch.vectors.contains_key(name)
-                    || patch.unset_vectors.contains(name)
-                    || text == text_of(embedding, &record.payload).await
+                let old_text = text_of(embedding, &record.payload).await;
+                if text != old_text {
+                    self.keep_passages(name, old_text.as_deref(), record).await?;
+                    // A further patch of the record must not pair the new text with the old vector.
+                    record.vectors.remove(name);
+                }
+                if patch.vectors.contains_key(name) || patch.unset_vectors.contains(name) || text == old_text
                 {
                     continue;
                 }
@@ -219,6 +232,12 @@ impl Derivation {
         Ok(())
     }
 
+    async fn keep_passages(&mut self, name: &str, text: Option<&str>, stored: &Record) -> Result<(), Status> {
+        let Some((text, vector)) = text.zip(stored.vectors.get(name)) else { return Ok(()) };
+        charge_pass(text.len() + vector.value_count()).await;
+        self.former.entry(name.to_owned()).or_default().add_stored(text, vector, &mut self.memory)
+    }
+
     /// Returns the existing records with their text fields and their derived vectors.
     async fn read_stored(
         &mut self,
@@ -226,6 +245,8 @@ impl Derivation {
         keys: BTreeSet<Key>,
     ) -> Result<BTreeMap<Key, Record>, Status> {
         let spec = &context.placement.spec;
+        // A name can refer to another model than in an earlier attempt.
+        self.former.clear();
         let mut placement = context.placement.clone();
         let content = RecordContent { with_payload: true, with_vectors: true, fields: source_fields(spec) };
         let mut stored = BTreeMap::new();
@@ -241,7 +262,10 @@ impl Derivation {
                 charge_pass(bytes.len()).await;
                 let mut record = decode(&bytes)?;
                 self.memory.grow(payload_bytes(&record.payload).saturating_sub(bytes.len()))?;
-                record.vectors.retain(|name, _| spec.embeddings.contains_key(name));
+                record.vectors.retain(|name, _| {
+                    spec.embeddings.contains_key(name)
+                        && spec.column_name(name) == placement.spec.column_name(name)
+                });
                 stored.insert(record.key.clone(), record);
             }
         }
@@ -283,28 +307,21 @@ impl Derivation {
         new_texts: &[NewText],
     ) -> Result<Vec<Vector>, Status> {
         let spec = &context.placement.spec;
-        self.memory.grow(COPIES * new_texts.len() * spec.vectors[name].bytes_max())?;
-        let mut distinct: BTreeMap<&String, &Key> = BTreeMap::new();
-        for new in new_texts {
-            charge_pass(new.text.len()).await;
-            distinct.entry(&new.text).or_insert(&new.key);
-        }
-        let texts = embedding::copy_texts(distinct.keys().copied());
-        let keys: Vec<&Key> = distinct.values().copied().collect();
-        let outputs = embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline)
+        let request = VectorRequest::of_write(context, name);
+        let texts: Vec<&str> = new_texts.iter().map(|new| new.text.as_str()).collect();
+        let mut cache = self.former.remove(name).unwrap_or_default();
+        let outputs = cache
+            .embed(request, &texts, &mut self.memory)
             .await?
-            .into_outputs(|position| format!("record `{}`", keys[position]))
+            .into_outputs(|position| format!("record `{}`", new_texts[position].key))
             .map_err(embedding::model_status)?;
-        let outputs: BTreeMap<_, _> = distinct.into_keys().zip(outputs).collect();
         let model = &spec.embeddings[name].model;
         let mut vectors = Vec::with_capacity(new_texts.len());
-        for new in new_texts {
-            let output = &outputs[&new.text];
-            charge_pass(new.text.len() + output.value.len()).await;
+        for (new, output) in new_texts.iter().zip(outputs) {
             if output.is_truncated {
                 self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
             }
-            vectors.push(Vector::Dense(output.value.clone()));
+            vectors.push(output.value);
         }
         Ok(vectors)
     }
@@ -405,6 +422,7 @@ fn is_affected(embedding: &Embedding, edit: &PayloadEdit) -> bool {
 
 /// Tolerates the rounding of JSON, and the normalization of the Qdrant API.
 fn has_same_direction(a: &Vector, b: &Vector) -> bool {
+    let [a, b] = [a, b].map(|vector| vector.clone().pooled());
     let Some((a, b)) = a.dense().zip(b.dense()) else { return false };
     meter::charge(3 * a.len());
     let product: f64 = a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum();

@@ -7,6 +7,7 @@
 //! Each derived vector has a [`VectorFill`], which sleeps until one of its partitions changes.
 
 mod host;
+mod switch;
 mod target;
 mod throttle;
 mod vector_fill;
@@ -24,6 +25,7 @@ use tokio::time::MissedTickBehavior;
 
 pub use self::host::{FillHost, FillReplica, PendingTexts, RecordVersions};
 use self::host::{LazyRouter, LedPartition};
+pub(crate) use self::switch::status_with_refusals;
 use self::target::FillTarget;
 use self::throttle::FillThrottle;
 use self::vector_fill::VectorFill;

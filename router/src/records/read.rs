@@ -87,7 +87,7 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
             let keys = keys.iter().copied().map(key_to_wire).collect();
             let RecordContent { with_payload, with_vectors, fields } = content.clone();
             let message =
-                shard::GetRequest { target: None, keys, with_payload, with_vectors, view: 0, fields };
+                shard::GetRequest { keys, with_payload, with_vectors, fields, ..Default::default() };
             shard.get(call, message)
         })
     });

@@ -68,6 +68,8 @@ const PART_BYTES: usize = 1 << 20;
 const PART_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of records that a model must embed within the default deadline.
 const EMBEDDED_RECORDS_MAX: usize = 128;
+/// Their maximum size, unless there is only one.
+const EMBEDDED_BYTES_MAX: usize = 128 << 10;
 /// Maximum pause between two messages of the client.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// A pause between two parts after which a partition can have cancelled the replacement.
@@ -332,7 +334,7 @@ impl Replacement {
             }
             received.hash.add(&records[n..=n]).map_err(invalid)?;
             let is_match = condition.matches_record(&record.key, &record.payload, &|column| {
-                record.vectors.contains_key(flotilla_model::schema::VectorSlot::vector_name(column))
+                record.vectors.keys().any(|name| spec.column_name(name) == column)
             });
             if !is_match {
                 let reason = format!(
@@ -365,8 +367,11 @@ impl Replacement {
         let warnings = std::mem::take(&mut received.derivation_warnings);
         let mut derivation = Derivation { warnings, ..Derivation::default() };
         let mut next_part_at = Instant::now() + PART_INTERVAL;
-        for records in records.chunks_mut(EMBEDDED_RECORDS_MAX) {
+        let longest = records.iter().map(Bytes::len).fold(1, usize::max);
+        for records in records.chunks_mut((EMBEDDED_BYTES_MAX / longest).clamp(1, EMBEDDED_RECORDS_MAX)) {
             let deadline = router.admission.within(None);
+            // A single text can need more time than a step has.
+            derivation.embed_until = (records[0].len() > EMBEDDED_BYTES_MAX).then(|| deadline.at());
             let options = &ReadOptions::default();
             let context = ReadContext { router, placement: &self.placement, options, deadline };
             deadline.enforce(derivation.add_to_records(context, records)).await?;

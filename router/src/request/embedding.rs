@@ -132,21 +132,7 @@ pub(crate) async fn embed(
         return Ok(Outcome::default());
     }
     let model = &embedding.model;
-    // The collection has chosen the model, so the request is not at fault.
-    router.models.check_name(model).map_err(|error| Status::failed_precondition(error.to_string()))?;
-    let present = call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
-    let recorded = ModelDescription {
-        identity: embedding.identity.clone(),
-        dims: vector.dims,
-        pooling: embedding.pooling.clone(),
-        tokens_max: embedding.max_tokens,
-        ..ModelDescription::default()
-    };
-    if let Some(difference) = difference(&recorded, &present) {
-        return Err(Status::failed_precondition(format!(
-            "model `{model}` has changed since vector `{name}` was created: it {difference}; configure the former model, or replace the vector"
-        )));
-    }
+    check_model(router, spec, name, deadline).await?;
     let prefix =
         if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
     let prefix = prefix.as_deref().unwrap_or_default();
@@ -157,6 +143,33 @@ pub(crate) async fn embed(
         checked.map_err(|error| Status::failed_precondition(format!("model `{model}`: {error}")))?;
     }
     Ok(outcome)
+}
+
+/// Loads the model of an existing derived vector, and rejects it if it has changed.
+pub(crate) async fn check_model(
+    router: &Router,
+    spec: &CollectionSpec,
+    name: &str,
+    deadline: Deadline,
+) -> Result<(), Status> {
+    let embedding = &spec.embeddings[name];
+    let model = &embedding.model;
+    // The collection has chosen the model, so the request is not at fault.
+    router.models.check_name(model).map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let present = call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
+    let recorded = ModelDescription {
+        identity: embedding.identity.clone(),
+        dims: spec.vectors[name].dims,
+        pooling: embedding.pooling.clone(),
+        tokens_max: embedding.max_tokens,
+        ..ModelDescription::default()
+    };
+    if let Some(difference) = difference(&recorded, &present) {
+        return Err(Status::failed_precondition(format!(
+            "model `{model}` has changed since vector `{name}` was created: it {difference}; configure the former model, or replace the vector"
+        )));
+    }
+    Ok(())
 }
 
 /// Completes the new derived vectors with the properties of their models. `location` is the name of the
@@ -195,6 +208,9 @@ pub(crate) async fn record_models(
         embedding.query_prefix.get_or_insert(present.query_prefix);
         embedding.passage_prefix.get_or_insert(present.passage_prefix);
         embedding.filling = false;
+        if params.kind == 0 {
+            params.set_kind(v1::VectorKind::Passages);
+        }
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ impl Collections for PublicApi {
     async fn get(&self, request: Request<v1::GetCollectionRequest>) -> Reply<v1::GetCollectionResponse> {
         let response =
             self.0.run(Operation::system("get_collection"), request, |_, message, deadline| async move {
-                crate::admin::status::collection_status(&self.0, &message.name, deadline).await
+                crate::records::fill::status_with_refusals(&self.0, &message.name, deadline).await
             });
         response.await
     }

@@ -138,7 +138,7 @@ async fn embed(
     let EmbedRequest { collection, vector_name, model, texts, is_query } = request;
     let placement = router.placement.pinned(&collection, deadline).await?;
     let (name, vector) = placement.spec.vector(&vector_name).map_err(invalid)?;
-    if !matches!(vector.form, VectorForm::Dense(Datatype::F32 | Datatype::F16)) {
+    if !matches!(vector.form.of_query(), VectorForm::Dense(Datatype::F32 | Datatype::F16)) {
         return Err(wrong_model(format!("vector `{name}` is not a dense vector of floats")));
     }
     if is_query {

@@ -4,7 +4,7 @@ use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
 
 pub(super) fn format_dims(vector: &VectorSpec) -> String {
     match vector.form {
-        VectorForm::Dense(_) => vector.dims.to_string(),
+        VectorForm::Dense(_) | VectorForm::Passages(_) => vector.dims.to_string(),
         VectorForm::Sparse => VectorForm::Sparse.name().to_owned(),
         VectorForm::Multi(_) => format!("{}/multi", vector.dims),
     }
@@ -14,6 +14,7 @@ pub(super) fn format_vector(vector: &VectorSpec) -> String {
     let values = match vector.form {
         VectorForm::Dense(datatype) => format!("{} dims of {datatype}", vector.dims),
         VectorForm::Sparse => return "sparse, dot, inverted index".to_owned(),
+        VectorForm::Passages(datatype) => format!("passages of {} dims of {datatype}", vector.dims),
         VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {datatype}", vector.dims),
     };
     let distance = vector.distance;

@@ -162,6 +162,10 @@ impl VectorSettings {
     fn of(&self, vector: &Vector) -> VectorSpec {
         match vector {
             Vector::Dense(values) => self.dense(values.len()),
+            Vector::Passages(passages) => self.spec(
+                passages.first().map_or(0, |passage| passage.values.len()),
+                VectorForm::Passages(self.datatype),
+            ),
             Vector::Sparse(_) => self.spec(0, VectorForm::Sparse),
             Vector::Multi(vectors) => {
                 self.spec(vectors.first().map_or(0, Vec::len), VectorForm::Multi(self.datatype))

@@ -36,6 +36,7 @@ impl VectorEncoding {
             Vector::Multi(vectors) => {
                 vectors.iter().map(|values| self.components(values)).try_collect().map(Vector::Multi)
             }
+            Vector::Passages(_) => Err("passages contain no bytes; remove --vector-encoding".to_owned()),
             Vector::Sparse(_) => {
                 Err("a sparse vector contains no bytes; remove --vector-encoding".to_owned())
             }

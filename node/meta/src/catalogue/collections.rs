@@ -10,7 +10,7 @@ use flotilla_model::limits::{
 use flotilla_model::placement::{CollectionPlacement, Partition, initial_slots};
 use flotilla_model::record::Key;
 use flotilla_model::schema::{
-    CollectionChange, CollectionSpec, Embedding, Strategy, VectorSlot, annotation_bytes, check_max,
+    CollectionChange, CollectionSpec, Embedding, Strategy, annotation_bytes, check_max,
 };
 use flotilla_model::tenant::Tenancy;
 
@@ -149,17 +149,17 @@ impl Catalogue {
         Ok(Outcome::Placement(placement.clone()))
     }
 
-    /// Open replacements continue, because the schema of their records stays the same.
+    /// Open replacements continue unless the vector is renamed, which changes the schema of their records.
     pub(super) fn complete_fill(&mut self, id: CollectionId, column: &str) -> Outcome {
         let epoch = self.next_epoch();
-        let name = VectorSlot::vector_name(column);
-        if let Some(placement) = self.map.collections.iter_mut().find(|collection| collection.id == id)
-            && placement.spec.column_name(name) == column
-            && let Some(embedding) =
-                placement.spec.embeddings.get_mut(name).filter(|embedding| embedding.is_filling)
-        {
-            embedding.is_filling = false;
-            placement.epoch = epoch;
+        if let Some(placement) = self.map.collections.iter_mut().find(|collection| collection.id == id) {
+            let vectors = placement.spec.vectors.len();
+            if placement.spec.complete_fill(column) {
+                placement.epoch = epoch;
+            }
+            if placement.spec.vectors.len() != vectors {
+                placement.replacements.open.clear();
+            }
         }
         Outcome::Epoch(epoch)
     }

@@ -29,9 +29,10 @@ impl RecordCondition {
         vector_slots: Vec<VectorSlot>,
     ) -> Result<RecordCondition, Rejection> {
         let lenient_fields = fields.keys().cloned().collect();
-        let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
-        let vectors: BTreeMap<_, _> =
-            present.map(|slot| (VectorSlot::vector_name(&slot.column).to_owned(), slot.spec)).collect();
+        let slots = vector_slots.iter().enumerate();
+        let vectors: BTreeMap<_, _> = slots
+            .filter_map(|(ordinal, slot)| Some((VectorSlot::name(&vector_slots, ordinal)?, slot.spec)))
+            .collect();
         let fields = fields.clone();
         let spec =
             CollectionSpec { vectors, vector_slots, fields, lenient_fields, ..CollectionSpec::default() };

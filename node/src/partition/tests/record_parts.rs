@@ -51,9 +51,14 @@ fn selections() -> [RecordParts; 4] {
     };
     [
         RecordParts::default(),
-        RecordParts { payload: true, vectors: true, fields: None },
-        RecordParts { payload: true, vectors: false, fields: fields(&["name", "note", "none"]) },
-        RecordParts { payload: true, vectors: false, fields: fields(&["disks.size", "on"]) },
+        RecordParts { scored: None, payload: true, vectors: true, fields: None },
+        RecordParts {
+            scored: None,
+            payload: true,
+            vectors: false,
+            fields: fields(&["name", "note", "none"]),
+        },
+        RecordParts { scored: None, payload: true, vectors: false, fields: fields(&["disks.size", "on"]) },
     ]
 }
 

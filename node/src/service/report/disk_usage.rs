@@ -59,7 +59,7 @@ impl DiskPurpose {
                 [_segment, "payload", "rows"] => DiskPurpose::Records,
                 [_segment, "payload", ..] => DiskPurpose::FieldIndexes,
                 [_segment, file, ..] => match file.split('.').next() {
-                    Some("vectors" | "ends" | "rows" | "norms" | "sums") => DiskPurpose::Vectors,
+                    Some("vectors" | "ends" | "spans" | "rows" | "norms" | "sums") => DiskPurpose::Vectors,
                     Some("graph" | "inverted") => DiskPurpose::VectorIndexes,
                     _ => DiskPurpose::Records,
                 },

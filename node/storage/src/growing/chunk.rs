@@ -39,6 +39,7 @@ struct ColumnData {
     data: Vec<f32>,
     /// End of each slot in `data`, in rows of the column. Used only for vectors that contain lists.
     ends: Vec<u32>,
+    spans: Vec<u32>,
     /// The row of each slot.
     map: Vec<u32>,
     norms: Vec<f32>,
@@ -64,7 +65,9 @@ impl Chunk {
             for vector in &row.vectors {
                 let column = &mut columns[usize::from(vector.ordinal)];
                 let shape = &shapes[usize::from(vector.ordinal)];
-                column.data.extend_from_slice(&vector.values);
+                let (values, spans) = vectors::split_spans(&shape.spec, &vector.values);
+                column.data.extend_from_slice(values);
+                column.spans.extend_from_slice(spans);
                 if vectors::is_list(&shape.spec) {
                     column.ends.push(u32::try_from(column.data.len() / shape.words()).unwrap_or(u32::MAX));
                 }
@@ -195,6 +198,7 @@ impl Chunk {
         Some(VectorColumn {
             rows: Rows::new(&values.data, shape.words()).ok()?,
             ends: vectors::is_list(&shape.spec).then_some(values.ends.as_slice()),
+            spans: &values.spans,
             shape,
             distance: shape.distance(),
             slot_rows: (values.map.len() < self.rows()).then_some(values.map.as_slice()),
@@ -228,6 +232,7 @@ impl ColumnData {
         let before = left.ends.last().copied().unwrap_or(0);
         ColumnData {
             ends: left.ends.iter().copied().chain(right.ends.iter().map(|end| end + before)).collect(),
+            spans: [left.spans.as_slice(), &right.spans].concat(),
             data: [left.data.as_slice(), &right.data].concat(),
             map: left.map.iter().copied().chain(right.map.iter().map(|row| row + shift)).collect(),
             norms: [left.norms.as_slice(), &right.norms].concat(),

@@ -35,6 +35,7 @@ pub(super) struct MappedColumn {
     map: Option<SegmentFile>,
     norms: Option<SegmentFile>,
     ends: Option<SegmentFile>,
+    spans: Option<SegmentFile>,
     sums: SegmentFile,
     pub inverted: Option<InvertedIndex>,
     /// The slots with an empty sparse vector, ascending.
@@ -54,6 +55,7 @@ impl MappedColumn {
             map: column.has_map.then(|| table(header::rows_name(ordinal))).transpose()?,
             norms: column.has_norms.then(|| table(header::norms_name(ordinal))).transpose()?,
             ends: vectors::is_list(&shape.spec).then(|| table(header::ends_name(ordinal))).transpose()?,
+            spans: shape.spec.form.has_passages().then(|| table(header::spans_name(ordinal))).transpose()?,
             sums: table(header::sums_name(ordinal))?,
             inverted: is_sparse.then(|| open_inverted(dir, header, ordinal)).transpose()?,
             empty_slots: Vec::new(),
@@ -74,7 +76,9 @@ impl MappedColumn {
     /// Whether the values and all tables contain `count` slots, and no list spans two parts.
     fn has_slots(&self, count: usize) -> bool {
         let tables = [self.map.as_ref(), self.norms.as_ref(), self.ends.as_ref(), Some(&self.sums)];
-        if tables.into_iter().flatten().any(|table| table.len() != count * 4) {
+        if tables.into_iter().flatten().any(|table| table.len() != count * 4)
+            || self.spans.as_ref().is_some_and(|spans| spans.len() != self.values.rows().len() * 8)
+        {
             return false;
         }
         let Some(ends) = &self.ends else { return self.values.rows().len() == count };
@@ -89,6 +93,7 @@ impl MappedColumn {
         VectorColumn {
             rows: self.values.rows(),
             ends: self.ends.as_ref().and_then(|ends| cast(ends)),
+            spans: self.spans.as_ref().and_then(|spans| cast(spans)).unwrap_or_default(),
             shape,
             distance: shape.distance(),
             slot_rows: self.map.as_ref().and_then(|map| cast(map)),
@@ -122,6 +127,7 @@ impl MappedColumn {
             (header::rows_name(ordinal), self.map.as_ref()),
             (header::norms_name(ordinal), self.norms.as_ref()),
             (header::ends_name(ordinal), self.ends.as_ref()),
+            (header::spans_name(ordinal), self.spans.as_ref()),
             (header::sums_name(ordinal), Some(&self.sums)),
         ];
         for (name, table) in tables {

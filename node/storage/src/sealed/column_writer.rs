@@ -14,7 +14,9 @@ use flotilla_model::schema::VectorForm;
 use super::SealedSegment;
 use super::draft_options::DraftOptions;
 use super::file::{FileEntry, FileWriter};
-use super::header::{ColumnHeader, ends_name, inverted_name, norms_name, part_name, rows_name, sums_name};
+use super::header::{
+    ColumnHeader, ends_name, inverted_name, norms_name, part_name, rows_name, spans_name, sums_name,
+};
 use super::parts::{MappedPart, VectorParts};
 use crate::column::{VectorColumn, slot_checksum};
 use crate::growing::ChunkList;
@@ -41,6 +43,7 @@ pub(super) struct ColumnWriter<'a> {
     norms: Vec<f32>,
     sums: Vec<u32>,
     ends: Vec<u32>,
+    spans: Vec<u32>,
 }
 
 impl<'a> ColumnWriter<'a> {
@@ -55,6 +58,7 @@ impl<'a> ColumnWriter<'a> {
             norms: Vec::new(),
             sums: Vec::new(),
             ends: Vec::new(),
+            spans: Vec::new(),
         }
     }
 
@@ -113,6 +117,7 @@ impl<'a> ColumnWriter<'a> {
         self.map.push(new_row);
         self.norms.push(source.norm(slot));
         self.sums.push(checksum);
+        self.spans.extend_from_slice(source.spans_of(slot));
         if source.ends.is_some() {
             let members = (source.word_range(slot).len() / source.rows.dims()) as u32;
             self.ends.push(self.ends.last().map_or(members, |end| end.saturating_add(members)));
@@ -171,6 +176,9 @@ impl<'a> ColumnWriter<'a> {
         if vectors::is_list(&self.shape.spec) {
             assert_eq!(self.ends.len(), self.map.len(), "each slot has the end of its list");
             files.push(self.write_file(&ends_name(self.ordinal), &self.ends)?);
+        }
+        if self.shape.spec.form.has_passages() {
+            files.push(self.write_file(&spans_name(self.ordinal), &self.spans)?);
         }
         if self.shape.spec.form == VectorForm::Sparse {
             files.push(self.write_inverted()?);

@@ -89,11 +89,18 @@ impl SealedSegment {
 
     /// Returns the ordinals of vectors that need a graph (those with at least `rows_min` rows) but have none.
     pub(super) fn missing_graphs(&self, rows_min: u32) -> impl Iterator<Item = usize> + '_ {
+        self.wanted_graphs(rows_min).filter(|ordinal| self.graphs[*ordinal].is_none())
+    }
+
+    /// Like [`SealedSegment::missing_graphs`], with the existing ones. Each passage counts as a row.
+    pub(super) fn wanted_graphs(&self, rows_min: u32) -> impl Iterator<Item = usize> + '_ {
         let header = &self.files.header;
         (0..header.shapes.len()).filter(move |ordinal| {
             header.shapes[*ordinal].has_index()
-                && header.columns[*ordinal].count >= rows_min
-                && self.graphs[*ordinal].is_none()
+                && (header.columns[*ordinal].count >= rows_min
+                    || self
+                        .column(*ordinal)
+                        .is_some_and(|column| column.spans.len() / 2 >= rows_min as usize))
         })
     }
 

@@ -43,6 +43,11 @@ pub(super) fn sums_name(ordinal: usize) -> String {
     format!("sums.{ordinal}")
 }
 
+/// Name of the file with the start and the end of each passage in its text.
+pub(super) fn spans_name(ordinal: usize) -> String {
+    format!("spans.{ordinal}")
+}
+
 /// Name of the file with the end of each of a vector's lists.
 pub(super) fn ends_name(ordinal: usize) -> String {
     format!("ends.{ordinal}")

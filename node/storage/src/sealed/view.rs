@@ -30,6 +30,8 @@ use crate::{
 const RERANK_FACTOR: usize = 8;
 const RERANK_FACTOR_OF_EF: usize = 2;
 const MEMBER_CLUSTERS_EF_MAX: usize = 100;
+/// A scan finds more passages than this faster than a graph.
+const GRAPH_PASSAGES_MAX: usize = 1_000;
 
 /// A sealed segment as a view sees it. All its row versions are older than the view.
 #[derive(Debug)]
@@ -115,28 +117,31 @@ impl SealedView {
         request: &NearestQuery<'_>,
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
-        if let Some(lists) = column.lists() {
+        if let Some(lists) = column.lists().filter(|_| !column.shape.spec.form.has_passages()) {
             let (Method::Graph { ef } | Method::Clusters { ef }) = request.method else { return None };
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
-        let NearestQuery { limit, rerank_count, .. } = *request;
+        if request.method == Method::Exact {
+            return None;
+        }
         let accepted = self.accepted_in(*column, request.rows);
         let query = accepted.query(request.query, request.distance_max);
-        let mut found = match request.method {
-            Method::Exact => return None,
-            Method::Graph { ef: width } | Method::Clusters { ef: width } => {
-                graph.search(&query, limit, Effort { width, rerank_count }, stats)
-            }
-            Method::Codes => {
-                let matching = request.rows.filter(|rows| self.packs_codes(request.vector, rows));
-                match matching.and_then(|rows| rows.packed(ordinal, |rows| graph.pack(rows))) {
-                    Some(packed) => graph.scan_packed(&query, packed, limit, rerank_count, stats)?,
-                    None => graph.scan_codes(&query, limit, rerank_count, stats)?,
+        column.nearest_rows(request.limit, 0, |count| {
+            let rerank_count = request.rerank_count_for(count);
+            let width = match request.method {
+                Method::Graph { ef } if count == request.limit => ef,
+                Method::Graph { ef } if count <= GRAPH_PASSAGES_MAX => ef.saturating_add(2 * count),
+                Method::Clusters { ef } => ef,
+                _ => {
+                    let matching = request.rows.filter(|rows| self.packs_codes(request.vector, rows));
+                    return match matching.and_then(|rows| rows.packed(ordinal, |rows| graph.pack(rows))) {
+                        Some(packed) => graph.scan_packed(&query, packed, count, rerank_count, stats),
+                        None => graph.scan_codes(&query, count, rerank_count, stats),
+                    };
                 }
-            }
-        };
-        accepted.convert_to_rows(&mut found);
-        Some(found)
+            };
+            Some(graph.search(&query, count, Effort { width, rerank_count }, stats))
+        })
     }
 
     fn accepted_in<'a>(
@@ -144,13 +149,21 @@ impl SealedView {
         column: VectorColumn<'a>,
         rows: Option<&'a FilterMatches>,
     ) -> AcceptedVectors<'a> {
-        let slots = column.slot_rows.map(|map| self.visibility(rows.map(|rows| &**rows)).slots(map));
-        let rows = match rows {
+        let filter = match rows {
             Some(rows) => RowFilter::Bits(rows),
             None if self.live == self.sealed.rows() => RowFilter::All,
             None => RowFilter::Live { deleted_at: &self.sealed.deleted_at, at: self.at },
         };
-        AcceptedVectors { column, rows, slots }
+        let values = match rows {
+            _ if column.is_aligned() => None,
+            Some(rows) => Some(column.values_of(rows)),
+            None => self.dead().map(|dead| {
+                let mut live = Bitset::full(column.rows.len());
+                live.and_not(&column.values_of(dead));
+                live
+            }),
+        };
+        AcceptedVectors { column, rows: filter, values }
     }
 
     /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of
@@ -160,7 +173,7 @@ impl SealedView {
         let ordinal = self.ordinal(vector)?;
         let (_, graph) = self.sealed.graphs[ordinal].as_ref()?;
         let column = self.sealed.column(ordinal)?;
-        if column.ends.is_some() || column.slot_rows.is_some() || self.live != self.sealed.rows() {
+        if !column.is_aligned() || self.live != self.sealed.rows() {
             return None;
         }
         let searches = requests.iter().map(|request| match request.method {
@@ -189,32 +202,18 @@ impl SealedView {
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let Ok(query) = Rows::new(request.query, column.rows.dims()) else { return vec![] };
-        let visibility = self.visibility(request.rows.map(|rows| &**rows));
-        let members;
-        let row_filter = if request.rows.is_none() && self.live == self.sealed.rows() {
-            RowFilter::All
-        } else {
-            let slots = (0..lists.len() as u32).filter(|slot| visibility.accepts(column.row_of(*slot)));
-            let rows = slots.flat_map(|slot| {
-                let (start, end) = lists.bounds(slot);
-                meter::charge((end - start) as usize);
-                start..end
-            });
-            members = Bitset::with_rows(column.rows.len(), rows);
-            RowFilter::Bits(&members)
-        };
+        let accepted = self.accepted_in(*column, request.rows);
         // A search of clusters already grows with the number of rows that it returns.
         let width = if matches!(graph, AnyIndex::Clusters(_)) { ef.min(MEMBER_CLUSTERS_EF_MAX) } else { ef };
         // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search
         // found; and the last vector of the query that was added.
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
         for index in 0..query.len() as u32 {
-            let vector = query.row(index);
-            let query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
+            let query = accepted.query(query.row(index), f32::INFINITY);
             let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: width.into() }, stats);
             let Some(furthest) = neighbors.last().map(|neighbor| neighbor.distance) else { continue };
             for neighbor in neighbors {
-                let rows = graph.duplicates().rows(neighbor.row).filter(|row| row_filter.contains(*row));
+                let rows = graph.duplicates().rows(neighbor.row).filter(|row| query.filter.contains(*row));
                 for slot in rows.map(|row| lists.list_of(row)) {
                     meter::charge(50);
                     let (gain, last) = gains.entry(slot).or_insert((0.0, u32::MAX));
@@ -418,7 +417,7 @@ impl SegmentView for SealedView {
 
     fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
         let ordinal = self.ordinal(vector)?;
-        let column = self.sealed.column(ordinal).filter(|column| column.ends.is_none())?;
+        let column = self.sealed.column(ordinal).filter(|column| column.lists().is_none())?;
         let slot = &self.sealed.files.columns[ordinal].device_slot;
         Some(VectorBlock { rows: column.rows, distance: column.distance, slot })
     }
@@ -514,21 +513,27 @@ impl SegmentView for SealedView {
         vector: &str,
         rows: Option<&'a FilterMatches>,
     ) -> Option<AcceptedVectors<'a>> {
-        let column = self.sealed.column(self.ordinal(vector)?).filter(|column| column.ends.is_none())?;
-        Some(self.accepted_in(column, rows))
+        let column = self.sealed.column(self.ordinal(vector)?)?;
+        vectors::has_dense_queries(&column.shape.spec).then(|| self.accepted_in(column, rows))
+    }
+
+    fn passages_per_row(&self, vector: &str) -> usize {
+        let column = self.ordinal(vector).and_then(|ordinal| self.sealed.column(ordinal));
+        column.map_or(1, |column| column.passages_per_slot())
     }
 
     fn packs_codes(&self, vector: &str, rows: &FilterMatches) -> bool {
-        // Row numbers equal slot numbers only if each row has the vector.
         self.ordinal(vector).zip(self.index(vector)).is_some_and(|(ordinal, index)| {
-            index.len() == self.rows() as usize && rows.can_pack(ordinal, index.packed_row_bytes())
+            self.sealed.column(ordinal).is_some_and(|column| column.is_aligned())
+                && rows.can_pack(ordinal, index.packed_row_bytes())
         })
     }
 
     fn has_codes(&self, vector: &str) -> bool {
         // With several vectors per record, the graph's codes do not represent whole records.
         let shapes = &self.sealed.files.header.shapes;
-        let ordinal = ordinal(shapes, vector).filter(|index| !vectors::is_list(&shapes[*index].spec));
+        let ordinal =
+            ordinal(shapes, vector).filter(|index| vectors::has_dense_queries(&shapes[*index].spec));
         ordinal.is_some_and(|ordinal| match &self.sealed.graphs[ordinal] {
             Some((_, graph)) => graph.has_codes(),
             None => self.sealed.column(ordinal).is_some_and(|column| column.has_codes()),

@@ -181,7 +181,7 @@ pub fn average(spec: &VectorSpec, positive: &[Vector], negative: &[Vector]) -> R
     let vector = match spec.form {
         VectorForm::Sparse => sparse_mean(positive, negative),
         VectorForm::Multi(_) => joined_members(positive, negative),
-        VectorForm::Dense(_) => {
+        VectorForm::Dense(_) | VectorForm::Passages(_) => {
             let is_cosine = spec.distance == Distance::Cosine;
             let mean = dense_mean(positive, negative, is_cosine);
             let has_direction = positive.iter().chain(negative).any(|vector| !spec.lacks_direction(vector));

@@ -22,6 +22,16 @@ pub struct Fusion {
     /// Whether the limits of the inputs only apply to the first hits. Later pages and groups then merge
     /// longer lists.
     pub can_grow: bool,
+    /// Whether [`long_text_weight`] replaces the weight of each full-text search.
+    pub adapts_to_length: bool,
+}
+
+/// Returns the weight of words beside passages, for records with this mean number of words. BM25 of a long
+/// text also adds up words that are far apart. `benches/scripts/long_documents.py` measures the effect.
+pub fn long_text_weight(words: f64) -> f64 {
+    const FULL_WEIGHT_WORDS: f64 = 400.0;
+    const WEIGHT_MIN: f64 = 0.3;
+    (FULL_WEIGHT_WORDS / words.max(FULL_WEIGHT_WORDS)).sqrt().max(WEIGHT_MIN)
 }
 
 /// The contribution of a hit.

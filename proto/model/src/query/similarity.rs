@@ -38,6 +38,9 @@ pub fn normalize(distance: Distance, vector: &mut Vector) {
         _ if distance != Distance::Cosine => {}
         Vector::Dense(values) => scale_to_unit_length(values),
         Vector::Multi(members) => members.iter_mut().for_each(|values| scale_to_unit_length(values)),
+        Vector::Passages(passages) => {
+            passages.iter_mut().for_each(|passage| scale_to_unit_length(&mut passage.values))
+        }
         Vector::Sparse(_) => {}
     }
 }
@@ -47,6 +50,12 @@ fn scale_to_unit_length(values: &mut [f32]) {
     if length > 0.0 {
         values.iter_mut().for_each(|value| *value /= length);
     }
+}
+
+/// Returns the score of two dense vectors, which are [normalized](normalize).
+pub fn dense_score(distance: Distance, a: &[f32], b: &[f32]) -> f32 {
+    let similarity = dense_similarity(distance, a, b);
+    if distance == Distance::Euclidean { -(-similarity).sqrt() } else { similarity }
 }
 
 fn dense_similarity(distance: Distance, a: &[f32], b: &[f32]) -> f32 {

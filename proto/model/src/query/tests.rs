@@ -26,7 +26,9 @@ fn rounded(hits: Vec<Candidate>) -> Vec<(u64, f64)> {
 }
 
 fn fused(method: FusionMethod, weights: &[f64], lists: Vec<RankedList>) -> Vec<(u64, f64)> {
-    rounded(Fusion { method, weights: weights.to_vec(), can_grow: false }.fuse(lists))
+    rounded(
+        Fusion { method, weights: weights.to_vec(), can_grow: false, adapts_to_length: false }.fuse(lists),
+    )
 }
 
 fn keys(hits: &[(u64, f64)]) -> Vec<u64> {
@@ -132,7 +134,7 @@ proptest! {
     #[test]
     fn rank_fusion_matches_reference(first in shuffled_keys(), second in shuffled_keys()) {
         let lists = [&first, &second].map(|keys| list(&keys.iter().map(|key| (*key, 0.0)).collect::<Vec<_>>()));
-        let fusion = Fusion { method: FusionMethod::Rank(60), weights: vec![1.0; 2], can_grow: false };
+        let fusion = Fusion { method: FusionMethod::Rank(60), weights: vec![1.0; 2], can_grow: false, adapts_to_length: false };
         let found = (0..30).filter(|key| first.contains(key) || second.contains(key));
         let mut expected: Vec<_> = found.map(|key| hit(key, rank_share(&first, key) + rank_share(&second, key))).collect();
         expected.sort_by(|a, b| b.score.total_cmp(&a.score));

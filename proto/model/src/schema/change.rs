@@ -3,6 +3,9 @@
 //! Log entries and segments identify a vector by an ordinal, which must never change its meaning. The initial
 //! vectors have the ordinals of their sorted names. Each added vector gets the next ordinal, and a dropped
 //! vector keeps its own ([`VectorSlot`]).
+//!
+//! A change of the model adds a second slot for the same name. Its vector is called `NAME.next` as long as
+//! the first one exists. So dropping the first slot renames the vector, and no segment changes.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,7 @@ use crate::limits::VECTOR_SLOTS_MAX;
 
 /// Separates the name of an added vector from its ordinal, in its column name. Names cannot contain it.
 const ORDINAL_SEPARATOR: char = '#';
+const NEXT_SUFFIX: &str = ".next";
 
 /// A vector that a collection has or had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,14 +31,26 @@ pub struct VectorSlot {
 }
 
 impl VectorSlot {
-    /// Returns the name of the vector with this column name.
-    pub fn vector_name(column: &str) -> &str {
-        column.split_once(ORDINAL_SEPARATOR).map_or(column, |(name, _)| name)
+    /// Whether the vector has this name, or receives it when a change of the model completes.
+    fn is_for(&self, name: &str) -> bool {
+        !self.is_dropped && self.final_name() == name
     }
 
-    fn stores(&self, name: &str) -> bool {
-        !self.is_dropped && VectorSlot::vector_name(&self.column) == name
+    fn final_name(&self) -> &str {
+        self.column.split_once(ORDINAL_SEPARATOR).map_or(&self.column, |(name, _)| name)
     }
+
+    /// Returns the present name of the vector with this ordinal; `None` if it was dropped.
+    pub fn name(slots: &[VectorSlot], ordinal: usize) -> Option<String> {
+        let name = slots.get(ordinal).filter(|slot| !slot.is_dropped)?.final_name();
+        let is_next = slots[..ordinal].iter().any(|slot| slot.is_for(name));
+        Some(if is_next { next_name(name) } else { name.to_owned() })
+    }
+}
+
+/// Returns the temporary name of the vector with the next model of the vector `name`.
+pub fn next_name(name: &str) -> String {
+    format!("{name}{NEXT_SUFFIX}")
 }
 
 /// A change of a collection. Removals apply first. All other settings remain.
@@ -65,13 +81,22 @@ pub struct CollectionChange {
     /// Annotations to set. An empty value removes the key. Serialization omits this field.
     #[serde(skip)]
     pub annotations: Annotations,
-    /// The definitions of the derived vectors among `add_vectors`, by name. Serialization omits this field.
+    /// The definitions of the derived vectors among `add_vectors`, by name. A client can also name an
+    /// existing vector with [`Embedding::replaces`] set to that name, which changes its model. Serialization
+    /// omits this field.
     #[serde(skip)]
     pub embeddings: BTreeMap<String, Embedding>,
     /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the
     /// background. Serialization omits this field, and [`CollectionSpec::changed`] ignores it.
     #[serde(skip)]
     pub replication_factor: Option<u32>,
+}
+
+impl CollectionChange {
+    /// Like [`CollectionSpec::name_after_fill`], for an added vector.
+    pub fn name_after_fill(&self, name: &str) -> Option<&str> {
+        self.embeddings.get(name)?.replaces.as_deref().filter(|replaced| next_name(replaced) == name)
+    }
 }
 
 impl CollectionSpec {
@@ -98,13 +123,30 @@ impl CollectionSpec {
         if self.vector_slots.is_empty() {
             self.vectors.keys().position(|other| other == name)
         } else {
-            self.vector_slots.iter().position(|slot| slot.stores(name))
+            self.slots_for(name).next().or_else(|| self.slots_for(name.strip_suffix(NEXT_SUFFIX)?).nth(1))
         }
+    }
+
+    fn slots_for(&self, name: &str) -> impl Iterator<Item = usize> {
+        (0..self.vector_slots.len()).filter(move |ordinal| self.vector_slots[*ordinal].is_for(name))
+    }
+
+    /// Returns the name that the vector `name` receives when it is complete, if it is a change of a model.
+    pub fn name_after_fill<'a>(&self, name: &'a str) -> Option<&'a str> {
+        name.strip_suffix(NEXT_SUFFIX).filter(|name| self.slots_for(name).count() > 1)
+    }
+
+    /// Returns the name of the vector with this column name.
+    pub fn vector_of_column(&self, column: &str) -> Option<&String> {
+        self.vectors.keys().find(|name| self.column_name(name) == column)
     }
 
     /// Returns the name that segments use for the vector with this name.
     pub fn column_name<'a>(&'a self, name: &'a str) -> &'a str {
-        self.vector_slots.iter().find(|slot| slot.stores(name)).map_or(name, |slot| &slot.column)
+        if self.vector_slots.is_empty() {
+            return name;
+        }
+        self.vector_ordinal(name).map_or(name, |ordinal| &self.vector_slots[ordinal].column)
     }
 
     /// Checks that a vector without a name in a request may refer to the vector `name`.
@@ -196,8 +238,16 @@ impl CollectionSpec {
             return Ok(());
         }
         let mut slots = self.stored_vectors();
+        self.vector_slots.clone_from(&slots);
         for name in &change.drop_vectors {
-            let slot = slots.iter_mut().find(|slot| slot.stores(name));
+            let next = next_name(name);
+            if self.name_after_fill(&next).is_some() && !change.drop_vectors.contains(&next) {
+                let reason =
+                    format!("its model is being changed: wait for the switch, or also drop `{next}`");
+                return Err(Violation::new(format!("drop_vectors[{name}]"), reason));
+            }
+            let slot =
+                self.vector_ordinal(name).map(|ordinal| &mut slots[ordinal]).filter(|slot| !slot.is_dropped);
             slot.ok_or_else(|| self.missing_vector(format!("drop_vectors[{name}]")))?.is_dropped = true;
             self.vectors.remove(name);
             self.idf_vectors.remove(name);
@@ -213,7 +263,11 @@ impl CollectionSpec {
                     format!("a collection can have {VECTOR_SLOTS_MAX} vectors, including the dropped ones");
                 return Err(Violation::new(format!("add_vectors[{name}]"), reason));
             }
-            let column = format!("{name}{ORDINAL_SEPARATOR}{}", slots.len());
+            let final_name = change.name_after_fill(name).unwrap_or(name);
+            if final_name != name && !slots.iter().any(|slot| slot.is_for(final_name)) {
+                return Err(self.missing_vector(format!("add_vectors[{name}].embedding.replaces")));
+            }
+            let column = format!("{final_name}{ORDINAL_SEPARATOR}{}", slots.len());
             slots.push(VectorSlot { column, spec: *spec, is_dropped: false });
         }
         self.vector_slots = slots;

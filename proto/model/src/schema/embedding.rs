@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CollectionChange, CollectionSpec, Datatype, VectorForm, check_max, check_path};
+use super::{
+    AnnotationSubject, CollectionChange, CollectionSpec, Datatype, VectorForm, check_max, check_path,
+};
 use crate::Violation;
 use crate::limits::{EMBEDDED_FIELDS_MAX, EMBEDDING_SETTING_BYTES_MAX, VECTORS_MAX};
 use crate::record::{Payload, Value, visit_values};
@@ -141,6 +143,43 @@ impl CollectionSpec {
         Ok(())
     }
 
+    /// Ends the fill of the vector with this column name, and completes its change of the model. Returns
+    /// whether it was filling.
+    pub fn complete_fill(&mut self, column: &str) -> bool {
+        let Some(next) = self.vector_of_column(column).cloned() else { return false };
+        let Some(embedding) = self.embeddings.get_mut(&next).filter(|embedding| embedding.is_filling) else {
+            return false;
+        };
+        embedding.is_filling = false;
+        if let Some(name) = self.name_after_fill(&next)
+            && let Some(ordinal) = self.vector_ordinal(name)
+        {
+            self.vector_slots[ordinal].is_dropped = true;
+            self.rename(&next, name);
+        }
+        true
+    }
+
+    /// Replaces the settings of the vector `name` by those of `next`.
+    fn rename(&mut self, next: &str, name: &str) {
+        move_value(&mut self.vectors, next, name);
+        move_value(&mut self.target_recalls, next, name);
+        let former = move_value(&mut self.embeddings, next, name).unwrap_or_default();
+        for (other, embedding) in &mut self.embeddings {
+            if other == name {
+                embedding.replaces.clone_from(&former.replaces);
+            } else if embedding.replaces.as_deref() == Some(next) {
+                embedding.replaces = Some(name.to_owned());
+            }
+        }
+        self.annotations.retain(|key, _| AnnotationSubject::split(key).0 != AnnotationSubject::Vector(next));
+        let key = AnnotationSubject::Vector(name).key("former_model");
+        self.annotations.insert(key.clone(), former.model);
+        if self.check_annotations().is_err() {
+            self.annotations.remove(&key);
+        }
+    }
+
     /// The successors of the vector remain related, in the order of their creation.
     fn drop_embedding(&mut self, name: &str) {
         let Some(dropped) = self.embeddings.remove(name) else { return };
@@ -156,9 +195,16 @@ impl CollectionSpec {
     }
 
     pub(super) fn check_embeddings(&self) -> Result<(), Violation> {
+        let mut with_passages = self.vectors.iter().filter(|(_, vector)| vector.form.has_passages());
+        if let Some((name, _)) = with_passages.find(|(name, _)| !self.embeddings.contains_key(*name)) {
+            return Err(Violation::new(
+                format!("spec.vectors[{name}].kind"),
+                "passages require an embedding",
+            ));
+        }
         for (name, embedding) in &self.embeddings {
             let location = format!("spec.vectors[{name}].embedding");
-            let form = self.vectors.get(name).map(|vector| vector.form);
+            let form = self.vectors.get(name).map(|vector| vector.form.of_query());
             if !matches!(form, Some(VectorForm::Dense(Datatype::F32 | Datatype::F16))) {
                 return Err(Violation::new(location, "requires a dense vector of datatype f32 or f16"));
             }
@@ -184,6 +230,14 @@ impl CollectionSpec {
             embedding.fields.iter().try_for_each(|path| check_path(&location, path))?;
         }
         Ok(())
+    }
+}
+
+/// Returns the former value of `to`.
+fn move_value<T>(map: &mut BTreeMap<String, T>, from: &str, to: &str) -> Option<T> {
+    match map.remove(from) {
+        Some(value) => map.insert(to.to_owned(), value),
+        None => map.remove(to),
     }
 }
 
@@ -231,6 +285,30 @@ mod tests {
         assert_eq!(add(&spec, "z", "t").default_derived_vector(), Ok("x"));
         assert!(add(&spec, "z", "other").default_derived_vector().is_err());
         assert_eq!(add(&spec, "default", "other").default_derived_vector(), Ok("default"));
+    }
+
+    #[test]
+    fn next_vector_receives_the_name_when_it_is_complete() {
+        let mut spec = add(&empty(), "v", "t");
+        for (dims, column) in [(3, "v#1"), (4, "v#2")] {
+            let vector = VectorSpec { dims, ..spec.vectors["v"] };
+            let embedding = Embedding { replaces: Some("v".into()), ..spec.embeddings["v"].clone() };
+            let add_vectors = [("v.next".into(), vector)].into();
+            let embeddings = [("v.next".into(), embedding)].into();
+            spec = spec.changed(CollectionChange { add_vectors, embeddings, ..Default::default() }).unwrap();
+            assert_eq!((spec.column_name("v.next"), spec.default_derived_vector()), (column, Ok("v")));
+            for (names, is_valid) in [("v", false), ("v.next", true), ("v v.next", true)] {
+                let drop_vectors = names.split(' ').map(String::from).collect();
+                assert_eq!(
+                    spec.changed(CollectionChange { drop_vectors, ..Default::default() }).is_ok(),
+                    is_valid
+                );
+            }
+            assert!(spec.complete_fill(column) && !spec.complete_fill(column));
+            assert_eq!(spec.vectors, [("v".into(), vector)].into());
+            assert_eq!((spec.column_name("v"), spec.vector_ordinal("v.next")), (column, None));
+            spec.check().unwrap();
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use smart_default::SmartDefault;
 use super::{Distance, IndexKind, check_max};
 use crate::Violation;
 use crate::limits::*;
-use crate::record::Vector;
+use crate::record::{PassageVector, Vector};
 
 /// The storage type of a component. The names of files contain its displayed form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -62,13 +62,29 @@ pub enum VectorForm {
     /// sum, over the vectors of the query, of the similarity to the most similar vector of the record
     /// (MaxSim).
     Multi(Datatype),
+    /// One dense vector for each passage of a text, at most [`PASSAGES_MAX`]. A query is a dense vector, and
+    /// the nearest passage determines the distance.
+    Passages(Datatype),
 }
 
 impl VectorForm {
+    /// Returns the kind of a query for it.
+    #[must_use]
+    pub fn of_query(self) -> VectorForm {
+        if self.has_passages() { VectorForm::Dense(self.datatype()) } else { self }
+    }
+
+    /// Whether long texts are split.
+    pub fn has_passages(self) -> bool {
+        matches!(self, VectorForm::Passages(_))
+    }
+
     /// Returns the storage type of the components.
     pub fn datatype(self) -> Datatype {
         match self {
-            VectorForm::Dense(datatype) | VectorForm::Multi(datatype) => datatype,
+            VectorForm::Dense(datatype) | VectorForm::Multi(datatype) | VectorForm::Passages(datatype) => {
+                datatype
+            }
             VectorForm::Sparse => Datatype::F32,
         }
     }
@@ -78,7 +94,7 @@ impl VectorForm {
         match self {
             VectorForm::Sparse => Distance::Dot,
             VectorForm::Dense(Datatype::Bit) | VectorForm::Multi(Datatype::Bit) => Distance::Hamming,
-            VectorForm::Dense(_) | VectorForm::Multi(_) => Distance::Cosine,
+            VectorForm::Dense(_) | VectorForm::Multi(_) | VectorForm::Passages(_) => Distance::Cosine,
         }
     }
 
@@ -88,6 +104,7 @@ impl VectorForm {
             VectorForm::Dense(_) => "dense",
             VectorForm::Sparse => "sparse",
             VectorForm::Multi(_) => "multi",
+            VectorForm::Passages(_) => "passages",
         }
     }
 }
@@ -115,7 +132,7 @@ impl VectorSpec {
     /// distance based on dot products.
     pub fn has_codes(&self) -> bool {
         let is_product = matches!(self.distance, Distance::Cosine | Distance::Dot | Distance::Euclidean);
-        matches!(self.form, VectorForm::Dense(Datatype::F32) | VectorForm::Multi(Datatype::F32)) && is_product
+        self.form != VectorForm::Sparse && self.form.datatype() == Datatype::F32 && is_product
     }
 
     /// Whether a query can choose between the sum of distances and the root of the sum of their squares.
@@ -126,7 +143,9 @@ impl VectorSpec {
     /// Converts a distance of the index to the score that the API returns.
     pub fn score(&self, distance: f32) -> f32 {
         match self.form {
-            VectorForm::Dense(_) | VectorForm::Sparse => self.distance.score(distance),
+            VectorForm::Dense(_) | VectorForm::Sparse | VectorForm::Passages(_) => {
+                self.distance.score(distance)
+            }
             VectorForm::Multi(_) => -distance,
         }
     }
@@ -136,20 +155,31 @@ impl VectorSpec {
     pub fn max_distance(&self, score: f32) -> f32 {
         match self.form {
             VectorForm::Multi(_) => -score,
-            VectorForm::Dense(_) | VectorForm::Sparse => {
+            VectorForm::Dense(_) | VectorForm::Sparse | VectorForm::Passages(_) => {
                 self.distance.max_distance(score).unwrap_or(f32::NEG_INFINITY)
             }
         }
     }
 
-    /// Returns the approximate maximum size of a vector in a message, in bytes.
+    /// Returns the approximate maximum size of a vector in a message, in bytes. Only the passages of the
+    /// longest texts exceed it.
     pub fn bytes_max(&self) -> usize {
         let numbers = match self.form {
             VectorForm::Dense(_) => self.dims as usize,
             VectorForm::Sparse => SPARSE_PAIRS_MAX * 2,
-            VectorForm::Multi(_) => MULTI_VALUES_MAX,
+            VectorForm::Multi(_) | VectorForm::Passages(_) => MULTI_VALUES_MAX,
         };
         numbers * 4 + 64
+    }
+
+    /// Like [`VectorSpec::bytes_max`], for a query or for one passage.
+    pub fn query_bytes_max(&self) -> usize {
+        VectorSpec { form: self.form.of_query(), ..*self }.bytes_max()
+    }
+
+    /// Returns the maximum number of passages of a record.
+    pub fn passages_max(&self) -> usize {
+        PASSAGES_MAX.min(PASSAGE_VALUES_MAX / self.dims.max(1) as usize)
     }
 
     pub(super) fn check(&self, name: &str) -> Result<(), Violation> {
@@ -174,7 +204,7 @@ impl VectorSpec {
             return Err(Violation::new(spec_path(name, "distance"), description));
         }
         if let IndexKind::Lsh(lsh) = self.index {
-            if self.form != VectorForm::default() {
+            if self.form.of_query() != VectorForm::default() {
                 let description = "lsh needs dense vectors of datatype f32";
                 return Err(Violation::new(spec_path(name, "index"), description));
             }
@@ -197,6 +227,7 @@ impl VectorSpec {
             _ if self.distance != Distance::Cosine => false,
             Vector::Dense(values) => is_zero(values),
             Vector::Multi(members) => members.iter().all(|values| is_zero(values)),
+            Vector::Passages(passages) => passages.iter().any(|passage| is_zero(&passage.values)),
             Vector::Sparse(_) => false,
         }
     }
@@ -227,21 +258,42 @@ impl VectorSpec {
     /// Rejects a vector of a record that has another kind or exceeds a limit.
     pub fn check_stored_vector(&self, field: &str, vector: &Vector) -> Result<(), Violation> {
         match (self.form, vector) {
-            (VectorForm::Dense(_), Vector::Dense(values)) => self.check_values(field, values),
+            (VectorForm::Dense(_) | VectorForm::Passages(_), Vector::Dense(values)) => {
+                self.check_values(field, values)
+            }
+            (VectorForm::Passages(_), Vector::Passages(passages)) if !passages.is_empty() => {
+                self.check_passages(field, passages)
+            }
             (VectorForm::Sparse, Vector::Sparse(pairs)) => check_sparse(field, pairs),
             (VectorForm::Multi(_), Vector::Multi(vectors)) => self.check_multi(field, vectors),
             // An empty message does not show its kind.
             (form, vector) if vector.value_count() == 0 => match form {
-                VectorForm::Dense(_) => self.check_values(field, &[]),
+                VectorForm::Dense(_) | VectorForm::Passages(_) => self.check_values(field, &[]),
                 VectorForm::Sparse => Ok(()),
                 VectorForm::Multi(_) => self.check_multi(field, &[]),
             },
             (form, vector) => {
-                let form = form.name();
+                let form = form.of_query().name();
                 let actual = vector.form_name();
                 Err(Violation::new(field, format!("expected a {form} vector, got a {actual} one")))
             }
         }
+    }
+
+    fn check_passages(&self, field: &str, passages: &[PassageVector]) -> Result<(), Violation> {
+        check_max(field, "passages", self.passages_max(), passages.len())?;
+        let mut previous_end = 0;
+        for (index, PassageVector { span: [start, end], values }) in passages.iter().enumerate() {
+            flotilla_meter::charge(100 + values.len());
+            if *start < previous_end || end <= start {
+                let reason =
+                    format!("must ascend without overlap, got {start} to {end} after {previous_end}");
+                return Err(Violation::new(format!("{field}.spans"), reason));
+            }
+            previous_end = *end;
+            self.check_values(&format!("{field}[{index}]"), values)?;
+        }
+        Ok(())
     }
 
     fn check_multi(&self, field: &str, vectors: &[Vec<f32>]) -> Result<(), Violation> {

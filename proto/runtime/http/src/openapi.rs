@@ -141,6 +141,7 @@ impl Direction<'_> {
                 documented(self.element(Kind::Bytes), "little-endian 32-bit floats"),
                 self.object(&fields[..=VECTOR_INDICES]),
                 self.field(&fields[VECTOR_MEMBERS]),
+                self.object(&fields[VECTOR_MEMBERS..]),
             ]}),
             Notation::Failure => return failure_schema(),
         };

@@ -93,6 +93,7 @@ impl Notation {
 pub const VECTOR_VALUES: usize = 0;
 pub const VECTOR_INDICES: usize = 1;
 pub const VECTOR_MEMBERS: usize = 2;
+pub const VECTOR_SPANS: usize = 3;
 pub const ENTRY_KEY: usize = 0;
 pub const ENTRY_VALUE: usize = 1;
 

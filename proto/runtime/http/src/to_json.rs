@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::schema::{
     Cardinality, ENTRY_KEY, ENTRY_VALUE, Field, Kind, MessageType, Notation, SCHEMA, VECTOR_INDICES,
-    VECTOR_MEMBERS, VECTOR_VALUES,
+    VECTOR_MEMBERS, VECTOR_SPANS, VECTOR_VALUES,
 };
 
 /// The form of dense vectors in a response.
@@ -165,6 +165,9 @@ impl<W: Write> JsonWriter<W> {
     fn vector(&mut self, message: &[u8], fields: &[Field]) -> io::Result<()> {
         let components = &fields[VECTOR_VALUES];
         if value(message, &fields[VECTOR_MEMBERS]).is_some() {
+            if value(message, &fields[VECTOR_SPANS]).is_some() {
+                return self.object(message, &fields[VECTOR_MEMBERS..]);
+            }
             return self.field(message, &fields[VECTOR_MEMBERS]);
         }
         // Only a sparse vector can be empty.

@@ -55,12 +55,13 @@ pub(super) fn query_from_search(
             let fusion = &fusion.unwrap_or_default();
             let limit = candidates_of(fusion, request.offset + limit as u32)?;
             let by_vector = vector_source(request, effort, spec)?;
+            let has_passages = by_vector.nearest_field().is_some_and(|field| field.spec.form.has_passages());
             let text_filters = filters.iter().cloned().chain(without_examples(&by_vector)).collect();
             for (source, filters) in [(by_vector, filters.clone()), (reader.text(text, true)?, text_filters)]
             {
                 inputs.push(unnamed_stage(Operation::Source(source), filters, limit));
             }
-            Operation::Fuse(fusion_of(fusion)?)
+            Operation::Fuse(fusion_of(fusion, has_passages)?)
         }
         (_, Some(_), _) => {
             return Err(Violation::new("fusion", "requires text and also vector, near_text or recommend"));
@@ -197,7 +198,7 @@ fn candidates_of(fusion: &v1::Fusion, end: u32) -> Result<usize, Violation> {
     }
 }
 
-fn fusion_of(fusion: &v1::Fusion) -> Result<Fusion, Violation> {
+fn fusion_of(fusion: &v1::Fusion, has_passages: bool) -> Result<Fusion, Violation> {
     let method = match v1::FusionKind::try_from(fusion.kind) {
         Ok(v1::FusionKind::Rrf) => FusionMethod::Rank(RANK_CONSTANT_DEFAULT),
         // The default ranks better in `benches/scripts/relevance.py`.
@@ -223,5 +224,7 @@ fn fusion_of(fusion: &v1::Fusion) -> Result<Fusion, Violation> {
     if weights == [0.0, 0.0] {
         return Err(Violation::new("fusion.text_weight", "is 0, and so is vector_weight: set one above 0"));
     }
-    Ok(Fusion { method, weights, can_grow: true })
+    let has_defaults =
+        method == FusionMethod::Weighted && fusion.vector_weight.or(fusion.text_weight).is_none();
+    Ok(Fusion { method, weights, can_grow: true, adapts_to_length: has_passages && has_defaults })
 }

@@ -129,7 +129,7 @@ pub(super) fn checked_vector(
 ) -> Result<Vector, Violation> {
     let vector = vector_from_wire(location, wire.cloned())?;
     spec.check_vector(location, &vector)?;
-    Ok(vector)
+    Ok(vector.pooled())
 }
 
 fn effort_from_wire(wire: Option<&v1::Effort>) -> Result<Effort, Violation> {

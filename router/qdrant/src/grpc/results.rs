@@ -164,6 +164,7 @@ pub(super) fn vectors_message(NamedVectors(mut vectors): NamedVectors) -> Vector
 fn vector_message(vector: Vector) -> VectorOutput {
     let vector = match vector {
         Vector::Dense(data) => vector_output::Vector::Dense(DenseVector { data }),
+        Vector::Passages(_) => return vector_message(vector.pooled()),
         Vector::Multi(members) => {
             let vectors = members.into_iter().map(|data| DenseVector { data }).collect();
             vector_output::Vector::MultiDense(MultiDenseVector { vectors })

@@ -145,7 +145,7 @@ fn example_cost(example: &Example) -> usize {
 
 fn vector_cost(vector: &Vector) -> usize {
     match vector {
-        Vector::Dense(_) => 1,
+        Vector::Dense(_) | Vector::Passages(_) => 1,
         Vector::Multi(rows) => rows.len(),
         Vector::Sparse(pairs) => pairs.len().div_ceil(INDICES_PER_TOKEN),
     }

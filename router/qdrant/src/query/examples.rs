@@ -123,7 +123,7 @@ impl ExampleQuery {
     /// truncate.
     pub(super) fn depends_on_lengths(&self, field: VectorField<'_>) -> bool {
         self.averaged().is_some()
-            && matches!(field.spec.form, VectorForm::Dense(_))
+            && matches!(field.spec.form.of_query(), VectorForm::Dense(_))
             && (field.is_uint8
                 || field.spec.distance == Distance::Cosine && self.points().count() < self.examples.len())
     }

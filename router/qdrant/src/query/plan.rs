@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use flotilla_model::action::Scan;
 use flotilla_model::limits::LIMIT_MAX;
-use flotilla_model::schema::VectorSpec;
+use flotilla_model::schema::{CollectionSpec, VectorSpec};
 use flotilla_proto::convert::{StageDraft, scan_order_from_wire};
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
@@ -81,6 +81,7 @@ impl QueryRequest {
                     collection: collection.name.clone(),
                     vector_name: nearest.vector_name,
                     vector: nearest.vector,
+                    passages: no_passages(collection),
                     limit: Some(limit),
                     offset: offset as u32,
                     score_threshold: stage.draft.score_threshold,
@@ -134,10 +135,16 @@ pub(super) async fn run_query(
         collection: reader.collection.name.clone(),
         page: Some(page),
         sum_squares: true,
+        passages: no_passages(reader.collection),
         with_payload,
         fields,
         with_vectors: selection.needs_vectors(),
         ..Default::default()
     };
     reader.backend.query(QueryMessage { options, stage }).await.map_err(with_qdrant_text)
+}
+
+/// Responses of Qdrant have no place for passages.
+fn no_passages(collection: &CollectionSpec) -> Option<v1::PassageOptions> {
+    (!collection.embeddings.is_empty()).then_some(v1::PassageOptions { limit: Some(0), as_hits: false })
 }

@@ -69,7 +69,7 @@ impl RecordReader<'_> {
                 meter::charge(200 + record.len());
                 let mut record =
                     record_from_encoded(|| "record".to_owned(), &record).map_err(Failure::internal)?;
-                let Some(vector) = record.vectors.remove(name) else { continue };
+                let Some(vector) = record.vectors.remove(name).map(Vector::pooled) else { continue };
                 value_count += vector.value_count();
                 if value_count > VECTOR_VALUES_MAX {
                     return Err(Failure::bad_input(format!(

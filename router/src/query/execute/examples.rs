@@ -74,7 +74,7 @@ pub(super) async fn read_vectors(
         };
         memory.grow(2 * size_of::<f32>() * vector.value_count()).map_err(Status::from)?;
         schedule::prepare(10 * vector.value_count()).await;
-        vectors.push(vector);
+        vectors.push(vector.pooled());
     }
     Ok((vectors, memory))
 }

@@ -53,6 +53,8 @@ pub(super) struct Execution<'a> {
     pub(super) text_scores: &'a TextScores,
     /// The encoded records that a partition returned with its hits.
     pub(super) records: HashMap<Key, Bytes>,
+    /// The passages of the hits so far, best first.
+    pub(super) passages: HashMap<Key, Vec<v1::Passage>>,
     /// The parts of the response that are complete.
     pub(super) response: passed::SearchResponse,
     pub(super) warnings: Vec<String>,
@@ -84,6 +86,7 @@ impl<'a> Execution<'a> {
             text_vectors: BTreeMap::new(),
             text_scores: attempt.text_scores,
             records: HashMap::new(),
+            passages: HashMap::new(),
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
             has_cut_input: false,
@@ -123,6 +126,14 @@ impl<'a> Execution<'a> {
     /// Reserves the memory of an intermediate result.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
         self.memory.extend(Some(reserve_if_large(bytes)?).filter(|memory| memory.bytes() > 0));
+        Ok(())
+    }
+
+    /// Keeps the passages of a record for the response.
+    pub(super) fn add_passages(&mut self, key: Key, passages: Vec<v1::Passage>) -> Result<(), Status> {
+        let texts = passages.iter().map(|passage| passage.text.len() + passage.heading.len());
+        RequestAccount::reserve_for_response(size_of_val(passages.as_slice()) + texts.sum::<usize>())?;
+        self.passages.insert(key, passages);
         Ok(())
     }
 

@@ -185,7 +185,7 @@ impl NodeSearch {
     /// Whether the cost grows with the limit, so that it pays to request only shares.
     fn uses_vector_index(&self) -> bool {
         let has_index = |vector: VectorSpec| {
-            matches!(vector.form, VectorForm::Dense(_)) && vector.index != IndexKind::Flat
+            matches!(vector.form.of_query(), VectorForm::Dense(_)) && vector.index != IndexKind::Flat
         };
         self.vector.is_some_and(has_index) && !self.search.exact && self.scope.keys.is_none()
     }

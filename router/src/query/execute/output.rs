@@ -14,6 +14,7 @@ use super::highlights::HighlightOptions;
 pub(crate) struct Output {
     pub(crate) content: RecordContent,
     pub(crate) highlight: Option<HighlightOptions>,
+    pub(crate) passages: Option<v1::PassageOptions>,
     pub(crate) aggregations: CheckedAggregations,
     /// Whether the aggregations cover only the hits of the response, instead of all matches.
     pub(crate) aggregates_hits: bool,

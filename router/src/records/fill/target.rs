@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use flotilla_model::action::{Change, Count, PatchBatch};
+use flotilla_model::action::{Change, PatchBatch};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_model::placement::CollectionPlacement;
-use flotilla_model::record::Key;
+use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{Embedding, text_hash};
 use flotilla_model::tenant::Tenancy;
 use flotilla_models::Priority;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard;
 use tonic::Status;
 
+use super::switch::uncovered_records;
 use crate::Router;
 use crate::admin::status::read_status;
 use crate::nodes::deadline::Deadline;
@@ -23,7 +25,7 @@ use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
-use crate::records::read;
+use crate::records::text_vectors::{PassageCache, VectorRequest};
 use crate::records::write::check::CheckedWrite;
 use crate::records::write::{Write, apply};
 use crate::request::embedding;
@@ -54,7 +56,7 @@ pub(super) struct EmbeddedText {
     version: LogIndex,
     key: Key,
     text_hash: u64,
-    vector: Vec<f32>,
+    vector: Vector,
 }
 
 pub(super) struct RejectedText {
@@ -101,16 +103,22 @@ impl FillTarget {
         &self,
         router: &Router,
         records: &[(LogIndex, Key, String)],
+        cache: &mut PassageCache,
     ) -> Result<EmbeddedBatch, Status> {
         let placement = self.placement(router).await?;
-        let texts: Vec<String> = records.iter().map(|(_, _, text)| text.clone()).collect();
+        let texts: Vec<&str> = records.iter().map(|(_, _, text)| text.as_str()).collect();
         let deadline = Deadline::after(MODEL_TIMEOUT);
         let payer = placement.tenancy.clone().map(|Tenancy { tenant, class, isolation, .. }| {
             Payer::Fill(TenantIdentity { tenant, class, isolation })
         });
-        let call =
-            embedding::embed(router, &placement.spec, &self.vector, texts, Priority::Background, deadline);
-        let outcome = paid_by(payer, call).await?;
+        let request = VectorRequest {
+            router,
+            spec: &placement.spec,
+            name: &self.vector,
+            priority: Priority::Background,
+            deadline,
+        };
+        let outcome = paid_by(payer, cache.embed(request, &texts, &mut Reservation::empty())).await?;
         let outage = outcome.outage.map(embedding::model_status);
         let mut batch = EmbeddedBatch { embedded: Vec::new(), rejected: Vec::new(), outage };
         let mut truncated = Vec::new();
@@ -145,7 +153,7 @@ impl FillTarget {
         let placement = self.placement(router).await?;
         let mut batch = PatchBatch { is_fill: true, ..PatchBatch::default() };
         for (position, text) in (0..).zip(texts) {
-            let vectors = [(self.vector.clone(), text.vector.clone().into())].into();
+            let vectors = [(self.vector.clone(), text.vector.clone())].into();
             batch.patches.push(Patch { vectors, ..Patch::new(text.key.clone()) });
             batch.text_hashes.insert(position, [(self.vector.clone(), text.text_hash)].into());
         }
@@ -181,9 +189,7 @@ impl FillTarget {
         else {
             return Ok(false);
         };
-        let filter = Filter::All(vec![Filter::HasVector(replaced), self.lacks_vector()]);
-        let request = RecordRequest::new(&self.collection, Some(filter.into()), Count);
-        Ok(read::count(router, request, deadline).await?.count == 0)
+        Ok(uncovered_records(router, &self.collection, [&replaced, &self.vector], deadline).await? == 0)
     }
 
     /// Ends `filling` if the leaders of all partitions have finished it.
@@ -196,7 +202,14 @@ impl FillTarget {
         let embeddings = response.status.unwrap_or_default().embeddings;
         let is_filled = match embeddings.get(&self.vector) {
             Some(status) if !status.error.is_empty() => false,
-            Some(status) if status.pending == 0 => true,
+            Some(status) if status.pending == 0 => {
+                match self.placement(router).await?.spec.name_after_fill(&self.vector) {
+                    Some(old) => {
+                        uncovered_records(router, &self.collection, [old, &self.vector], deadline).await? == 0
+                    }
+                    None => true,
+                }
+            }
             // Continuous patches by filter always leave some records pending. These lack the old vector too.
             Some(status) if status.pending <= BACKLOG_MAX => {
                 self.covers_predecessor(router, deadline).await?

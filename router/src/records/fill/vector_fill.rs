@@ -17,6 +17,7 @@ use super::target::{BACKLOG_MAX, EmbeddedText, FillTarget, RejectedText};
 use super::throttle::FillThrottle;
 use crate::nodes::backoff::Backoff;
 use crate::nodes::random::RandomSource;
+use crate::records::text_vectors::PassageCache;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Longest pause after a failure of the model or of a write.
@@ -26,6 +27,8 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(30);
 const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A partition with this number of rejected texts stops until their next attempt.
 const REJECTED_MAX: usize = 10_000;
+/// A batch ends with the text that reaches this size.
+const BATCH_BYTES: usize = 128 << 10;
 
 /// The time of the next attempt, with exponential backoff.
 struct AttemptTimer {
@@ -68,6 +71,8 @@ struct PartitionFill {
     pending: u64,
     /// Vectors that wait for a successful write, so that a retry does not compute them again.
     unwritten: Vec<EmbeddedText>,
+    /// The first passages of a text that needs several batches.
+    incomplete: PassageCache,
     #[default(AttemptTimer::new(FAILURE_PAUSE_MAX))]
     after_failure: AttemptTimer,
     rejected: RecordVersions,
@@ -220,9 +225,15 @@ impl<'a> VectorFill<'a> {
             fill.idle_at = Some(partition.state);
             fill.after_rejection.schedule(&self.random);
         } else if !pending.texts.is_empty() {
-            self.throttle.pace(pending.texts.len()).await;
+            let mut texts = pending.texts;
+            let mut bytes = 0;
+            texts.retain(|(.., text)| {
+                bytes += text.len();
+                bytes - text.len() < BATCH_BYTES
+            });
+            self.throttle.pace(texts.len()).await;
             let router = self.router.get()?;
-            let batch = self.target.embed(&router, &pending.texts).await?;
+            let batch = self.target.embed(&router, &texts, &mut fill.incomplete).await?;
             fill.unwritten = batch.embedded;
             fill.reject(batch.rejected);
             return batch.outage.map_or(Ok(()), Err);

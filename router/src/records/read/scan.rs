@@ -472,8 +472,13 @@ impl Cursors {
         let even_share = requested.div_ceil(partitions);
         let share =
             if partitions == 1 { requested } else { (even_share + even_share / 4 + 8).min(requested) };
-        let per_call_max =
-            if with_vectors { records_per_call(&self.placement, true) } else { LIMIT_MAX as usize };
+        // Most texts have few passages, and a node ends a page of long ones early.
+        let has_passages = self.placement.spec.vectors.values().any(|vector| vector.form.has_passages());
+        let per_call_max = if with_vectors && !has_passages {
+            records_per_call(&self.placement, true)
+        } else {
+            LIMIT_MAX as usize
+        };
         share.clamp(1, per_call_max) as u32
     }
 }

@@ -111,6 +111,7 @@ macro_rules! take_output {
             aggregations: CheckedAggregations::default(),
             aggregates_hits: aggregates_hits($message.aggregation_scope)?,
             highlight: $message.highlight.as_ref().map(HighlightOptions::new).transpose()?,
+            passages: $message.passages,
             with_total: $message.with_total,
             explain: $message.explain,
         }

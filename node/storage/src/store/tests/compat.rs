@@ -14,6 +14,9 @@ fn fixture() -> PathBuf {
 
 fn spec() -> Arc<CollectionSpec> {
     let mut spec = (*vector_forms::spec()).clone();
+    // The recorded folders are older than passages.
+    spec.vectors.remove("passages");
+    spec.embeddings.clear();
     spec.fields = fields::declared().fields.clone();
     Arc::new(spec)
 }

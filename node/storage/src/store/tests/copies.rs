@@ -55,7 +55,7 @@ fn vector(rng: &mut TestRandom, spec: &VectorSpec) -> Vector {
             Vector::Sparse(pairs)
         }
         VectorForm::Multi(_) => Vector::Multi((0..3).map(|_| rng.floats(dims)).collect()),
-        VectorForm::Dense(datatype) => {
+        VectorForm::Dense(datatype) | VectorForm::Passages(datatype) => {
             let component = |value: f32| match datatype {
                 Datatype::Bit => f32::from(u8::from(value > 0.0)),
                 Datatype::I8 => (value * 127.0).round(),

@@ -1,7 +1,9 @@
 //! Tests for vectors of every form and distance: compares growing, sealed, merged and reopened segments with
 //! a simple implementation.
 
-use flotilla_model::schema::{Datatype, Distance, FieldType, Hnsw, IndexKind, VectorForm, VectorSpec};
+use flotilla_model::schema::{
+    Datatype, Distance, Embedding, FieldType, Hnsw, IndexKind, VectorForm, VectorSpec,
+};
 
 use super::*;
 use crate::vectors;
@@ -32,11 +34,27 @@ pub(super) fn spec() -> Arc<CollectionSpec> {
             "sparse",
             VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) },
         ),
+        (
+            "passages",
+            VectorSpec {
+                form: VectorForm::Passages(Datatype::F32),
+                ..VectorSpec::new(4, Distance::Cosine, hnsw)
+            },
+        ),
         ("l1", dense(3, Datatype::F32, Distance::Manhattan, hnsw)),
     ];
     let vectors = vectors.map(|(name, vector)| (name.to_owned(), vector)).into();
     let fields = [("n".to_owned(), FieldType::Integer)].into();
-    Arc::new(CollectionSpec { name: "c".into(), vectors, fields, partitions: 1, ..Default::default() })
+    let embeddings =
+        [("passages".to_owned(), Embedding { fields: vec!["text".into()], ..Default::default() })].into();
+    Arc::new(CollectionSpec {
+        name: "c".into(),
+        vectors,
+        fields,
+        embeddings,
+        partitions: 1,
+        ..Default::default()
+    })
 }
 
 /// Returns a valid vector. Its components have few distinct values, so that there are ties.
@@ -55,7 +73,12 @@ fn vector(rng: &mut TestRandom, spec: &VectorSpec) -> Vector {
         values
     };
     match spec.form {
-        VectorForm::Dense(_) => Vector::Dense(dense(rng)),
+        VectorForm::Passages(_) if rng.one_in(2) => {
+            let count = 2 + rng.below(4) as u32;
+            Vector::from_spans((0..count).map(|_| dense(rng)).collect(), &Vec::from_iter(count..3 * count))
+                .unwrap()
+        }
+        VectorForm::Dense(_) | VectorForm::Passages(_) => Vector::Dense(dense(rng)),
         VectorForm::Sparse => {
             let indices: std::collections::BTreeSet<u32> = (0..1 + rng.below(6))
                 .map(|_| if rng.one_in(9) { u32::MAX - rng.below(3) as u32 } else { rng.below(12) as u32 })
@@ -102,6 +125,9 @@ fn between(distance: Distance, a: &[f32], b: &[f32]) -> f64 {
 fn naive(spec: &VectorSpec, query: &Vector, vector: &Vector) -> Option<f64> {
     Some(match (query, vector) {
         (Vector::Dense(a), Vector::Dense(b)) => between(spec.distance, a, b),
+        (Vector::Dense(a), Vector::Passages(b)) => {
+            b.iter().map(|b| between(spec.distance, a, &b.values)).reduce(f64::min)?
+        }
         (Vector::Sparse(a), Vector::Sparse(b)) => {
             let value_in_b =
                 |index: u32| b.iter().find(|(other, _)| *other == index).map(|(_, value)| *value);
@@ -152,7 +178,8 @@ fn check_nearest(
     filter: Option<&CompiledFilter>,
     rng: &mut TestRandom,
 ) {
-    let query = vector(rng, shape);
+    let query_shape = &VectorSpec { form: shape.form.of_query(), ..*shape };
+    let query = vector(rng, query_shape);
     let passes = |record: &&Record| filter.is_none_or(|filter| filter.matches(&record.key, &record.payload));
     let mut expected: Vec<(f64, &Key)> = oracle
         .0
@@ -164,7 +191,7 @@ fn check_nearest(
         })
         .collect();
     expected.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(b.1)));
-    let (words, _) = vectors::pack(shape, &query);
+    let (words, _) = vectors::pack(query_shape, &query);
     let limit = 1 + rng.below(30);
     let exact_distance =
         |key: &Key| expected.iter().find(|(_, other)| *other == key).map(|(distance, _)| *distance);
@@ -292,7 +319,7 @@ fn damaged_lists_are_detected_without_panic() {
         folders.flat_map(|folder| std::fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path());
     let has_lists = |path: &std::path::PathBuf| {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        ["ends.", "inverted.", "vectors."].iter().any(|kind| name.starts_with(kind))
+        ["ends.", "spans.", "inverted.", "vectors."].iter().any(|kind| name.starts_with(kind))
     };
     let mut rng = TestRandom::new(5);
     let spec = spec();
@@ -313,6 +340,7 @@ fn damaged_lists_are_detected_without_panic() {
             let Ok((store, _)) = Store::open(dir.path(), Arc::clone(&spec), options()) else { continue };
             assert!(store.verify().is_err(), "{}", path.display());
             for (name, shape) in &spec.vectors {
+                let shape = &VectorSpec { form: shape.form.of_query(), ..*shape };
                 let (words, _) = vectors::pack(shape, &vector(&mut rng, shape));
                 for segment in store.view().segments() {
                     let request = NearestQuery {

@@ -31,6 +31,7 @@ pub(super) async fn select(
             else {
                 continue;
             };
+            let vector = vector.pooled();
             memory.grow(size_of::<f32>() * vector.value_count()).map_err(Status::from)?;
             with_vectors.push((Candidate::clone(hit), vector));
         }

@@ -8,8 +8,8 @@
 //! Weighted fusion needs all scores, so the router requests the missing ones for these records.
 
 use flotilla_model::limits::LIMIT_MAX;
-use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, unscored};
-use flotilla_model::query::{Candidate, Stage};
+use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, long_text_weight, unscored};
+use flotilla_model::query::{Candidate, Source, Stage};
 
 use crate::query::execute::execution::{Execution, candidate_bytes};
 use crate::query::execute::node_search::{self, NodeSearch, RecordScope};
@@ -42,7 +42,7 @@ impl<'a> FusedRanking<'a> {
     /// the inputs.
     pub(super) async fn add_part(
         &mut self,
-        execution: &mut Execution<'_>,
+        execution: &mut Execution<'a>,
         mut lists: Vec<RankedList>,
         searches: &[Option<NodeSearch>],
     ) -> Result<(), Interruption> {
@@ -57,7 +57,14 @@ impl<'a> FusedRanking<'a> {
                 list.hits.retain(|hit| execution.views.is_available(hit.partition));
             }
         }
-        let mut hits = self.fusion.fuse(lists);
+        let mut fusion = self.fusion.clone();
+        for (input, weight) in self.stage.inputs.iter().zip(&mut fusion.weights) {
+            if let Some(Source::Text(text)) = input.source().filter(|_| self.fusion.adapts_to_length) {
+                let terms = Box::pin(execution.word_weights(text)).await?;
+                *weight = long_text_weight(terms.fields.iter().map(|field| field.totals.mean_length()).sum());
+            }
+        }
+        let mut hits = fusion.fuse(lists);
         // Behind the length of one list, the order depends on hits that the inputs have not returned yet.
         let len_max = if can_grow { longest } else { usize::MAX };
         if can_grow {

@@ -8,39 +8,50 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::joined_text;
 use flotilla_models::Output;
 use flotilla_port::budget::{RequestAccount, Reservation};
-use flotilla_proto::shard;
+use flotilla_proto::{shard, v1};
 use tonic::Status;
 
 use crate::query::execute::execution::Execution;
-use crate::query::execute::records::{decode, read_hits};
+use crate::query::execute::passages::{self, PassageQuery};
+use crate::query::execute::records::{RECORDS_PER_READ, decode, read_hits};
 use crate::query::execute::views::Interruption;
 use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
 /// Size after which the router cuts the text of a hit, in bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// Number of records per read. They fit into one message even with the largest payloads.
-const RECORDS_PER_READ: usize = 50;
+/// Number of passages that the model reads of a long text.
+const PASSAGES_READ: usize = 2;
 
 /// Returns each hit once, with its new score, best first.
-pub(super) async fn score(
-    execution: &mut Execution<'_>,
-    stage: &Stage,
+pub(super) async fn score<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
     reranker: &Reranker,
     hits: Vec<Candidate>,
 ) -> Result<Vec<Candidate>, Interruption> {
     let mut keys = BTreeSet::new();
     let hits: Vec<&Candidate> = hits.iter().filter(|hit| keys.insert(&hit.key)).collect();
     let mut memory = Reservation::empty();
+    let query = PassageQuery::of(execution, stage);
     let HitTexts { with_text, texts, mut without_text } =
-        read_texts(execution, reranker, &hits, &mut memory).await?;
-    let text_keys: Vec<_> = with_text.iter().map(|(hit, _)| &hit.key).collect();
+        read_texts(execution, reranker, query, &hits, &mut memory).await?;
+    let text_keys: Vec<_> =
+        with_text.iter().flat_map(|read| std::iter::repeat_n(&read.hit.key, read.texts)).collect();
     let outputs = score_texts(execution, &stage.path, reranker, &text_keys, &texts).await?;
     let mut scored = Vec::with_capacity(hits.len());
     let mut truncated = 0;
-    for ((hit, is_cut), output) in with_text.into_iter().zip(outputs) {
-        truncated += usize::from(is_cut || output.is_truncated);
-        scored.push(Candidate { score: output.value.into(), ..hit });
+    let mut rest = outputs.as_slice();
+    for RerankedHit { hit, texts, is_cut, mut passages } in with_text {
+        let own = rest.split_off(..texts).unwrap_or_default();
+        truncated += usize::from(is_cut || own.iter().any(|output| output.is_truncated));
+        if !passages.is_empty() {
+            passages.iter_mut().zip(own).for_each(|(passage, output)| passage.score = output.value);
+            passages::sort(&mut passages);
+            execution.add_passages(hit.key.clone(), passages)?;
+        }
+        let score = own.iter().map(|output| output.value).fold(f32::MIN, f32::max);
+        scored.push(Candidate { score: score.into(), ..hit });
     }
     let total = hits.len();
     if truncated > 0 {
@@ -64,11 +75,20 @@ pub(super) async fn score(
     Ok(rank(scored, without_text))
 }
 
+struct RerankedHit {
+    hit: Candidate,
+    /// Number of its texts. The best one counts.
+    texts: usize,
+    /// Whether the router has cut a text.
+    is_cut: bool,
+    /// One for each text, or none.
+    passages: Vec<v1::Passage>,
+}
+
 /// The hits of the partitions that still respond.
 #[derive(Default)]
 struct HitTexts {
-    /// Each hit, and whether the router has cut its text.
-    with_text: Vec<(Candidate, bool)>,
+    with_text: Vec<RerankedHit>,
     /// In the order of `with_text`.
     texts: Vec<String>,
     without_text: Vec<Candidate>,
@@ -77,11 +97,19 @@ struct HitTexts {
 async fn read_texts(
     execution: &mut Execution<'_>,
     reranker: &Reranker,
+    query: Option<PassageQuery<'_>>,
     hits: &[&Candidate],
     memory: &mut Reservation,
 ) -> Result<HitTexts, Interruption> {
-    let parts =
-        shard::GetRequest { with_payload: true, fields: reranker.fields.clone(), ..Default::default() };
+    let query = query.filter(|query| query.fields.iter().any(|field| reranker.fields.contains(field)));
+    let mut other_fields = reranker.fields.clone();
+    let parts = match &query {
+        Some(query) => {
+            other_fields.retain(|field| !query.fields.contains(field));
+            query.record_parts(&other_fields)
+        }
+        None => shard::GetRequest { with_payload: true, fields: other_fields.clone(), ..Default::default() },
+    };
     let response_parts = execution.output.record_parts();
     let mut result = HitTexts::default();
     for hits in hits.chunks(RECORDS_PER_READ) {
@@ -95,14 +123,31 @@ async fn read_texts(
         for hit in hits.iter().copied() {
             let Some(record) = records.get(&hit.key) else { continue };
             charge_pass(record.len() * reranker.fields.len()).await;
-            let Some(text) = joined_text(&decode(record)?.payload, &reranker.fields) else {
+            let record = decode(record)?;
+            let Some(text) = joined_text(&record.payload, &reranker.fields) else {
                 result.without_text.push(hit.clone());
                 continue;
             };
-            // The model receives a copy.
-            memory.grow(2 * text.len().min(TEXT_BYTES_MAX)).map_err(Status::from)?;
-            result.with_text.push((hit.clone(), text.len() > TEXT_BYTES_MAX));
-            result.texts.push(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+            let passages = match &query {
+                Some(query) if query.represents(&record, &text) => {
+                    query.best(execution, &record, PASSAGES_READ).await
+                }
+                _ => Vec::new(),
+            };
+            let mut texts = vec![text];
+            if !passages.is_empty() && record.vectors.values().any(|scores| scores.value_count() > 1) {
+                // The other fields, such as a title, are last, so that they cannot displace the passage.
+                let other = joined_text(&record.payload, &other_fields)
+                    .map_or(String::new(), |text| format!("\n{text}"));
+                texts = passages.iter().map(|passage| passage.text.clone() + &other).collect();
+            }
+            let is_cut = texts.iter().any(|text| text.len() > TEXT_BYTES_MAX);
+            result.with_text.push(RerankedHit { hit: hit.clone(), texts: texts.len(), is_cut, passages });
+            for text in texts {
+                // The model receives a copy.
+                memory.grow(2 * text.len().min(TEXT_BYTES_MAX)).map_err(Status::from)?;
+                result.texts.push(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+            }
         }
     }
     Ok(result)
