@@ -7,6 +7,8 @@ import threading
 import zlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+REJECTED_WORD = "unreadable"
+
 
 def words(text):
     return re.findall(r"\w+", text.lower())
@@ -86,7 +88,7 @@ class ModelEndpoint:
         if isinstance(fault, int):
             return fault, {"error": {"message": f"cannot serve {authorization}"}}
         texts = request.get("input") or request["documents"]
-        if any(not text or "unreadable" in text for text in texts):
+        if any(not text or REJECTED_WORD in text for text in texts):
             return 400, {"error": {"message": "invalid input"}}
         if len(texts) > self.texts_max or sum(map(len, texts)) > self.chars_max:
             return 400, {"error": {"message": "the batch exceeds the limit"}}

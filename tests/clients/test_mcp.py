@@ -22,7 +22,7 @@ from suite import free_port
 from test_javascript import FOLDER, PACKAGES
 
 READ_TOOLS = ["list_collections", "describe_collection", "search", "find_records", "get_records", "aggregate"]
-WRITE_TOOLS = ["upsert_records", "patch_records", "delete_records"]
+WRITE_TOOLS = ["upsert_records", "patch_records", "delete_records", "create_collection", "add_documents"]
 LARGE = 2**64 - 1
 LONG_TEXT = "größer " * 4000 + "needle"
 SECRET = "0123456789abcdef" * 2
@@ -336,6 +336,29 @@ async def test_writes(owner, transport):
         [hit] = (await agent.call("search", collection="notes", query="scanner", mode="meaning", limit=1))["hits"]
         assert hit == {"key": "new", "payload": {"body": "scanner"}, "score": pytest.approx(1)}
         assert await agent.call("delete_records", **target) == {"deleted": 1}
+
+
+@both_transports
+async def test_documents_are_added_and_cited(owner, transport):
+    long = {"collection": "docs", "documents": [{"file": "a.md", "text": f"{'x' * 30}\n" * 5000 + "\f\n# Printer\nReplace the toner"}]}
+    short = {"collection": "docs", "documents": [{"file": "a.md", "text": "short"}]}
+    async with with_token(owner, "admin", tenant=transport).connect(transport) as agent:
+        assert "words64" in await agent.error("create_collection", collection="docs")
+        await agent.call("create_collection", collection="docs", model="words64")
+        assert await agent.call("add_documents", **long) == {"written": 1, "not_written": []}
+        assert await agent.call("add_documents", **short) == {"written": 0, "not_written": ["a.md"]}
+        [hit] = (await agent.call("search", collection="docs", query="replace the toner"))["hits"]
+        assert hit["passages"][0] == {"text": "# Printer\nReplace the toner", "heading": "Printer", "page": 2, "line": 5002}
+        assert hit["payload"]["file"] == "a.md" and len(hit["payload"]["text"]) < 400
+        assert await agent.call("add_documents", **short, overwrite=True) == {"written": 1}
+        assert await agent.call("aggregate", collection="docs") == {"count": 1}
+        await agent.call("add_documents", **long, overwrite=True)
+        assert await agent.call("delete_records", collection="docs", keys=[hit["key"]]) == {"deleted": 2}
+
+
+def test_conversion_of_documents_requires_write_access(owner):
+    for caller, status in [(Caller(owner.url), 401), (with_token(owner, "read"), 403), (with_token(owner, "write"), 200)]:
+        assert http.post(f"{owner.url}/documents/convert?file=a.md", content="a", headers=caller.headers).status_code == status
 
 
 @both_transports

@@ -16,7 +16,7 @@ import requests
 from servers import ROOT, TIMEOUT_S, single_server, started_cluster, wait_until
 from suite import IS_LONG
 
-ModelEndpoint = runpy.run_path(ROOT / "tests/clients/model_endpoint.py")["ModelEndpoint"]
+ModelEndpoint, embed = map(runpy.run_path(ROOT / "tests/clients/model_endpoint.py").get, ["ModelEndpoint", "embed"])
 OLD, NEW = "old-8", "new-model"
 RECORDS = 20_000 if IS_LONG else 4_000
 # The killed node loses the batches in progress. Their size does not depend on the number of records.
@@ -102,21 +102,28 @@ def notes(endpoint):
 
 def test_documented_steps_change_the_model(endpoint, notes):
     page = (ROOT / "docs/src/embeddings.md").read_text("utf-8")
-    add, get, drop = [(method, json.loads(body)) for method, body in re.findall(r"/v1/(\S+) --json '([^']*)'", page)]
+    change, get = [(method, json.loads(body)) for method, body in re.findall(r"/v1/(\S+) --json '([^']*)'", page)]
+    notes.upsert({1: "note"})
+    notes.server.call(*change)
+    wait_until(lambda: list(notes.server.call(*get)["status"]["embeddings"]) == ["default"], "the switch")
+    assert notes.records()[1]["vectors"] == {"default": pytest.approx(embed(NEW, "note"), abs=1e-6)}
+
+
+def test_vector_with_another_name_replaces_the_searched_one(endpoint, notes):
     texts = {key: f"note {key}" for key in range(150)} | {150: "", 151: " \n", 152: None, 153: {"a": 1}}
     notes.upsert(texts, ttl_ms=3_600_000)
     expiry = notes.records()[0]["expires_at_ms"]
     empty = Collection(notes.server, "empty").create({"default": derived(OLD)})
     empty.call("collections/update", add_vectors={"v2": derived(NEW)})
     endpoint.texts.clear()
-    notes.server.call(*add)
+    notes.call("collections/update", add_vectors={"v2": derived(NEW)})
     notes.wait_until_filled()
     empty.wait_until_filled()
-    assert notes.server.call(*get)["status"]["embeddings"]["v2"] == {"embedded": 150, "pending": 0, "error": ""}
+    assert notes.call("collections/get")["status"]["embeddings"]["v2"] == {"embedded": 150, "pending": 0, "error": ""}
     assert sorted(endpoint.texts) == sorted((NEW, texts[key]) for key in range(150))
     assert notes.records()[0]["expires_at_ms"] == expiry
     assert notes.search("note 7") == notes.search("note 7", vector_name="v2")
-    notes.server.call(*drop)
+    notes.call("collections/update", drop_vectors=["default"])
     notes.call("records/patch", matching={"filter": 'text = "note 7"', "set": {"text": "changed"}})
     notes.wait_until_filled()
     notes.assert_contains(texts | {7: "changed"})

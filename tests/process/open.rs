@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use flotilla_tests::process::{Service, command, run};
+use flotilla_tests::process::{Service, command};
 use flotilla_tests::server::Server;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -63,8 +63,11 @@ fn server_stops_with_its_last_user() {
     assert!(!sockets.exists());
 
     let _up = Server::start(crate::binary(), &folder, &[]).unwrap();
-    let refused = run(command(crate::binary(), &["open", folder.to_str().unwrap()])).unwrap();
-    assert!(refused.stderr.contains("is in use by another process"), "{}", refused.stderr);
+    // `flotilla up` accepts users, and outlives them.
+    let user = User::open(&folder);
+    let server = user.server;
+    user.close();
+    assert_eq!(User::open(&folder).server, server);
 }
 
 #[test]

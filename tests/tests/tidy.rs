@@ -79,6 +79,7 @@ const ACYCLIC: &[&str] = &[
     "router/onnx/src",
     "router/qdrant/src",
     "client/cli/src",
+    "client/documents/src",
     "client/formats/src",
 ];
 
@@ -95,6 +96,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("router/onnx", &["flotilla_proto", "flotilla_model", "flotilla_router", "tonic"]),
     ("client", &["flotilla_node", "flotilla_router", "flotilla_cli"]),
     ("client/cli", &["flotilla_node", "flotilla_router"]),
+    ("client/documents", &["flotilla_proto", "flotilla_model", "flotilla_client"]),
     ("client/formats", &["flotilla_node", "flotilla_router", "flotilla_client", "flotilla_cli"]),
 ];
 

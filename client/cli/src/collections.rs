@@ -175,7 +175,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "change_model", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     target: Target,
@@ -199,8 +199,11 @@ pub(crate) struct UpdateArgs {
     embedding: EmbeddingArgs,
     /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance
     /// and index
-    #[arg(long, value_name = "NAME", default_value = "default", requires = "embed")]
+    #[arg(long, value_name = "NAME", default_value = "default")]
     vector_name: String,
+    /// Change the model of --vector-name. Searches use the former one until all records have the new vector
+    #[arg(long, value_name = "NAME", conflicts_with = "embed")]
+    change_model: Option<String>,
     /// Searches by text use this derived vector until the one of --embed is complete; '' for none [default:
     /// the one that they use now, if it has the same fields]
     #[arg(long, value_name = "NAME", requires = "embed")]
@@ -280,7 +283,8 @@ impl CreateArgs {
         for (vector, target) in BTreeMap::from_iter(self.target_recall) {
             spec.set_target_recall(&vector, target)?;
         }
-        let client = models::client_for(&self.target.client().await?, &spec.embeddings);
+        let client = self.target.client_with_models(self.embedding.models()).await?;
+        let client = models::client_for(&client, &spec.embeddings);
         for warning in client.create_collection(&spec).await?.warnings {
             eprintln!("warning: {warning}");
         }
@@ -290,7 +294,9 @@ impl CreateArgs {
 
 impl UpdateArgs {
     async fn update(self) -> anyhow::Result<()> {
-        let client = self.target.client().await?;
+        self.target.check_database()?;
+        let models = [self.embedding.models(), self.change_model.as_slice()].concat();
+        let client = self.target.client_with_models(&models).await?;
         let name = self.name.get().to_owned();
         let output = self.output;
         self.apply(&client).await?;
@@ -301,6 +307,13 @@ impl UpdateArgs {
         let mut add_vectors = self.vectors.into_iter().collect();
         let mut embeddings = self.embedding.declare(&self.vector_name, &mut add_vectors);
         embeddings.values_mut().for_each(|embedding| embedding.replaces.clone_from(&self.replaces));
+        if let Some(model) = self.change_model {
+            let replaces = Some(self.vector_name.clone());
+            embeddings.insert(
+                self.vector_name,
+                flotilla_client::Embedding { model, replaces, ..Default::default() },
+            );
+        }
         let client = models::client_for(client, &embeddings);
         let change = flotilla_client::CollectionChange {
             add_fields: self.fields.into_iter().collect(),

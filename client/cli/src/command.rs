@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use crate::{
-    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, models, patch, plan,
-    query, scan, search, status, target, tenants, top, verify,
+    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, ingest, keys, models, patch,
+    plan, query, scan, search, status, target, tenants, top, verify,
 };
 
 /// A user command.
@@ -18,6 +18,8 @@ pub enum Command {
     Ctl(ctl::CtlArgs),
     /// Imports records and vectors from files into a collection
     Import(Box<import::ImportArgs>),
+    /// Stores the documents of a folder for searches by meaning, and keeps them current
+    Ingest(ingest::IngestArgs),
     /// Exports the records of a collection to a file
     Export(export::ExportArgs),
     /// Changes fields of existing records
@@ -63,6 +65,7 @@ impl Command {
             Command::Top(args) => target::run(0, args.run()),
             Command::Ctl(args) => target::run(1, args.run()),
             Command::Import(args) => target::run(0, args.run()),
+            Command::Ingest(args) => target::run(1, args.run()),
             Command::Export(args) => target::run(0, args.run()),
             Command::Patch(args) => target::run(0, args.run()),
             Command::Delete(args) => target::run(0, args.run()),

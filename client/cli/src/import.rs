@@ -230,7 +230,10 @@ impl ImportArgs {
             }
             return dry_run::run(self.prepare(source, None)?, true);
         }
-        let client = self.target.client().await?;
+        if !self.create {
+            self.target.check_database()?;
+        }
+        let client = self.target.client_with_models(self.embedding.models()).await?;
         target::bind_alias_for_writes(&client, &mut self.collection).await;
         self.import_with(client, source).await
     }
@@ -308,8 +311,8 @@ impl ImportArgs {
     ) -> anyhow::Result<()> {
         let PreparedImport { mut batches, spec, total, name, .. } = prepared;
         if !spec.embeddings.is_empty() {
-            let texts = batches.size * self.workers as usize * spec.embeddings.len();
-            client = client.with_long_timeout(derived_vectors::timeout(texts));
+            let calls = self.workers as usize * spec.embeddings.len();
+            client = client.with_long_timeout(derived_vectors::timeout(calls, batches.size));
         }
         let merges = self.mode == ModeArg::Merge;
         // Merged records keep their vectors.

@@ -15,11 +15,13 @@ pub mod delete;
 pub mod export;
 pub mod field_arg;
 pub mod filter_arg;
+pub mod folder_lease;
 #[cfg(test)]
 #[path = "../../../tests/golden/main.rs"]
 mod golden;
 pub mod grow;
 pub mod import;
+pub mod ingest;
 pub mod keys;
 pub mod models;
 mod moves;

@@ -67,6 +67,10 @@ impl EmbeddingArgs {
         self.model.is_some()
     }
 
+    pub fn models(&self) -> &[String] {
+        self.model.as_slice()
+    }
+
     pub fn fields(&self) -> Vec<String> {
         field_arg::all(&self.embed)
     }

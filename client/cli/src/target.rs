@@ -7,6 +7,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_client::{Client, Credentials, Hosts, ReadPreference, Secret};
+use tonic::transport::Endpoint;
+
+use crate::folder_lease;
 
 /// Environment variable that contains an API key.
 const API_KEY_VARIABLE: &str = "FLOTILLA_API_KEY";
@@ -55,23 +58,51 @@ impl AccessArgs {
     }
 }
 
-/// The server address and its credentials.
+/// The server address and its credentials, or a data folder.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
     /// Address of the server, as HOST:PORT or as a URL
     #[arg(long, value_name = "URL", env = "FLOTILLA_URL", default_value = DEFAULT_URL, global = true)]
     pub to: String,
+    /// Data folder to use instead of --to, with all rights: joins the process that has it open, or opens it
+    #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["api_key_file", "tls_ca", "tls_cert", "tls_key"])]
+    pub data: Option<PathBuf>,
     /// Authentication and TLS options.
     #[command(flatten)]
     pub access: AccessArgs,
 }
 
 impl Target {
-    /// Connects to the server.
+    /// Connects to the server. The folder of `--data` must contain a database, and stays open until [`run`]
+    /// returns.
     pub async fn client(&self) -> anyhow::Result<Client> {
-        // An empty environment variable counts as not set.
-        let url = if self.to.is_empty() { DEFAULT_URL } else { &self.to };
-        self.access.client(url).await
+        self.check_database()?;
+        self.client_with_models(&[]).await
+    }
+
+    /// Like [`Target::client`], but `--data` creates a missing database, and allows these models of the hub.
+    pub async fn client_with_models(&self, models: &[String]) -> anyhow::Result<Client> {
+        let Some(folder) = self.data.clone() else {
+            // An empty environment variable counts as not set.
+            let url = if self.to.is_empty() { DEFAULT_URL } else { &self.to };
+            return self.access.client(url).await;
+        };
+        // A conflict in clap would also reject FLOTILLA_URL, which the flag overrides.
+        anyhow::ensure!(!self.has_explicit_url(), "set either --data or --to");
+        let models = models.to_vec();
+        let socket = tokio::task::spawn_blocking(move || folder_lease::acquire(&folder, &models)).await??;
+        let channel = Endpoint::from_shared(format!("unix://{socket}"))?.connect().await;
+        Ok(Client::from_channel(channel.context("--data: cannot connect to the server of the folder")?))
+    }
+
+    /// Rejects `--data` with a folder that contains no database.
+    pub fn check_database(&self) -> anyhow::Result<()> {
+        self.data.as_deref().map_or(Ok(()), folder_lease::check_database)
+    }
+
+    /// Returns whether `--to` differs from the address that applies without it.
+    pub fn has_explicit_url(&self) -> bool {
+        self.to != std::env::var("FLOTILLA_URL").as_deref().unwrap_or(DEFAULT_URL)
     }
 }
 
@@ -104,5 +135,9 @@ pub fn run<T>(threads: usize, command: impl Future<Output = anyhow::Result<T>>) 
     // Boxing avoids compiling the runtime code once per command.
     let command: Pin<Box<dyn Future<Output = ()> + '_>> = Box::pin(async { outcome = Some(command.await) });
     runtime.block_on(command);
-    outcome.context("the command did not finish")?
+    // This closes the connections, for which the server of a folder would wait.
+    drop(runtime);
+    let released = folder_lease::release_all();
+    let value = outcome.context("the command did not finish")??;
+    released.map(|()| value)
 }

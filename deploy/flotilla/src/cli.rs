@@ -20,8 +20,8 @@ mod reference;
   flotilla search --collection docs --vector-file docs.npy --row 0 --with-payload
   flotilla count --collection docs --filter 'year >= 2020'
 
-Client commands call the server at --to, or else at the address in FLOTILLA_URL, or else at http://127.0.0.1:15002. All of
-them take --collection, --filter and --output json where these apply.
+Client commands call the server at --to, or else at the address in FLOTILLA_URL, or else at http://127.0.0.1:15002. With
+--data DIR, they use a data folder instead. All of them take --collection, --filter and --output json where these apply.
 
 Each command has its own examples: flotilla COMMAND --help. Logging: RUST_LOG=debug flotilla up ..."
 )]
@@ -39,6 +39,8 @@ enum Command {
     Up(up::UpArgs),
     /// Shares a private server for a data folder among the programs of one user, without a port
     Open(open::OpenArgs),
+    /// Shows the console of a data folder in a browser, until Ctrl-C
+    Console(open::ConsoleArgs),
     /// Runs a shard node of a cluster until Ctrl-C
     Node(node::NodeArgs),
     /// Runs a read replica: a node of a cluster that serves reads and does not vote
@@ -83,6 +85,7 @@ impl Cli {
             Command::Demo(args) => args.run(),
             Command::Up(args) => args.run(),
             Command::Open(args) => args.run(),
+            Command::Console(args) => args.run(),
             Command::Node(args) => args.run(false),
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),

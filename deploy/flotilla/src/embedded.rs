@@ -11,11 +11,14 @@ use flotilla_client::{Client, Error, ErrorKind};
 use flotilla_node::partition::query_cache;
 use flotilla_node::server::{CollectionDefaults, Node};
 use flotilla_node::storage::vector_cache;
+use flotilla_proto::access::Authenticator;
 use flotilla_qdrant::QdrantApi;
 use flotilla_router::{Router, server as front};
 use flotilla_trace::MetricsPage;
-use futures::future::try_join_all;
-use tokio::net::{TcpListener, UnixListener};
+use futures::channel::mpsc;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -35,8 +38,8 @@ pub struct Options {
     pub listen: Option<SocketAddr>,
     /// Further addresses with the same APIs, for clients of Qdrant.
     pub qdrant_listen: Vec<SocketAddr>,
-    /// A socket that only the same user can reach. Its callers need no credentials.
-    pub private_socket: Option<UnixListener>,
+    /// Whether local models are loaded at the start, instead of at their first use.
+    pub preloads_models: bool,
     /// Settings of the router.
     pub router: flotilla_router::Options,
     /// Settings of the server port.
@@ -56,7 +59,7 @@ impl Options {
             node: flotilla_node::server::Options::new(data_dir),
             listen: None,
             qdrant_listen: Vec::new(),
-            private_socket: None,
+            preloads_models: true,
             router: flotilla_router::Options::default(),
             server: front::Options::default(),
             security: None,
@@ -146,7 +149,7 @@ pub(crate) fn server_options(config: &Config, data_dir: Option<&Path>) -> front:
         http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
         cors_origins: config.port_limits().browsers.origins,
         add_console: Some(crate::console::add_routes),
-        mcp_routes: Some(crate::mcp::routes),
+        feature_routes: Some(crate::feature_routes::routes),
         ..front::Options::default()
     }
 }
@@ -179,6 +182,9 @@ fn to_usize(n: u64) -> usize {
     usize::try_from(n).unwrap_or(usize::MAX)
 }
 
+/// Serves a port until it has drained.
+type PortTask = BoxFuture<'static, Result<(), Box<dyn std::error::Error + Send + Sync>>>;
+
 /// A running embedded database. [`Embedded::stop`] drains it and waits. A dropped one drains in the
 /// background.
 #[derive(Debug)]
@@ -186,6 +192,10 @@ pub struct Embedded {
     client: Client,
     router: Weak<Router>,
     address: Option<SocketAddr>,
+    /// The settings of the public ports.
+    server_options: front::Options,
+    model_names: Vec<String>,
+    added_ports: mpsc::UnboundedSender<PortTask>,
     stopping: watch::Sender<bool>,
     running: JoinHandle<anyhow::Result<()>>,
 }
@@ -229,7 +239,10 @@ impl Embedded {
         page.register(Box::new(node.metrics()))?;
         node.timings().iter().try_for_each(|timings| page.register_latencies(timings))?;
         options.router.models.register(page.registry())?;
-        tokio::spawn(options.router.models.clone().preload());
+        if options.preloads_models {
+            tokio::spawn(options.router.models.clone().preload());
+        }
+        let model_names = options.router.models.list().map(|(name, _)| name.to_owned()).collect();
 
         // Callers within this process need no credentials.
         let mut server_options = options.server.clone();
@@ -262,11 +275,9 @@ impl Embedded {
             let stop_signal = wait_for_stop(stopping.subscribe());
             front::listen(listener, router.clone(), server_options.clone(), stop_signal)
         });
-        let private_port = options.private_socket.map(|listener| {
-            let stop_signal = Box::pin(wait_for_stop(stopping.subscribe()));
-            front::listen_unix(listener, router.clone(), options.server, stop_signal)
-        });
-        let ports = tokio::spawn(try_join_all(ports.chain(private_port).collect::<Vec<_>>()));
+        let (added_ports, later_ports) = mpsc::unbounded();
+        let ports = stream::iter(ports.collect::<Vec<_>>()).chain(later_ports).boxed();
+        let ports = tokio::spawn(ports.buffer_unordered(usize::MAX).try_collect::<()>());
         let fill = crate::fill::start(private_router);
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
@@ -283,7 +294,40 @@ impl Embedded {
             Ok(())
         });
         let client = Client::from_channel(channel);
-        Ok(Embedded { client, router: weak_router, address, stopping, running })
+        Ok(Embedded {
+            client,
+            router: weak_router,
+            address,
+            server_options,
+            model_names,
+            added_ports,
+            stopping,
+            running,
+        })
+    }
+
+    /// Serves a further listener without TLS, until the database stops.
+    pub(crate) fn add_port<L>(
+        &self,
+        listen: impl FnOnce(L, Arc<Router>, front::Options, BoxFuture<'static, ()>) -> PortTask,
+        listener: L,
+        authenticator: Option<Arc<dyn Authenticator>>,
+    ) {
+        let Some(router) = self.router.upgrade() else { return };
+        let options =
+            front::Options { authenticator, tls: None, metrics_open: false, ..self.server_options.clone() };
+        let stop_signal = Box::pin(wait_for_stop(self.stopping.subscribe()));
+        // An error means that the server has failed, which `stop` reports.
+        let _ = self.added_ports.unbounded_send(listen(listener, router, options, stop_signal));
+    }
+
+    /// Returns the authenticator of the public ports.
+    pub(crate) fn authenticator(&self) -> Option<Arc<dyn Authenticator>> {
+        self.server_options.authenticator.clone()
+    }
+
+    pub(crate) fn model_names(&self) -> Vec<String> {
+        self.model_names.clone()
     }
 
     /// Returns a client of this database.
@@ -306,8 +350,9 @@ impl Embedded {
     /// # Errors
     /// If a component failed before the stop.
     pub async fn stop(self) -> anyhow::Result<()> {
-        let Embedded { client, stopping, running, .. } = self;
+        let Embedded { client, added_ports, stopping, running, .. } = self;
         drop(client);
+        drop(added_ports);
         stopping.send_replace(true);
         running.await?
     }
@@ -318,7 +363,7 @@ impl Embedded {
 pub struct OwnedDatabase(pub(crate) tokio::sync::Mutex<Option<Embedded>>);
 
 impl flotilla_client::OwnedServer for OwnedDatabase {
-    fn close(&self) -> futures::future::BoxFuture<'_, flotilla_client::Result<()>> {
+    fn close(&self) -> BoxFuture<'_, flotilla_client::Result<()>> {
         Box::pin(async {
             // A concurrent call waits for the lock until the database has stopped.
             let mut database = self.0.lock().await;

@@ -43,8 +43,12 @@ pub mod config;
 mod config_command;
 mod console;
 pub mod demo;
+#[cfg(feature = "documents")]
+pub mod document_page;
 pub mod embedded;
+mod feature_routes;
 mod fill;
+mod folder_models;
 mod gpu;
 mod lifecycle;
 mod mcp;

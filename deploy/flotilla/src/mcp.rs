@@ -13,6 +13,7 @@ const NOT_BUILT: &str =
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla mcp --read-only
+  flotilla mcp --data ~/data
   flotilla mcp --to https://db:15002 --tls-ca ca.pem --api-key-file agent.key
 
 The program of the agent starts this command. The tools have the rights and the tenant of the key. Programs that support HTTP need
@@ -31,7 +32,10 @@ impl McpArgs {
     #[cfg(feature = "mcp")]
     pub fn run(self) -> anyhow::Result<()> {
         flotilla_cli::target::run(1, async {
-            let channel = self.target.client().await?.channel();
+            if self.read_only {
+                self.target.check_database()?;
+            }
+            let channel = self.target.client_with_models(&[]).await?.channel();
             Ok(flotilla_mcp::serve_stdio(channel, self.read_only).await?)
         })
     }

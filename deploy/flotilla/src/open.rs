@@ -1,15 +1,18 @@
 //! `flotilla open`: shares a private server for a folder among the programs of one user.
 //!
 //! Each command holds a **lease**, which is a connection to the server. The server stops when its last lease
-//! ends, so it also stops if its users are killed.
+//! ends, so it also stops if its users are killed. `flotilla up` accepts leases too, but runs without them.
 //!
 //! The server holds the lock of the file `server.lock` from before its start until its exit. The file
 //! contains the folder of its sockets while it accepts leases. A command thus finds one of three states: not
 //! locked (it starts a server), locked and empty (it waits, because a server starts or stops), or locked with
 //! a folder (it connects).
 
+mod browser;
 mod lease;
+mod owner;
 mod server;
+mod shared_folder;
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -23,8 +26,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use serde::Serialize;
 
-use self::lease::{Notice, ServerLock};
+pub use self::browser::ConsoleArgs;
+use self::lease::{LoopbackPort, Notice, PORT_REQUEST, ServerLock};
+pub(crate) use self::shared_folder::SharedFolder;
 use crate::models::ModelArgs;
 
 const LOG_FILE: &str = "server.log";
@@ -35,11 +41,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const FAILURES_MAX: u32 = 250;
 
 /// Arguments of `flotilla open`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = "Examples:
   flotilla open ./data                        prints {\"pid\":4711,\"socket\":\"/tmp/flotilla-Xy12ab/api\"}, and ends at Ctrl-D
   flotilla open ./data --config small.yaml    the file applies only if this command starts the server
   flotilla open ./data --model ORG/NAME       fails if the server already runs without this model
+  flotilla open ./data --listen               also prints \"url\", \"api_key\" and the link \"console\"
 
 The Unix socket serves HTTP and gRPC without a key. Other users of the machine cannot reach it. The server stops when the standard input
 of its last command ends, and writes its warnings to DIR/server.log. The packages for Python and TypeScript use this command.")]
@@ -52,9 +59,24 @@ pub struct OpenArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     models: ModelArgs,
+    /// Also serve a free port of 127.0.0.1 with a random key, until the server stops
+    #[arg(long)]
+    listen: bool,
+    /// Show the console in a browser
+    #[arg(long, requires = "listen")]
+    browser: bool,
     /// Run as the server: standard input is the locked file, and standard output is the first lease
     #[arg(long, hide = true)]
     serve: bool,
+}
+
+/// The output of the command.
+#[derive(Serialize)]
+struct ServerAddresses {
+    pid: u32,
+    socket: String,
+    #[serde(flatten)]
+    port: Option<LoopbackPort>,
 }
 
 /// The side of a lease that the command holds.
@@ -72,6 +94,16 @@ impl Lease {
         serde_json::from_str(&line).ok()
     }
 
+    fn request_port(&mut self) -> anyhow::Result<LoopbackPort> {
+        // The missing response also reports a failed write.
+        let _ = self.connection.get_mut().write_all(&[PORT_REQUEST]);
+        match self.next_notice() {
+            Some(Notice::Listening(port)) => Ok(port),
+            Some(Notice::Failed(reason)) => bail!(reason),
+            _ => bail!("cannot open a port: the server of this folder has stopped, or has an older version"),
+        }
+    }
+
     fn wait_for_exit(mut self) {
         // The connection ends with the process. An error also means that it has ended.
         let _ = io::copy(&mut self.connection, &mut io::sink());
@@ -85,6 +117,26 @@ impl OpenArgs {
         if self.serve {
             return server::run(self.folder, self.config, &self.models);
         }
+        self.hold(|lease, mut addresses| {
+            addresses.port = self.listen.then(|| lease.request_port()).transpose()?;
+            if self.browser {
+                browser::launch(&self.folder)?;
+            }
+            writeln!(io::stdout(), "{}", serde_json::json!(addresses))?;
+            let connection = lease.connection.get_ref().try_clone()?;
+            std::thread::spawn(move || {
+                let _ = io::copy(&mut io::stdin(), &mut io::sink());
+                connection.shutdown(Shutdown::Write)
+            });
+            Ok(())
+        })
+    }
+
+    /// Acquires a lease, and waits for its end.
+    fn hold(
+        &self,
+        on_ready: impl FnOnce(&mut Lease, ServerAddresses) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let folder = self.folder.display();
         let (mut lease, mut notice) =
             self.acquire().with_context(|| format!("cannot open the data folder {folder}"))?;
@@ -95,15 +147,10 @@ impl OpenArgs {
             {
                 bail!(
                     "the server of this folder (process {pid}) already runs without the model `{missing}`: close all its \
-                     clients, also in notebooks, and open the folder again"
+                     clients, also in notebooks and agents, or stop its `flotilla up`, and open the folder again"
                 );
             }
-            writeln!(io::stdout(), "{}", serde_json::json!({"socket": socket, "pid": pid}))?;
-            let connection = lease.connection.get_ref().try_clone()?;
-            std::thread::spawn(move || {
-                let _ = io::copy(&mut io::stdin(), &mut io::sink());
-                connection.shutdown(Shutdown::Write)
-            });
+            on_ready(&mut lease, ServerAddresses { pid, socket, port: None })?;
             notice = lease.next_notice();
         }
         if notice != Some(Notice::Released) {
@@ -115,7 +162,10 @@ impl OpenArgs {
             _ if lock.is_detached(&self.folder) => {
                 bail!("the server has ended, because its folder {folder} was deleted or moved")
             }
-            _ => bail!("the server has ended unexpectedly; see {}", self.folder.join(LOG_FILE).display()),
+            _ => bail!(
+                "the server has ended unexpectedly; see {}, or the log of `flotilla up`",
+                self.folder.join(LOG_FILE).display()
+            ),
         }
     }
 

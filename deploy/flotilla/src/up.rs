@@ -13,12 +13,15 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
+use futures::future::OptionFuture;
 
 use crate::config::member::MemberRole;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
+use crate::folder_models::FolderModels;
 use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
 use crate::node::NodeArgs;
+use crate::open::SharedFolder;
 use crate::router::RouterArgs;
 use crate::security::{self, Security};
 use crate::server_args::ServerArgs;
@@ -52,6 +55,7 @@ impl UpArgs {
     /// Serves until the process receives a signal.
     pub fn run(self) -> anyhow::Result<()> {
         let flags = self.server.flags(self.data.as_deref(), self.port);
+        let has_config_file = self.config.is_some();
         let watched = WatchedConfig::load(self.config, flags)?;
         match watched.member()?.kind {
             MemberRole::Standalone => {}
@@ -63,14 +67,19 @@ impl UpArgs {
         self.server.prepare(&config, MemberRole::Standalone)?;
         config.check_keys(MemberRole::Standalone)?;
         let folder = config.data_dir()?;
-        target::run(config.performance.threads, serve(watched, folder))
+        target::run(config.performance.threads, serve(watched, folder, has_config_file))
     }
 }
 
-async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
+async fn serve(watched: WatchedConfig, folder: PathBuf, has_config_file: bool) -> anyhow::Result<()> {
     let stop = stop_signal()?;
     let reloads = reload_signal()?;
-    let config = watched.config();
+    let mut config = watched.config();
+    let models = FolderModels::load(&folder, &config.models)?;
+    // An operator who removes a model from the file expects that callers lose it.
+    if !has_config_file {
+        models.allow(&mut config.models)?;
+    }
     crate::memory_monitor::start(config.memory_limit())?;
     let listen = SocketAddr::new(config.server.bind, config.server.port);
     let options = Options::from_config(&config, &folder)?;
@@ -82,14 +91,25 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
         running = start(options, listen, &folder) => running?,
         () = &mut stop => return Ok(()),
     };
+    models.save();
+    let shared = SharedFolder::acquire(&folder).await.inspect_err(warn_unshared).ok();
+    let leases =
+        shared.as_ref().and_then(|shared| shared.publish(&running, &folder).inspect_err(warn_unshared).ok());
     let address = running.address().unwrap_or(listen);
     let config_watcher = tokio::spawn(watched.follow(reloads, reload_trigger, running.config_updater()));
     tracing::info!("the console is at {}", crate::console::url(scheme, address));
     announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
-    stop.await;
+    tokio::select! {
+        () = stop => {}
+        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve(None))) => {}
+    }
     tracing::info!("stopping");
     config_watcher.abort();
     running.stop().await.context("stopping")
+}
+
+fn warn_unshared(error: &impl std::fmt::Display) {
+    tracing::warn!(%error, "commands with --data cannot join this server, and need --to");
 }
 
 /// Starts the database. Converts common errors to messages that name the solution.

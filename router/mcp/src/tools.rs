@@ -4,6 +4,7 @@ mod aggregate;
 mod arguments;
 mod coercion;
 mod collections;
+mod documents;
 mod read;
 mod tool;
 mod write;
@@ -13,7 +14,7 @@ use std::sync::LazyLock;
 use self::tool::ToolEntry;
 
 /// All tools, in the order of their usual use.
-pub static TOOLS: LazyLock<[ToolEntry; 9]> = LazyLock::new(|| {
+pub static TOOLS: LazyLock<[ToolEntry; 11]> = LazyLock::new(|| {
     [
         ToolEntry::new::<collections::ListCollections>("list_collections", "List collections"),
         ToolEntry::new::<collections::DescribeCollection>("describe_collection", "Describe a collection"),
@@ -24,5 +25,7 @@ pub static TOOLS: LazyLock<[ToolEntry; 9]> = LazyLock::new(|| {
         ToolEntry::new::<write::UpsertRecords>("upsert_records", "Add or replace records"),
         ToolEntry::new::<write::PatchRecords>("patch_records", "Change fields of records"),
         ToolEntry::new::<write::DeleteRecords>("delete_records", "Delete records"),
+        ToolEntry::new::<documents::CreateCollection>("create_collection", "Create a collection"),
+        ToolEntry::new::<documents::AddDocuments>("add_documents", "Add or replace documents"),
     ]
 });

@@ -57,8 +57,8 @@ pub trait HttpApi: std::fmt::Debug + Send + Sync {
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
 }
 
-/// Returns the routes of the Model Context Protocol. They call the given routes of the API with JSON.
-pub type McpRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
+/// Returns the routes of optional features. They may call the given routes of the API with JSON.
+pub type FeatureRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
 
 /// Settings of a server.
 #[derive(Clone, Debug, SmartDefault)]
@@ -81,8 +81,8 @@ pub struct Options {
     pub cors_origins: Vec<String>,
     /// Adds the files of the console to the route of the page `/`. Default: none.
     pub add_console: Option<fn(axum::Router) -> axum::Router>,
-    /// Serves `/mcp`. Default: none.
-    pub mcp_routes: Option<McpRoutes>,
+    /// Serves `/mcp` and `/documents/convert`. Default: none.
+    pub feature_routes: Option<FeatureRoutes>,
 }
 
 impl Options {
@@ -277,9 +277,9 @@ fn routes(
         .layer(gate);
     let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
     let mut routes = pages(router, options);
-    if let Some(mcp_routes) = options.mcp_routes {
-        let mcp = mcp_routes(json_calls.clone(), options.authenticator.clone());
-        routes = routes.merge(flotilla_http::allow_origins(mcp, &options.cors_origins));
+    if let Some(feature_routes) = options.feature_routes {
+        let features = feature_routes(json_calls.clone(), options.authenticator.clone());
+        routes = routes.merge(flotilla_http::allow_origins(features, &options.cors_origins));
     }
     let routes = routes.merge(json_calls).merge(calls);
     Ok(match &options.http_api {

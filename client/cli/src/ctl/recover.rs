@@ -15,7 +15,8 @@ Stop all surviving nodes, run the command with the same --lost on the data folde
 command calls no server. The recovery can lose acknowledged writes, and the lost nodes can never rejoin.")]
 pub struct RecoverArgs {
     /// Data folder of a stopped surviving node
-    #[arg(long, alias = "data", value_name = "DIR")]
+    // With the same id, it replaces the global option `--data`.
+    #[arg(id = "data", long = "data-dir", alias = "data", value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Ids of all nodes that are lost permanently, separated by commas
     #[arg(long, value_name = "IDS", value_delimiter = ',', required = true)]

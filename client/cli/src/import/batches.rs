@@ -22,6 +22,7 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 
 use super::derived_vectors;
+use super::derived_vectors::TEXT_BYTES;
 use super::key_field::KeyField;
 use crate::json;
 
@@ -148,6 +149,8 @@ pub struct Batches {
     pub whole: bool,
     /// The maximum number of records in a batch.
     pub size: usize,
+    /// Whether the server embeds the texts, so that batches of long ones must be small.
+    pub has_model: bool,
     row: u64,
     /// Batches that were read ahead.
     buffered: VecDeque<Batch>,
@@ -263,13 +266,18 @@ impl Batches {
     fn read_batch(&mut self) -> anyhow::Result<Option<Batch>> {
         let mut batch = Batch { rows: self.row..self.row, whole: self.whole, ..Batch::default() };
         let mut bytes = 0;
-        while batch.records.len() + batch.rejects.len() < self.size && bytes < BATCH_BYTES {
+        let mut text_bytes = 0;
+        while batch.records.len() + batch.rejects.len() < self.size
+            && bytes < BATCH_BYTES
+            && text_bytes < self.size * TEXT_BYTES
+        {
             let Some((position, record)) = self.next_record()? else { break };
             batch.rows.end = self.row;
             match record {
                 Ok(record) => {
                     self.without_vector.fetch_add(u64::from(record.vectors.is_empty()), Ordering::Relaxed);
                     bytes += weight(&record);
+                    text_bytes += if self.has_model { payload_bytes(&record.payload) } else { 0 };
                     batch.push(position, record);
                 }
                 Err(reject) => {

@@ -97,21 +97,23 @@ impl ImportArgs {
         );
         forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
         let key = self.key.clone().filter(|_| !is_whole);
-        let size = self.batch_size(&records, existing);
+        let has_model = self.has_model(&records, existing);
+        let size = self
+            .batch
+            .or(has_model.then_some(derived_vectors::BATCH_RECORDS))
+            .map_or(BATCH_MAX, |size| size as usize);
         let mut batches = Batches::new(records, self.open_vectors()?, key, size);
+        batches.has_model = has_model;
         batches.field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
         batches.encoding = self.form.vector_encoding.unwrap_or_default();
         batches.whole = is_whole;
         Ok(batches.without_vector_columns(existing))
     }
 
-    fn batch_size(&self, records: &Records, existing: Option<&CollectionSpec>) -> usize {
+    fn has_model(&self, records: &Records, existing: Option<&CollectionSpec>) -> bool {
         let exported = derived_vectors::exported_schema(records);
-        let has_model = self.embedding.is_set()
-            || existing.or(exported.as_ref()).is_some_and(|spec| !spec.embeddings.is_empty());
-        self.batch
-            .or(has_model.then_some(derived_vectors::BATCH_RECORDS))
-            .map_or(BATCH_MAX, |size| size as usize)
+        self.embedding.is_set()
+            || existing.or(exported.as_ref()).is_some_and(|spec| !spec.embeddings.is_empty())
     }
 
     /// Returns the keys of rows without a key field.
@@ -271,7 +273,7 @@ impl ImportArgs {
             "the file contains a schema of another version; create the collection with `flotilla collections create`, then \
              import without --create",
         )?;
-        let mut notes = Vec::new();
+        let mut notes = derived_vectors::omit_model_changes(&mut spec);
         if spec.strict || spec.checked_fields().next().is_some() {
             check_rows(batches, survey, total, |batch| {
                 notes.extend(

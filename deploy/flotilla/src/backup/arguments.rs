@@ -11,7 +11,7 @@ use flotilla_backup::{
 use flotilla_cli::datetime;
 use flotilla_cli::output::OutputFormat;
 use flotilla_cli::progress::Progress;
-use flotilla_cli::target::{DEFAULT_URL, Target};
+use flotilla_cli::target::Target;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -88,8 +88,7 @@ impl DestinationArgs {
     pub async fn connect(&self, timeout: Duration) -> anyhow::Result<Connection> {
         let mut target = self.target.clone();
         if let Some(server) = &self.server {
-            let implied = std::env::var("FLOTILLA_URL").unwrap_or_else(|_| DEFAULT_URL.to_owned());
-            ensure!(target.to == implied, "--server is the former name of --to: set only --to");
+            ensure!(!target.has_explicit_url(), "--server is the former name of --to: set only --to");
             target.to.clone_from(server);
         }
         Ok(Connection::new(target.client().await?, timeout))

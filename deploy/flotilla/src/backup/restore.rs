@@ -1,7 +1,6 @@
 //! `flotilla restore`: restores collections into a running server or into a data folder.
 
 use std::cell::OnceCell;
-use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
@@ -11,7 +10,6 @@ use flotilla_backup::{
 use flotilla_cli::output::{counted, time_text};
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
-use flotilla_client::Client;
 use flotilla_model::schema::datetime_text_micros;
 use flotilla_proto::server_files::API_KEYS_FILE;
 use flotilla_proto::v1::ConsistentCut;
@@ -20,7 +18,6 @@ use serde_json::json;
 use super::apply_files::ApplyFilesArgs;
 use super::arguments::with_progress;
 use super::{SourceArgs, scratch_folder, warn_about_unusable_markers};
-use crate::lifecycle;
 
 /// Distance between `--at` and the restored state from which the command warns.
 const GAP_SECONDS_MIN: u64 = 60;
@@ -31,7 +28,7 @@ const GAP_SECONDS_MIN: u64 = 60;
   flotilla restore --from file:///var/backups/flotilla                      the newest state of all collections
   flotilla restore --from s3://acme-backups/prod --at 2026-12-21T10:00:00Z --to http://router:15010
   flotilla restore --from s3://acme-backups/prod --collection docs --as docs_old --partitions 8
-  flotilla restore --from s3://acme-backups/prod --data ./data              into a folder, without a server
+  flotilla restore --from s3://acme-backups/prod --data ./data              into a folder, which may be new or open
   flotilla restore --from ./backups --apply-keys keys.json --apply-settings flotilla.yaml --no-collections
 
 A restore never changes an existing collection. Each collection appears whole, after its content digest has been checked. After an
@@ -56,9 +53,6 @@ pub struct RestoreArgs {
     /// Number of replicas of each partition [default: as in the backup]
     #[arg(long = "replicas", value_name = "NUMBER")]
     replication_factor: Option<u32>,
-    /// Restore into this data folder instead of a server; created if it does not exist
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
     /// Return as soon as each partition has one replica
     #[arg(long)]
     no_wait: bool,
@@ -89,19 +83,12 @@ impl RestoreArgs {
             self.files.prepare(&cut.server_files)?;
             let mut restored = Vec::new();
             if !self.no_collections {
-                let client = self.connect().await?;
-                let server = Connection::new(client.clone(), self.source.repository.timeout);
-                let result = self.restore(&server, &repository, &point).await;
-                client.close().await?;
-                restored = result?;
+                let client = self.target.client_with_models(&[]).await?;
+                let server = Connection::new(client, self.source.repository.timeout);
+                restored = self.restore(&server, &repository, &point).await?;
             }
             self.finish(&point, &cut, &restored)
         })
-    }
-
-    async fn connect(&self) -> anyhow::Result<Client> {
-        let Some(folder) = &self.data else { return self.target.client().await };
-        crate::open(folder).await.map_err(|error| lifecycle::explain_folder_error(error, folder))
     }
 
     async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {

@@ -87,8 +87,20 @@ fn client_commands_share_their_options() {
     program.build();
     let mut found = Vec::new();
     leaves(&program, "", &mut found);
-    let others =
-        ["demo", "up", "open", "node", "replica", "router", "operator", "mcp", "completions", "man", "help"];
+    let others = [
+        "demo",
+        "up",
+        "open",
+        "console",
+        "node",
+        "replica",
+        "router",
+        "operator",
+        "mcp",
+        "completions",
+        "man",
+        "help",
+    ];
     found.retain(|(path, _)| !path.split(' ').any(|name| others.contains(&name)));
     assert!(found.len() > 30, "{}", found.len());
     for (path, command) in found {
@@ -96,6 +108,7 @@ fn client_commands_share_their_options() {
         let output = option("output").unwrap_or_else(|| panic!("{path} has no --output"));
         assert!(output.get_possible_values().iter().any(|value| value.get_name() == "json"), "{path}");
         if let Some(to) = option("to") {
+            assert!(option("data").or(option("data-dir")).is_some(), "{path}");
             assert_eq!(to.get_env(), Some("FLOTILLA_URL".as_ref()), "{path}");
             assert_eq!(to.get_default_values(), ["http://127.0.0.1:15002"], "{path}");
         }

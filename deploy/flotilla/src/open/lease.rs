@@ -13,11 +13,15 @@ use serde::{Deserialize, Serialize};
 const LOCK_FILE: &str = "server.lock";
 /// The name of the socket for calls.
 pub(super) const API_SOCKET: &str = "api";
+/// The page in the data folder that redirects a browser to [`LoopbackPort::console`].
+pub(super) const SIGN_IN_FILE: &str = "console.html";
+/// The only message from a command to the server. The response is [`Notice::Listening`].
+pub(super) const PORT_REQUEST: u8 = b'p';
 /// Maximum length of the path of a socket on all supported systems, in bytes.
 const SOCKET_PATH_BYTES_MAX: usize = 103;
 
 /// A message from the server to a command, as a line of JSON.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) enum Notice {
     Ready {
         socket: String,
@@ -26,11 +30,27 @@ pub(super) enum Notice {
         #[serde(default)]
         models: Vec<String>,
     },
+    Listening(LoopbackPort),
     /// The lease has ended, and the server continues for others.
     Released,
     /// The last lease has ended, and the server has closed the folder.
     Stopped,
     Failed(String),
+}
+
+impl Notice {
+    pub fn line(&self) -> Vec<u8> {
+        format!("{}\n", serde_json::json!(self)).into_bytes()
+    }
+}
+
+/// The port for clients that cannot use the socket.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct LoopbackPort {
+    pub url: String,
+    pub api_key: String,
+    /// A link that signs in to the console. The key is in the fragment, which browsers do not send.
+    pub console: String,
 }
 
 /// The file `server.lock` of a data folder.

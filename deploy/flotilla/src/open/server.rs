@@ -1,32 +1,26 @@
 //! The server that `flotilla open` starts.
 
-use std::fs::Permissions;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::target;
-use futures::StreamExt as _;
 use rustix::fs::Mode;
-use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::task::JoinSet;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
 
-use super::lease::{API_SOCKET, Notice, ServerLock};
+use super::SharedFolder;
+use super::lease::{Notice, ServerLock};
 use crate::config::member::MemberRole;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
+use crate::folder_models::FolderModels;
 use crate::lifecycle::{explain_folder_error, stop_signal};
 use crate::models::ModelArgs;
 use crate::telemetry;
 
-/// A longer temporary folder leaves too little room in the path of a socket.
-const TEMP_PATH_BYTES_MAX: usize = 52;
 /// Interval between two checks that the data folder is still the same.
 const FOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -34,7 +28,7 @@ const FOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) fn run(folder: PathBuf, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
     configure_and_serve(&folder, config, models).inspect_err(|error| {
         // The first lease may have ended. The log also contains the error.
-        let _ = io::stdout().write_all(&line(&Notice::Failed(format!("{error:#}"))));
+        let _ = io::stdout().write_all(&Notice::Failed(format!("{error:#}")).line());
     })
 }
 
@@ -60,34 +54,38 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     first.set_nonblocking(true)?;
     let first = UnixStream::from_std(first)?;
 
-    let sockets = private_folder().context("cannot create a temporary folder for the sockets")?;
-    watch_folder(ServerLock(lock.0.try_clone()?), folder.to_owned(), sockets.path().to_owned())?;
-    let listener = UnixListener::bind(lock.lease_socket(sockets.path())?)?;
-    let api_socket = sockets.path().join(API_SOCKET);
+    let shared = SharedFolder::new(lock, folder)?;
+    watch_folder(
+        ServerLock(shared.lock.0.try_clone()?),
+        folder.to_owned(),
+        shared.sockets.path().to_owned(),
+    )?;
+    let mut config = watched.config();
+    // A command such as `count` must not pay for the models that the folder remembers.
+    let preloads_models = !config.models.local_models()?.is_empty();
+    let models = FolderModels::load(folder, &config.models)?;
+    models.allow(&mut config.models)?;
     let options = Options {
         listen: None,
         qdrant_listen: Vec::new(),
-        private_socket: Some(UnixListener::bind(&api_socket)?),
-        ..Options::from_config(&watched.config(), folder)?
+        preloads_models,
+        ..Options::from_config(&config, folder)?
     };
-    let models = options.router.models.list().map(|(name, _)| name.to_owned()).collect();
     let running = Embedded::start(options).await.map_err(|error| explain_folder_error(error, folder))?;
     tokio::spawn(watched.follow(reloads, Default::default(), running.config_updater()));
 
-    lock.publish(sockets.path())?;
-    let ready =
-        line(&Notice::Ready { socket: api_socket.display().to_string(), pid: std::process::id(), models });
+    models.save();
+    let leases = shared.publish(&running, folder)?;
     let last = tokio::select! {
-        last = last_lease(first, listener, &ready) => Some(last),
+        last = leases.serve(Some(first)) => Some(last),
         () = stop => None,
     };
-    exit_if_detached(&lock, folder, sockets.path());
-    lock.clear()?;
+    exit_if_detached(&shared.lock, folder, shared.sockets.path());
     let stopped = running.stop().await.context("stopping");
     let Some(mut last) = last else { return stopped.and_then(|()| bail!("a signal has stopped the server")) };
     let notice =
         stopped.as_ref().map_or_else(|error| Notice::Failed(format!("{error:#}")), |()| Notice::Stopped);
-    let _ = last.write_all(&line(&notice)).await;
+    let _ = last.write_all(&notice.line()).await;
     // The connection stays open until the process exits, so that the command can wait for that.
     std::mem::forget(last.into_std());
     stopped
@@ -111,44 +109,4 @@ fn exit_if_detached(lock: &ServerLock, folder: &Path, sockets: &Path) {
         let _ = std::fs::remove_dir_all(sockets);
         std::process::exit(1);
     }
-}
-
-/// Accepts leases until all have ended. Returns the connection of the last one.
-async fn last_lease(first: UnixStream, listener: UnixListener, ready: &[u8]) -> UnixStream {
-    let mut incoming = pin!(flotilla_port::incoming(|cx| listener.poll_accept(cx)));
-    let mut leases = JoinSet::new();
-    leases.spawn(hold(first, ready.to_vec()));
-    loop {
-        tokio::select! {
-            Some((connection, _)) = incoming.next() => {
-                leases.spawn(hold(connection, ready.to_vec()));
-            }
-            Some(Ok(mut ended)) = leases.join_next() => {
-                if leases.is_empty() {
-                    return ended;
-                }
-                let _ = ended.write_all(&line(&Notice::Released)).await;
-            }
-        }
-    }
-}
-
-/// Returns when the command ends its lease. An error means that the command was killed, which has the same
-/// effect.
-async fn hold(mut connection: UnixStream, ready: Vec<u8>) -> UnixStream {
-    let _ = connection.write_all(&ready).await;
-    let _ = connection.read_u8().await;
-    connection
-}
-
-fn line(notice: &Notice) -> Vec<u8> {
-    format!("{}\n", serde_json::json!(notice)).into_bytes()
-}
-
-/// Creates a folder that only this user can enter. The path of the data folder can be too long for a socket.
-fn private_folder() -> io::Result<TempDir> {
-    let preferred = std::env::temp_dir();
-    let is_short = preferred.to_str().is_some_and(|path| path.len() <= TEMP_PATH_BYTES_MAX);
-    let parent = if is_short && preferred.is_absolute() { &preferred } else { Path::new("/tmp") };
-    tempfile::Builder::new().prefix("flotilla-").permissions(Permissions::from_mode(0o700)).tempdir_in(parent)
 }

@@ -35,7 +35,7 @@ pub struct ClientAuthenticator {
 }
 
 /// Returns the key or token of a call.
-pub(crate) fn credentials(headers: &HeaderMap) -> Option<&str> {
+pub fn credentials(headers: &HeaderMap) -> Option<&str> {
     if let Some(value) = headers.get(AUTHORIZATION) {
         let (scheme, rest) = value.to_str().ok()?.split_once(' ')?;
         return scheme.eq_ignore_ascii_case("bearer").then(|| rest.trim());

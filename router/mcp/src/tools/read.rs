@@ -14,10 +14,13 @@ use crate::output::{Output, for_each_scalar};
 /// Maximum number of characters of a text in a list of hits, and in a record that is requested by key.
 const HIT_CHARS_MAX: usize = 2_000;
 const RECORD_CHARS_MAX: usize = 16_000;
+/// Passages replace the long texts of a hit.
+const PREVIEW_CHARS_MAX: usize = 300;
 
 /// Returns the records that best match a question or some words, best first: by meaning (embeddings), by
 /// words (BM25), or both (hybrid). A search by meaning also returns hits if none is relevant. Use
-/// find_records for exact conditions, and aggregate to count.
+/// find_records for exact conditions, and aggregate to count. `passages` contains the relevant parts of a
+/// long text: cite them with the `file` or key, and with their `heading`, `page` or `line`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Search {
@@ -66,20 +69,34 @@ impl Tool for Search {
         }
         let response = api.call("search/search", &request).await?;
         let mut output = Output::with_warnings_of(&response);
-        let mut hits = Vec::new();
-        for hit in items(&response["hits"]) {
-            let mut record = fit_record(&mut output, &hit["record"], HIT_CHARS_MAX);
-            record["score"] = hit["score"].clone();
-            // The words can be in the omitted part of a text.
-            if mode != SearchMode::Meaning && record["payload"] != hit["record"]["payload"] {
-                record["passages"] = hit["highlights"].clone();
-            }
-            hits.push(record);
-        }
+        let hits = items(&response["hits"]).map(|hit| fit_hit(&mut output, hit, mode)).collect();
         output.set("mode", json!(mode));
         output.set_list("hits", hits);
         Ok(output)
     }
+}
+
+fn fit_hit(output: &mut Output, hit: &Value, mode: SearchMode) -> Value {
+    let passages: Vec<Value> = items(&hit["passages"]).map(citation).collect();
+    let chars_max = if passages.is_empty() { HIT_CHARS_MAX } else { PREVIEW_CHARS_MAX };
+    let mut record = fit_record(output, &hit["record"], chars_max);
+    record["score"] = hit["score"].clone();
+    if record["payload"] == hit["record"]["payload"] {
+        return record;
+    }
+    // The match can be in the omitted part of a text.
+    if !passages.is_empty() {
+        record["passages"] = output.fit(&passages.into(), RECORD_CHARS_MAX);
+    } else if mode != SearchMode::Meaning {
+        record["passages"] = hit["highlights"].clone();
+    }
+    record
+}
+
+/// Returns the text of a passage with its position. Omits a missing heading or page.
+fn citation(passage: &Value) -> Value {
+    let fields = ["text", "heading", "page", "line"].into_iter().map(|name| (name, passage[name].clone()));
+    fields.filter(|(_, value)| *value != "" && *value != 0).collect()
 }
 
 impl Search {

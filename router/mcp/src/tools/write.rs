@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use tonic::Status;
 
 use super::arguments::{RecordKey, check_count};
+use super::documents::with_all_parts;
 use super::tool::Tool;
 use crate::api::{Api, items};
 use crate::output::Output;
@@ -90,7 +91,10 @@ impl Tool for DeleteRecords {
 
     async fn run(self, api: &Api) -> Result<Output, Status> {
         check_count("number of keys", self.keys.len())?;
-        let request = json!({"collection": self.collection, "keys": self.keys});
+        let request = match with_all_parts(api, &self.collection, &json!(self.keys)).await? {
+            Some(filter) => json!({"collection": self.collection, "filter": filter}),
+            None => json!({"collection": self.collection, "keys": self.keys}),
+        };
         Ok(summarize(&api.call("records/delete", &request).await?, "deleted"))
     }
 }

@@ -37,9 +37,8 @@ pub struct ModelsSection {
 }
 
 /// An entry of `models.local`. The files of the model provide the defaults.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[cfg_attr(not(feature = "onnx"), allow(dead_code))]
 pub(crate) struct LocalModelConfig {
     pub hub: Option<String>,
     pub folder: Option<PathBuf>,

@@ -1,0 +1,81 @@
+//! `flotilla ingest`: keeps the documents of a folder in a collection.
+//!
+//! The records contain the whole state, so a run can stop at any time, and the next one continues it.
+//!
+//! ```text
+//! session   prepares the collection, and starts one pass, or with `--watch` one for each change
+//! pass      compares the files with the records, and writes the differences
+//! listing   the files of the folder
+//! stored    the files in the collection
+//! ```
+
+#[cfg(feature = "documents")]
+mod listing;
+#[cfg(feature = "documents")]
+mod pass;
+#[cfg(feature = "documents")]
+mod session;
+#[cfg(feature = "documents")]
+mod stored;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::output::OutputFormat;
+use crate::target::Target;
+
+/// The error of a build without the feature.
+pub const NOT_BUILT: &str =
+    "this build cannot read documents: use a package or the image, or build with `--features documents`";
+
+/// Arguments of `flotilla ingest`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  flotilla ingest ./docs --data ./data --model Xenova/all-MiniLM-L6-v2
+  flotilla ingest ./wiki --collection wiki --watch
+
+Omits hidden files, symbolic links, and the files in .gitignore and .ignore. Later runs write only the changes, and remove the
+records of deleted files. A file that cannot be read is reported, and keeps its records.")]
+#[cfg_attr(not(feature = "documents"), allow(dead_code))]
+pub struct IngestArgs {
+    /// Folder with Markdown, text, HTML, PDF, DOCX and source files
+    folder: PathBuf,
+    #[command(flatten)]
+    target: Target,
+    /// Name of the collection
+    #[arg(long, default_value = "documents")]
+    collection: String,
+    /// Embedding model of a new collection [default: the only model of the server]
+    #[arg(long)]
+    model: Option<String>,
+    /// Follow the changes of the folder until Ctrl-C
+    #[arg(long)]
+    watch: bool,
+    /// Format of the summary
+    #[arg(long, value_enum, default_value = "table")]
+    output: OutputFormat,
+}
+
+impl IngestArgs {
+    /// Updates the collection, and prints a summary.
+    #[cfg(feature = "documents")]
+    pub async fn run(self) -> anyhow::Result<()> {
+        // A misspelled folder must not create a database.
+        let listing = listing::FolderListing::read(&self.folder)?;
+        let client = self.target.client_with_models(self.model.as_slice()).await?;
+        let mut session = session::IngestSession::new(client, self.collection, self.output);
+        session.prepare_collection(self.model).await?;
+        session.update(&listing).await?;
+        if self.watch {
+            session.watch(listing).await;
+        }
+        Ok(())
+    }
+
+    /// Returns an error, because this build lacks the command.
+    #[cfg(not(feature = "documents"))]
+    pub async fn run(self) -> anyhow::Result<()> {
+        anyhow::bail!(NOT_BUILT)
+    }
+}

@@ -1,0 +1,105 @@
+//! The documents in a folder.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use flotilla_documents::Format;
+use ignore::{DirEntry, WalkBuilder};
+
+const FILE_BYTES_MAX: u64 = 256 << 20;
+/// FAT has the coarsest timestamps.
+const TIMESTAMP_STEP_US: u64 = 2_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ListedFile {
+    pub format: Format,
+    pub size: u64,
+    /// `None` if the last change is so recent that the next one can get the same timestamp.
+    pub modified_us: Option<u64>,
+}
+
+/// All paths except `root` are relative to the folder.
+#[derive(Default)]
+pub struct FolderListing {
+    /// The canonical path, which identifies the folder in the records.
+    pub root: String,
+    pub files: BTreeMap<String, ListedFile>,
+    /// The files and folders that could not be listed, with the reasons.
+    pub errors: BTreeMap<String, String>,
+    /// The number of files of other types.
+    pub unsupported: u64,
+}
+
+impl FolderListing {
+    pub fn read(folder: &Path) -> anyhow::Result<FolderListing> {
+        FolderListing::walk(folder).with_context(|| format!("cannot read the folder {}", folder.display()))
+    }
+
+    fn walk(folder: &Path) -> anyhow::Result<FolderListing> {
+        let root = folder.canonicalize()?;
+        let name = root.to_str().context("its path is not UTF-8")?;
+        let mut listing = FolderListing { root: name.to_owned(), ..FolderListing::default() };
+        // Outside a repository, only the rules within the folder apply.
+        let is_in_git = root.ancestors().any(|parent| parent.join(".git").exists());
+        for entry in
+            WalkBuilder::new(&root).require_git(is_in_git).parents(is_in_git).git_global(false).build()
+        {
+            match entry {
+                Ok(entry) => {
+                    listing.add(&entry).unwrap_or_else(|error| listing.add_error(entry.path(), error))
+                }
+                Err(ignore::Error::WithPath { path, err }) => listing.add_error(&path, err),
+                Err(error) => listing.add_error(&root, error),
+            }
+        }
+        // The mount point of a missing disk is an empty folder.
+        if fs::read_dir(&root)?.next().is_none() {
+            listing.add_error(&root, "the folder is empty, so no records are removed");
+        }
+        Ok(listing)
+    }
+
+    fn add(&mut self, entry: &DirEntry) -> anyhow::Result<()> {
+        if !entry.file_type().is_some_and(|kind| kind.is_file()) {
+            return Ok(());
+        }
+        let Some(format) = Format::of(&entry.file_name().to_string_lossy()) else {
+            self.unsupported += 1;
+            return Ok(());
+        };
+        let path = entry.path().strip_prefix(&self.root)?.to_str().context("the name is not UTF-8")?;
+        let metadata = entry.metadata()?;
+        let modified_us = Some(micros(metadata.modified()?))
+            .filter(|modified_us| micros(SystemTime::now()).abs_diff(*modified_us) > TIMESTAMP_STEP_US);
+        self.files.insert(path.to_owned(), ListedFile { format, size: metadata.len(), modified_us });
+        Ok(())
+    }
+
+    fn add_error(&mut self, path: &Path, reason: impl ToString) {
+        let path = path.strip_prefix(&self.root).unwrap_or(path);
+        self.errors.insert(path.to_string_lossy().into_owned(), reason.to_string());
+    }
+
+    /// Returns whether a file is certainly deleted or ignored.
+    pub fn lacks(&self, path: &str) -> bool {
+        !self.files.contains_key(path)
+            && !self.errors.keys().any(|failed| Path::new(path).starts_with(failed))
+    }
+
+    pub fn content(&self, path: &str) -> anyhow::Result<Vec<u8>> {
+        let file = File::open(PathBuf::from_iter([&self.root, path]))?;
+        let size = file.metadata()?.len();
+        ensure!(size <= FILE_BYTES_MAX, "the file has {size} bytes, the limit is {FILE_BYTES_MAX}");
+        let mut content = Vec::with_capacity(size as usize);
+        file.take(size).read_to_end(&mut content)?;
+        Ok(content)
+    }
+}
+
+fn micros(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+}

@@ -1,0 +1,295 @@
+//! One comparison of a folder with its records.
+
+use std::collections::{BTreeSet, HashMap};
+use std::mem::take;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_client::{Client, CollectionSpec, Get, Patch, Record, RecordParts, WriteMode};
+use flotilla_documents::process::ParserProcess;
+use flotilla_documents::{DocumentPart, PART_DELIMITER, check_name, part_key};
+use itertools::Itertools as _;
+use serde::Serialize;
+use serde_json::json;
+
+use super::listing::{FolderListing, ListedFile};
+use super::stored::{PartState, STATE_FIELD, StoredFile, StoredFiles, content_hash};
+use crate::json;
+use crate::progress::Progress;
+
+/// An interruption loses at most one batch. A larger part is a batch of its own.
+const BATCH_TEXT_BYTES: usize = 100_000;
+const BATCH_RECORDS: usize = 100;
+
+/// The numbers of files. A renamed file counts as added and as removed.
+#[derive(Default, Serialize)]
+pub struct IngestReport {
+    pub added: u64,
+    pub updated: u64,
+    pub removed: u64,
+    pub unchanged: u64,
+    pub unsupported: u64,
+    pub skipped: Vec<SkippedFile>,
+}
+
+#[derive(Serialize)]
+pub struct SkippedFile {
+    file: String,
+    reason: String,
+}
+
+/// The errors of the parser by path, so that `--watch` retries a file only after a change.
+pub type ParserFailures = HashMap<String, (ListedFile, String)>;
+
+#[derive(Default)]
+struct PendingWrites {
+    records: Vec<Record>,
+    text_bytes: usize,
+    patches: Vec<Patch>,
+    /// They are deleted last, because new records can copy their vectors.
+    obsolete_keys: Vec<String>,
+}
+
+pub struct IngestPass<'a> {
+    client: &'a Client,
+    collection: &'a str,
+    spec: CollectionSpec,
+    listing: &'a FolderListing,
+    stored: StoredFiles,
+    prefix: String,
+    parser: ParserProcess,
+    pending: PendingWrites,
+    /// Whether each written file is new, by its name.
+    written: HashMap<String, bool>,
+    progress: Progress,
+    report: IngestReport,
+}
+
+impl<'a> IngestPass<'a> {
+    pub async fn new(
+        client: &'a Client,
+        collection: &'a str,
+        listing: &'a FolderListing,
+    ) -> anyhow::Result<Self> {
+        let stored = StoredFiles::read(client, collection, listing).await?;
+        Ok(IngestPass {
+            client,
+            collection,
+            spec: client.get_collection(collection).await?.0.spec,
+            listing,
+            prefix: stored.prefix(&listing.root),
+            stored,
+            parser: ParserProcess::default(),
+            pending: PendingWrites::default(),
+            written: HashMap::new(),
+            progress: Progress::new("ingest", listing.files.len() as u64).with_noun("files"),
+            report: IngestReport { unsupported: listing.unsupported, ..IngestReport::default() },
+        })
+    }
+
+    pub async fn run(mut self, failures: &mut ParserFailures) -> anyhow::Result<IngestReport> {
+        let listing = self.listing;
+        listing.errors.iter().for_each(|(path, reason)| self.skip(path, reason));
+        failures.retain(|path, (file, _)| listing.files.get(path) == Some(file));
+        // A renamed file must copy its vectors before another file overwrites its former records.
+        let files = listing.files.iter();
+        for (path, file) in
+            files.sorted_by_cached_key(|(path, _)| self.stored.own.contains_key(&self.name(path)))
+        {
+            if let Some(reason) = self.update_file(path, file, failures).await? {
+                self.skip(path, &reason);
+            }
+            self.progress.advance(1);
+        }
+        self.flush().await?;
+        self.remove_remaining_files();
+        for patches in self.pending.patches.chunks(BATCH_RECORDS) {
+            self.client.patch(self.collection, patches.to_vec()).await?;
+        }
+        for keys in self.pending.obsolete_keys.chunks(BATCH_RECORDS) {
+            self.client.delete_keys(self.collection, keys.to_vec()).await?;
+        }
+        self.progress.clear();
+        self.report.added = self.written.values().filter(|is_new| **is_new).count() as u64;
+        self.report.updated = self.written.len() as u64 - self.report.added;
+        Ok(self.report)
+    }
+
+    fn name(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
+    }
+
+    fn skip(&mut self, path: &str, reason: &str) {
+        let file = self.name(path);
+        self.progress.print(&format!("skipped {}: {reason}", file.escape_debug()));
+        self.report.skipped.push(SkippedFile { file, reason: reason.to_owned() });
+    }
+
+    /// Returns the reason if it skips the file.
+    async fn update_file(
+        &mut self,
+        path: &str,
+        file: &ListedFile,
+        failures: &mut ParserFailures,
+    ) -> anyhow::Result<Option<String>> {
+        let name = self.name(path);
+        let stored = self.stored.own.remove(&name).unwrap_or_default();
+        let former = stored.complete_state().filter(|state| state.folder == self.listing.root);
+        if file.modified_us.is_some()
+            && former.is_some_and(|state| state.size == file.size && state.modified_us == file.modified_us)
+        {
+            self.report.unchanged += 1;
+            return Ok(None);
+        }
+        if let Some((_, reason)) = failures.get(path) {
+            return Ok(Some(reason.clone()));
+        }
+        if self.stored.foreign.contains_key(&name) {
+            return Ok(Some("a record from another source has this key".to_owned()));
+        }
+        let content = match check_name(&name).and_then(|()| self.listing.content(path)) {
+            Ok(content) => content,
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+        let file_hash = content_hash(&content);
+        if former.is_some_and(|state| state.file_hash == file_hash) {
+            self.update_timestamp(stored, file);
+            return Ok(None);
+        }
+        let parts = match self.parser.parse(file.format, &content)? {
+            Ok(document) => document.parts(&name),
+            Err(reason) => {
+                failures.insert(path.to_owned(), (*file, reason.clone()));
+                return Ok(Some(reason));
+            }
+        };
+        if parts.is_empty() && !content.trim_ascii().is_empty() {
+            self.skip(path, "the file contains no text");
+        }
+        let state = PartState {
+            folder: self.listing.root.clone(),
+            path: path.to_owned(),
+            size: content.len() as u64,
+            modified_us: file.modified_us,
+            file_hash,
+            parts: parts.len(),
+            text_hash: String::new(),
+        };
+        self.write_file(parts, state, stored).await.map(|()| None)
+    }
+
+    /// Saves the next run from reading the file.
+    fn update_timestamp(&mut self, stored: StoredFile, file: &ListedFile) {
+        self.report.unchanged += 1;
+        if let Some(modified_us) = file.modified_us {
+            let field = format!("{STATE_FIELD}.modified_us");
+            let patches = stored.0.into_keys().map(|key| Patch::new(key).set(&field, modified_us as i64));
+            self.pending.patches.extend(patches);
+        }
+    }
+
+    async fn write_file(
+        &mut self,
+        parts: Vec<DocumentPart>,
+        mut state: PartState,
+        mut stored: StoredFile,
+    ) -> anyhow::Result<()> {
+        if parts.is_empty() {
+            self.report.removed += u64::from(!stored.0.is_empty());
+        } else {
+            self.written.insert(self.name(&state.path), stored.0.is_empty());
+        }
+        let hashes: Vec<String> = parts.iter().map(|part| content_hash(text_of(part).as_bytes())).collect();
+        let keys = assign_keys(&self.name(&state.path), &hashes, &stored);
+        for (part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
+            let bytes = text_of(&part).len();
+            if self.pending.text_bytes + bytes > BATCH_TEXT_BYTES
+                || self.pending.records.len() == BATCH_RECORDS
+            {
+                self.flush().await?;
+            }
+            let is_new = stored.0.remove(&key).is_none();
+            let mut record = Record { payload: json::payload_from(part.payload), ..Record::new(key) };
+            if is_new {
+                self.copy_vectors(&mut record, &text_hash).await?;
+            }
+            state.text_hash = text_hash;
+            self.pending.records.push(record.field(STATE_FIELD, json::value_from(json!(state))));
+            self.pending.text_bytes += bytes;
+        }
+        self.pending.obsolete_keys.extend(stored.0.into_keys());
+        Ok(())
+    }
+
+    /// Adds the derived vectors of a stored record with the same text.
+    async fn copy_vectors(&self, record: &mut Record, text_hash: &str) -> anyhow::Result<()> {
+        let Some(key) = self.stored.keys_by_text_hash.get(text_hash) else { return Ok(()) };
+        let mut found =
+            self.client.get(self.collection, Get::new([key.as_str()]).with(RecordParts::ALL)).await?;
+        let Some(mut original) = found.records.pop() else { return Ok(()) };
+        for (name, embedding) in &self.spec.embeddings {
+            if embedding.text(&original.payload) == embedding.text(&record.payload) {
+                record.vectors.extend(original.vectors.remove_entry(name));
+            }
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> anyhow::Result<()> {
+        let mut records = take(&mut self.pending.records);
+        self.pending.text_bytes = 0;
+        // A text that the model rejects must not block the other files on every run.
+        while let Err(error) = self.upsert(&records).await {
+            let reason = error.root_cause().to_string();
+            let rejected =
+                records.iter().position(|record| reason.contains(&format!("record `{}`: model", record.key)));
+            let key = records.remove(rejected.ok_or(error)?).key.to_string();
+            let name = key.split(PART_DELIMITER).next().unwrap_or_default();
+            if self.written.remove(name).is_some() {
+                self.skip(&name[self.prefix.len()..], &reason);
+            }
+        }
+        Ok(())
+    }
+
+    async fn upsert(&mut self, records: &[Record]) -> anyhow::Result<()> {
+        let Some((first, last)) = records.first().zip(records.last()) else { return Ok(()) };
+        self.client
+            .upsert_despite_overload(self.collection, records, WriteMode::Upsert, Duration::ZERO, |error| {
+                self.progress.print(&format!("waiting for the server: {error}"));
+                true
+            })
+            .await
+            .with_context(|| format!("writing the records from {} to {}", first.key, last.key))?;
+        self.progress.advance(0);
+        Ok(())
+    }
+
+    /// Removes the files that are deleted, or that now have another prefix because their folder has moved.
+    fn remove_remaining_files(&mut self) {
+        let skipped: BTreeSet<&String> = self.report.skipped.iter().map(|skipped| &skipped.file).collect();
+        for file in take(&mut self.stored.own).into_values() {
+            let Some(PartState { path, .. }) = file.state() else { continue };
+            let is_replaced = self.listing.files.contains_key(path) && !skipped.contains(&self.name(path));
+            if is_replaced || self.listing.lacks(path) {
+                self.report.removed += 1;
+                self.pending.obsolete_keys.extend(file.0.into_keys());
+            }
+        }
+    }
+}
+
+fn text_of(part: &DocumentPart) -> &str {
+    part.payload.get("text").and_then(|text| text.as_str()).unwrap_or_default()
+}
+
+/// An unchanged part keeps its key, and so its vectors, even if the number of earlier parts changes. The key
+/// of the first part is always the name of the file.
+fn assign_keys(name: &str, text_hashes: &[String], stored: &StoredFile) -> Vec<String> {
+    let later_parts = stored.0.iter().filter(|(key, _)| *key != name);
+    let mut keys_by_hash: HashMap<_, _> = later_parts.map(|(key, part)| (&part.text_hash, key)).collect();
+    let kept: Vec<Option<&String>> =
+        (0..).zip(text_hashes).map(|(index, hash)| keys_by_hash.remove(hash).filter(|_| index > 0)).collect();
+    let mut free = (1..).map(|number| part_key(name, number)).filter(|key| !kept.contains(&Some(key)));
+    kept.iter().filter_map(|key| key.cloned().or_else(|| free.next())).collect()
+}

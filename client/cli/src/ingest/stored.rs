@@ -1,0 +1,104 @@
+//! The files in a collection, and the folders that own them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+
+use flotilla_client::{Client, Scan};
+use flotilla_documents::PART_DELIMITER;
+use futures::TryStreamExt as _;
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+use super::listing::FolderListing;
+use crate::json;
+
+/// The field of a payload that contains a [`PartState`].
+pub const STATE_FIELD: &str = "ingest";
+
+/// The source of a record. Records of other writers have the default.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub struct PartState {
+    pub folder: String,
+    /// Relative to the folder.
+    pub path: String,
+    pub size: u64,
+    pub modified_us: Option<u64>,
+    pub file_hash: String,
+    /// The number of records of the file.
+    pub parts: usize,
+    pub text_hash: String,
+}
+
+pub fn content_hash(bytes: &[u8]) -> String {
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(bytes))
+}
+
+/// The records of one file, by key.
+#[derive(Default)]
+pub struct StoredFile(pub BTreeMap<String, PartState>);
+
+impl StoredFile {
+    pub fn state(&self) -> Option<&PartState> {
+        self.0.values().next()
+    }
+
+    /// Returns `None` if a run has stopped within this file.
+    pub fn complete_state(&self) -> Option<&PartState> {
+        let has_one_version = self.0.values().map(|part| &part.file_hash).all_equal();
+        self.state().filter(|state| has_one_version && state.parts == self.0.len())
+    }
+}
+
+/// The files by their names, which are a prefix and the path within their folder.
+pub struct StoredFiles {
+    pub own: BTreeMap<String, StoredFile>,
+    /// The files of other folders and writers. A run never changes them.
+    pub foreign: BTreeMap<String, StoredFile>,
+    pub keys_by_text_hash: HashMap<String, String>,
+}
+
+impl StoredFiles {
+    pub async fn read(client: &Client, collection: &str, listing: &FolderListing) -> anyhow::Result<Self> {
+        let mut files = BTreeMap::<String, StoredFile>::new();
+        let mut keys_by_text_hash = HashMap::new();
+        let mut records = Box::pin(client.scan_all(collection, Scan::new().fields([STATE_FIELD])).await?);
+        while let Some(record) = records.try_next().await? {
+            let state = record.payload.get(STATE_FIELD).map(json::value_to).unwrap_or_default();
+            let state: PartState = serde_json::from_value(state).unwrap_or_default();
+            let key = record.key.to_string();
+            keys_by_text_hash.insert(state.text_hash.clone(), key.clone());
+            let name = key.split(PART_DELIMITER).next().unwrap_or_default();
+            files.entry(name.to_owned()).or_default().0.insert(key, state);
+        }
+        let mut folders =
+            files.values().filter_map(StoredFile::state).into_group_map_by(|state| &state.folder);
+        folders.retain(|folder, states| **folder == listing.root || has_moved(folder, states, listing));
+        let own_folders: Vec<String> = folders.into_keys().cloned().collect();
+        let (own, foreign) = files
+            .into_iter()
+            .partition(|(_, file)| file.state().is_some_and(|state| own_folders.contains(&state.folder)));
+        Ok(StoredFiles { own, foreign, keys_by_text_hash })
+    }
+
+    /// Returns the prefix of earlier runs, or else the shortest end of `root` that no other folder uses.
+    pub fn prefix(&self, root: &str) -> String {
+        let earlier = self.own.iter().find_map(|(name, file)| {
+            name.strip_suffix(&file.state().filter(|state| state.folder == root)?.path)
+        });
+        let mut ends = root.rmatch_indices('/').map(|(slash, _)| format!("{}/", &root[slash + 1..]));
+        earlier
+            .map(str::to_owned)
+            .or_else(|| ends.find(|end| !self.foreign.keys().any(|name| name.starts_with(end))))
+            .unwrap_or_else(|| format!("{root}/"))
+    }
+}
+
+/// Returns whether the listed folder is `folder` at a new place. That `folder` is missing does not suffice,
+/// because it can be on another machine.
+fn has_moved(folder: &str, files: &[&PartState], listing: &FolderListing) -> bool {
+    let equal_files = files.iter().filter(|state| {
+        listing.files.get(&state.path).is_some_and(|file| file.size == state.size)
+            && listing.content(&state.path).is_ok_and(|content| content_hash(&content) == state.file_hash)
+    });
+    matches!(Path::new(folder).try_exists(), Ok(false)) && 2 * equal_files.count() > files.len()
+}

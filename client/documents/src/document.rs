@@ -1,0 +1,184 @@
+//! A document, and its records.
+
+use anyhow::ensure;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The annotation of a collection that contains [`PART_DELIMITER`].
+pub const PART_ANNOTATION: &str = "part_delimiter";
+/// Separates the name of a document from the number of a part. A search returns all parts as one hit.
+pub const PART_DELIMITER: &str = "#part=";
+/// The declared fields of a collection of documents, and the names of their types.
+pub const FIELDS: [(&str, &str); 3] = [("text", "text"), ("title", "text"), ("file", "keyword")];
+
+/// A write embeds a whole part, for which a local model needs about 10 s. The last part can be shorter.
+const PART_BYTES_MIN: usize = 50_000;
+const PART_BYTES_MAX: usize = 150_000;
+/// The key of a part has at most 1,024 bytes.
+const NAME_BYTES_MAX: usize = 1_000;
+const HEADING_CHARS_MAX: usize = 200;
+const PAGE_END: char = '\x0c';
+
+/// The content of a file.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct Document {
+    /// If it is empty, the records contain the name of the file instead.
+    pub title: String,
+    /// Contains `#` before headings, blank lines between paragraphs, and a form feed after each page.
+    pub text: String,
+}
+
+/// A record in the JSON form of `records/upsert`.
+#[derive(Debug, Serialize)]
+pub struct DocumentPart {
+    /// See [`part_key`].
+    pub key: String,
+    /// `file`, `title` and `text`. In a document with several parts, `origin` is the position of the text.
+    pub payload: Map<String, Value>,
+}
+
+/// Returns the key of a part. Numbers start at 1.
+pub fn part_key(file: &str, number: usize) -> String {
+    if number == 1 { file.to_owned() } else { format!("{file}{PART_DELIMITER}{number}") }
+}
+
+/// Checks that keys can contain the name of a document.
+pub fn check_name(file: &str) -> anyhow::Result<()> {
+    let len = file.len();
+    ensure!((1..=NAME_BYTES_MAX).contains(&len), "the name must have 1 to {NAME_BYTES_MAX} bytes, got {len}");
+    ensure!(!file.contains(PART_DELIMITER), "the name must not contain `{PART_DELIMITER}`");
+    Ok(())
+}
+
+impl Document {
+    /// Uses the first heading if the title is blank.
+    pub fn from_markdown(title: &str, text: String) -> Document {
+        let title = Some(title.trim()).filter(|title| !title.is_empty());
+        let title = title.or_else(|| lines(&text).find_map(|line| line.heading)).unwrap_or_default();
+        Document { title: shorten(title), text }
+    }
+
+    /// Returns the records in the order of the text, and none for a blank text.
+    pub fn parts(&self, file: &str) -> Vec<DocumentPart> {
+        let text = self.text.as_str();
+        let title = if self.title.is_empty() { file.rsplit('/').next().unwrap_or(file) } else { &self.title };
+        let mut origin = Origin { line: 1, page: text.contains(PAGE_END).into(), ..Origin::default() };
+        let mut remaining_lines = lines(text).peekable();
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let text_end = text.trim_end().len();
+        while start < text_end {
+            let end = part_end(text, start, remaining_lines.clone());
+            let part = &text[start..end];
+            let fields = [("file", file), ("title", title), ("text", part)];
+            let mut payload = Map::from_iter(fields.map(|(name, value)| (name.to_owned(), value.into())));
+            if part.len() < text.len() {
+                payload.insert("origin".to_owned(), json!(origin));
+                origin.start += part.chars().count();
+                origin.page += part.matches(PAGE_END).count();
+                origin.line += part.matches('\n').count();
+                while let Some(line) = remaining_lines.next_if(|line| line.start <= end) {
+                    origin.heading = line.heading.map_or(origin.heading, shorten);
+                }
+            }
+            parts.push(DocumentPart { key: part_key(file, parts.len() + 1), payload });
+            start = end;
+        }
+        parts
+    }
+}
+
+/// The position of the first character of a part.
+#[derive(Default, Serialize)]
+struct Origin {
+    start: usize,
+    line: usize,
+    page: usize,
+    heading: String,
+}
+
+#[derive(Clone)]
+struct MarkdownLine<'a> {
+    /// The offset in bytes.
+    start: usize,
+    text: &'a str,
+    heading: Option<&'a str>,
+    is_code: bool,
+    follows_blank: bool,
+}
+
+fn lines(text: &str) -> impl Iterator<Item = MarkdownLine<'_>> + Clone {
+    let mut start = 0;
+    let mut is_code = false;
+    let mut follows_blank = false;
+    text.split_inclusive('\n').map(move |text| {
+        let heading = text.strip_prefix('#').and_then(|rest| rest.trim_start_matches('#').strip_prefix(' '));
+        let heading = heading.filter(|_| !is_code).map(str::trim);
+        let line = MarkdownLine { start, text, heading, is_code, follows_blank };
+        let content = text.trim_start();
+        start += text.len();
+        is_code ^= content.starts_with("```") || content.starts_with("~~~");
+        follows_blank = content.is_empty();
+        line
+    })
+}
+
+/// Selects a cut, preferably before a heading. The hash of the line decides among equal candidates, and not
+/// its position. So an edit rarely moves a cut, and the other parts keep their vectors.
+fn part_end<'a>(text: &str, start: usize, lines: impl Iterator<Item = MarkdownLine<'a>>) -> usize {
+    if text.len() - start <= PART_BYTES_MAX {
+        return text.len();
+    }
+    let first = text.ceil_char_boundary(start + PART_BYTES_MIN);
+    let last = text.floor_char_boundary(start + PART_BYTES_MAX);
+    let best = lines.skip_while(|line| line.start < first).take_while(|line| line.start <= last).min_by_key(
+        |line| (line.is_code, line.heading.is_none(), !line.follows_blank, xxh3_64(line.text.as_bytes())),
+    );
+    best.map(|line| line.start).or_else(|| Some(first + text[first..last].rfind(' ')?)).unwrap_or(last)
+}
+
+fn shorten(heading: &str) -> String {
+    heading.chars().take(HEADING_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(text: &str) -> Vec<String> {
+        let parts = Document::from_markdown("", text.to_owned()).parts("a.md");
+        parts.iter().map(|part| part.payload["text"].as_str().unwrap().to_owned()).collect()
+    }
+
+    fn book() -> String {
+        (1..=600).map(|page| format!("# Page {page}\n{}\x0c\n", "wörd ".repeat(200))).collect()
+    }
+
+    #[test]
+    fn parts_are_bounded_and_contain_the_whole_text() {
+        for text in [book(), "€".repeat(110_000), "a b".repeat(110_000)] {
+            let parts = texts(&text);
+            assert!(parts.len() > 2 && parts.iter().all(|part| part.len() <= PART_BYTES_MAX));
+            assert_eq!(parts.concat(), text);
+        }
+        assert!(texts(" \n").is_empty());
+    }
+
+    #[test]
+    fn origin_describes_the_first_character() {
+        let text = book();
+        for part in &Document::from_markdown("", text.clone()).parts("a.md")[1..] {
+            let heading = part.payload["text"].as_str().unwrap().lines().next().unwrap();
+            let page: usize = heading["# Page ".len()..].parse().unwrap();
+            let start = text[..text.find(heading).unwrap()].chars().count();
+            let origin = json!({"start": start, "line": 2 * page - 1, "page": page, "heading": heading[2..]});
+            assert_eq!(part.payload["origin"], origin);
+        }
+    }
+
+    #[test]
+    fn insertion_changes_only_its_part() {
+        assert_eq!(texts(&format!("{}\n{}", "new ".repeat(500), book()))[1..], texts(&book())[1..]);
+    }
+}

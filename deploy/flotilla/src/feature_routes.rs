@@ -1,0 +1,28 @@
+//! The pages of optional features. In a build without a feature, its pages explain how to get it.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::post;
+use flotilla_port::json_error;
+use flotilla_proto::access::Authenticator;
+
+type OptionalAuthenticator = Option<Arc<dyn Authenticator>>;
+
+pub fn routes(json_calls: axum::Router, authenticator: OptionalAuthenticator) -> axum::Router {
+    let convert = post(convert_document).with_state(authenticator.clone());
+    crate::mcp::routes(json_calls, authenticator).route("/documents/convert", convert)
+}
+
+#[cfg(feature = "documents")]
+async fn convert_document(State(authenticator): State<OptionalAuthenticator>, request: Request) -> Response {
+    crate::document_page::answer(authenticator, request)
+        .await
+        .unwrap_or_else(|error| json_error::response(&error))
+}
+
+#[cfg(not(feature = "documents"))]
+async fn convert_document(_: State<OptionalAuthenticator>, _: Request) -> Response {
+    json_error::response(&tonic::Status::unimplemented(flotilla_cli::ingest::NOT_BUILT))
+}

@@ -1,0 +1,213 @@
+"""`flotilla ingest` and the page /documents/convert."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import httpx2
+import pytest
+from conftest import BINARY, running_server
+from document_files import docx, paragraph, pdf
+from model_endpoint import ModelEndpoint
+
+MANUAL = pdf(
+    r"BT /F 20 Tf 50 700 Td (Manual) Tj /F 10 Tf 0 -40 Td 12 TL [(The) -300 (\001r) 20 (st para-)] TJ (graph) ' ET /X Do",
+    "BT /F 14 Tf 50 700 Td (Toner) Tj /F 10 Tf 0 -40 Td (# Replace the cartridge) Tj ET",
+)
+ENCRYPTED = pdf("", trailer=f"/ID [<00> <00>] /Encrypt << /Filter /Standard /V 1 /R 2 /P -4 /O <{'ab' * 32}> /U <{'cd' * 32}> >>")
+HTML = """<meta charset="koi8-r"><title>A &amp; B</title><script>if (a<b) c()</script><div role=navigation><div>Up</div>Next</div>
+<h2>Ди<b>ск</b></h2><p>one
+two<ul><li>a<li>b</ul><table><tr><th>x<th><p>y<tr><td>1<td>2</table><pre>
+# code
+  more</pre>"""
+ROW = f"<w:tr><w:tc>{paragraph('x')}</w:tc><w:tc>{paragraph('y')}</w:tc></w:tr>"
+WORD = docx(paragraph("Plan", properties='<w:pStyle w:val="Kop1"/>') + paragraph("R&amp;", "D") + f"<w:tbl>{ROW}{ROW}</w:tbl>")
+
+http = httpx2.Client(trust_env=False, timeout=60)
+
+
+@pytest.fixture(scope="module")
+def models():
+    with ModelEndpoint() as endpoint:
+        yield endpoint
+
+
+@pytest.fixture(scope="module")
+def url(models):
+    with running_server(models.environment("words64", dims=64, retries=0)) as server:
+        yield server.url
+
+
+@pytest.fixture(autouse=True)
+def shell(url, models, tmp_path, monkeypatch):
+    monkeypatch.setenv("FLOTILLA_URL", url)
+    monkeypatch.chdir(tmp_path)
+    http.post(f"{url}/v1/collections/delete", json={"name": "documents"})
+    models.texts.clear()
+
+
+def write(files):
+    for name, content in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_bytes(content if isinstance(content, bytes) else content.encode())
+
+
+def start(*arguments):
+    return subprocess.Popen([BINARY, "ingest", "--output=json", *arguments], stdout=subprocess.PIPE, text=True)
+
+
+def summary(line):
+    return {name: value for name, value in json.loads(line).items() if value}
+
+
+def ingest(folder="docs"):
+    return summary(subprocess.check_output([BINARY, "ingest", "--output=json", folder], timeout=120))
+
+
+def error(*arguments):
+    result = subprocess.run([BINARY, "ingest", *arguments], capture_output=True, text=True, timeout=120)
+    assert result.returncode == 1
+    return result.stderr
+
+
+def api(method, **message):
+    response = http.post(f"{os.environ['FLOTILLA_URL']}/v1/{method}", json={"collection": "documents", **message})
+    assert response.is_success, response.text
+    return response.json()
+
+
+def stored():
+    return {record["key"]: record["payload"] for record in api("records/scan", with_payload=True)["records"]}
+
+
+def book(pages):
+    return "".join(f"# Page {page}\n{f'topic{page:025} ' * 25}\f\n" for page in pages)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "title", "text"),
+    [
+        ("a b.PDF", MANUAL, "Manual", "# Manual\n\nThe first paragraph\n\nαβγ\n\f\n\n## Toner\n\n\\# Replace the cartridge\n\f"),
+        ("a.html", HTML.encode("koi8-r"), "A & B", "## Диск\n\none two\n\n- a\n- b\n\nx | y\n1 | 2\n\n```\n# code\n  more\n```"),
+        ("a.docx", WORD, "Plan", "# Plan\n\nR&D\n\nx | y\nx | y"),
+        ("ä/b.md", "# Größe\n".encode("utf-16"), "Größe", "# Größe\n"),
+        ("a/b.py", "# Größe\n".encode("latin-1"), "b.py", "# Größe\n"),
+        ("a.xhtml", '<title/><script src="a"/><table><tr><td/><td>a</td><td/><td>10<sup>6</sup>', "a.xhtml", "| a | | 10^6"),
+        ("a.txt", "Größe".encode() + b"\xff", "a.txt", "Größe\ufffd"),
+    ],
+    ids=["pdf", "html", "docx", "markdown", "code", "xhtml", "damaged byte"],
+)
+def test_page_converts_each_format(url, name, content, title, text):
+    response = http.post(f"{url}/documents/convert", params={"file": name}, content=content)
+    assert response.json() == {"records": [{"key": name, "payload": {"file": name, "title": title, "text": text}}]}
+
+
+def test_page_rejects_invalid_requests(url):
+    page = f"{url}/documents/convert"
+    for name, content, reason in [("", b"", "name"), ("a.png", b"", "PDF"), ("a.pdf", b"", "damaged"), ("a.md", bytes(2**25 + 1), "33554432")]:
+        assert reason in http.post(page, params={"file": name}, content=content).json()["error"]["message"]
+    assert http.post(f"{page}?file=a.md", content="a", headers={"origin": "https://other.example"}).status_code == 403
+
+
+def test_hit_cites_its_page_and_bad_files_are_skipped():
+    bad = {"docs/a.docx": WORD[:99], "docs/b.pdf": ENCRYPTED, "docs/c.pdf": pdf("0 0 9 9 re f"), "docs/d.txt": "\0", "docs/e#part=2.md": "e"}
+    write(bad | {"docs/manual.pdf": MANUAL, "docs/.gitignore": "build/", "docs/build/a.md": "a", "docs/a.png": "", "secret.md": "secret"})
+    Path("docs/link.md").symlink_to("../secret.md")
+    report = ingest()
+    for skipped, file, reason in zip(report.pop("skipped"), bad, ["damaged", "encrypted", "OCR", "binary", "name"], strict=True):
+        assert skipped["file"] == file and reason in skipped["reason"]
+    assert report == {"added": 1, "unsupported": 1}
+    [hit] = api("search/search", near_text="replace the cartridge")["hits"]
+    assert (hit["record"]["key"], hit["passages"][0]["page"], hit["passages"][0]["heading"]) == ("docs/manual.pdf", 2, "Toner")
+    assert "[words64], got `other`" in error("docs", "--model=other")
+
+
+def test_rejected_and_empty_texts_block_no_other_file():
+    write({"docs/a.html": "<script>a()</script>", "docs/b.md": "unreadable", "docs/c.md": "c"})
+    report = ingest()
+    assert [skipped["file"] for skipped in report.pop("skipped")] == ["docs/a.html", "docs/b.md"]
+    assert (report, list(stored())) == ({"added": 1}, ["docs/c.md"])
+
+
+def test_only_new_texts_are_embedded(models):
+    write({"docs/a.md": book(range(9)), "docs/b.md": "one", "docs/c.md": "c", "docs/d.md": "d"})
+    assert ingest() == {"added": 4}
+    models.texts.clear()
+    write({"docs/b.md": "two", "docs/d.md": ""})
+    os.utime("docs/c.md", (1, 1))
+    os.rename("docs/a.md", "docs/z.md")
+    assert ingest("./docs/") == {"added": 1, "updated": 1, "removed": 2, "unchanged": 1}
+    assert stored()["docs/c.md"]["ingest"]["modified_us"] == 1_000_000
+    os.rename("docs", "moved")
+    assert ingest("moved") == {"added": 3, "removed": 3}
+    assert ingest("moved") == {"unchanged": 3}
+    assert (list(stored()), models.texts) == (["moved/b.md", "moved/c.md", "moved/z.md"], [("words64", "two")])
+
+
+def test_records_of_other_and_unreadable_sources_remain():
+    write({"docs/a.pdf": MANUAL, "other/docs/a.pdf": MANUAL, "third/docs/b.md": "b"})
+    assert ingest() == ingest("other/docs") == {"added": 1}
+    api("records/upsert", records=[{"key": "docs/own.md", "payload": {"text": "own"}}])
+    before = stored()
+    write({"docs/a.pdf": "damaged", "docs/own.md": "file"})
+    assert len(ingest()["skipped"]) == 2
+    shutil.rmtree("docs")
+    assert "cannot read the folder docs" in error("docs")
+    assert ingest("third/docs") == {"added": 1}
+    os.mkdir("docs")
+    assert "empty" in ingest()["skipped"][0]["reason"]
+    assert list(stored()) == [*before, "third/docs/b.md"] and before.items() <= stored().items()
+
+
+def test_long_file_continues_and_keeps_its_parts(models):
+    write({"docs/a.md": book(range(1, 500)) + "unreadable"})
+    assert "docs/a.md#part=" in ingest()["skipped"][0]["reason"]
+    written = "".join(part["text"] for part in stored().values())
+    assert written and "docs/a.md#part=" in ingest()["skipped"][0]["reason"]
+    models.texts.clear()
+    write({"docs/a.md": book(range(1, 500))})
+    assert ingest() == {"updated": 1}
+    assert not any(text in written for _, text in models.texts)
+
+    models.texts.clear()
+    write({"docs/a.md": book([*range(1000, 1200), *range(1, 500)])})
+    assert ingest() == {"updated": 1}
+    assert not any("# Page 499" in text for _, text in models.texts)
+    parts = sorted(stored().values(), key=lambda part: part["origin"]["start"])
+    assert "".join(part["text"] for part in parts) == Path("docs/a.md").read_text()
+    [hit] = api("search/search", near_text=book([450]))["hits"]
+    assert [hit["passages"][0][name] for name in ("heading", "page", "line")] == ["Page 450", 650, 1299]
+    write({"docs/a.md": "short"})
+    assert (ingest(), list(stored())) == ({"updated": 1}, ["docs/a.md"])
+
+
+def test_killed_parser_costs_one_file(models):
+    write({"docs/a.md": "a", "docs/b.md": book(range(140)), "docs/c.md": "c", "docs/d.md": "d"})
+    os.mkdir("empty")
+    ingest("empty")
+    requests = models.requests
+    models.fault = "slow"
+    with start("docs") as process:
+        try:
+            with models.changed:
+                assert models.changed.wait_for(lambda: models.requests > requests, 60)
+            os.kill(int(subprocess.check_output(["pgrep", "-P", str(process.pid)])), signal.SIGKILL)
+        finally:
+            models.fault = None
+        assert summary(process.stdout.read()) == {"added": 3, "skipped": [{"file": "docs/c.md", "reason": "the parser crashed"}]}
+
+
+def test_watch_follows_changes():
+    write({"docs/a.md": "a", "new/b.md": "b"})
+    with start("docs", "--watch") as process:
+        try:
+            assert summary(process.stdout.readline()) == {"added": 1}
+            os.rename("new", "docs/new")
+            assert summary(process.stdout.readline()) == {"added": 1, "unchanged": 1}
+            os.remove("docs/a.md")
+            assert summary(process.stdout.readline()) == {"removed": 1, "unchanged": 1}
+        finally:
+            process.kill()
