@@ -35,7 +35,8 @@ def test_tutorial_prints_documented_output(name, tmp_path):
 
 
 def test_readme_example_prints_documented_output(tmp_path):
-    check_examples(examples_of("README.md")[:1], tmp_path)
+    files = examples_of("docs/src/tutorials/documents.md")[0]
+    check_examples([files, examples_of("README.md")[0]], tmp_path)
 
 
 def test_guide_example_with_model_prints_documented_output(tmp_path):
@@ -44,5 +45,5 @@ def test_guide_example_with_model_prints_documented_output(tmp_path):
 
 def test_first_answer_needs_six_lines():
     code, _ = examples_of("docs/src/tutorials/documents.md")[1]
-    assert code.startswith("import ") and "read_passages" in code
+    assert code.startswith("import ") and "ingest" in code
     assert len([line for line in code.splitlines() if line]) <= 6

@@ -10,10 +10,11 @@ import pandas
 import pytest
 
 import flotilla_db
-from flotilla_db import Embedding, F, FlotillaWarning, Patch, Record, Reranker, stage
+from flotilla_db import Embedding, F, FlotillaWarning, Patch, Record, Reranker, VectorParams, stage
 from flotilla_db._transport import Transport
 
 NOTES = {"key": [1, 2, 3], "text": ["disk is full", "slow network", "new disk"]}
+MANUAL = "".join(f"# {topic}\n\n{f'Prüfe {topic}. ' * 40}\n\n\f" for topic in ["power", "router", "cable"])
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +31,7 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def db(endpoint, folder, tmp_path_factory):
-    settings = {"url": endpoint.url, "retries": 0, "max_chars": 2000}
+    settings = {"url": endpoint.url, "retries": 0, "max_chars": 1000}
     config = tmp_path_factory.mktemp("config") / "config.yaml"
     endpoints = {f"m{dims}": {**settings, "dims": dims} for dims in (64, 128)}
     config.write_text(json.dumps({"models": {"endpoints": endpoints}}))
@@ -64,21 +65,19 @@ def test_frame_of_hits_keeps_derived_and_own_vectors(create, with_vectors):
     assert (records.to_numpy("image").tolist(), notes.search("network")[0].key) == ([[0, 1]] * 3, 2)
 
 
-def test_only_changed_passages_are_embedded_again(create, endpoint, tmp_path):
+def test_ingest_embeds_only_changed_passages(db, create, endpoint, tmp_path):
     docs = create(embedding="m64")
-
-    def embedded(text):
-        (tmp_path / "a.md").write_text(text)
-        endpoint.texts.clear()
-        docs.replace(F.file.exists(), flotilla_db.read_passages(tmp_path))
-        return [text for _, text in endpoint.texts]
-
-    text = "".join(f"# Part {n}\nText\n" for n in range(100))
-    assert len(embedded(text)) == 100
-    assert embedded(text) == []
-    assert embedded(f"Preface\n{text}") == ["Preface"]
-    assert embedded("Preface") == []
-    assert docs.count() == 1
+    (tmp_path / "a.md").write_text(MANUAL, "utf-8")
+    assert db.ingest(tmp_path, docs.name) == flotilla_db.IngestReport(added=1)
+    (tmp_path / "a.md").write_text(f"Preface\f{MANUAL}", "utf-8")
+    (tmp_path / "b.pdf").touch()
+    endpoint.texts.clear()
+    with flotilla_db.connect(db.url, api_key=db.api_key) as remote:
+        report = remote.ingest(tmp_path, docs.name, model="m64")
+    assert (report.updated, report.skipped[0].file) == (1, f"{tmp_path.name}/b.pdf")
+    assert endpoint.texts == [("m64", "Preface")]
+    with pytest.raises(flotilla_db.InvalidArgumentError, match=r"^model: .* m128, m64"):
+        db.ingest(tmp_path)
 
 
 def test_all_inputs_use_small_batches(db, notes, monkeypatch):
@@ -108,7 +107,9 @@ def test_vector_can_have_name_of_its_field(create):
     assert (hit.payload, set(hit.vectors)) == ({"text": "disk"}, {"text", "image"})
 
 
-def test_cut_text_causes_warning(notes):
+def test_dense_vector_is_kept_and_cuts_texts_with_warning(db, create):
+    name = create(vectors={"default": VectorParams(kind="dense", embedding=Embedding("m64"))}).name
+    notes = db.create_collection(name, embedding="m64", exist_ok=True)
     with pytest.warns(FlotillaWarning, match="m64"):
         notes.upsert([{"key": 1, "text": "long " * 500}])
     with pytest.warns(FlotillaWarning, match="m64"):
@@ -147,3 +148,65 @@ def test_wait_reports_failure_and_progress(notes, endpoint, folder, capsys):
     assert "3/3" in capsys.readouterr().err
     assert notes.search("network")[0].key == 2
     assert endpoint.texts[-1] == ("m128", "network")
+
+
+def test_hits_contain_and_show_passages(notes):
+    notes.upsert([{"key": "a.pdf", "file": "a.pdf", "text": MANUAL, "size": 7}])
+    hits = notes.search("cable", limit=1)
+    best = hits[0].passages[0]
+    assert (best.text, best.page, best.heading) == (MANUAL[best.start : best.end], 3, "cable")
+    titles, row = repr(hits).splitlines()
+    assert titles.split() == ["file", "score", "page", "heading", "passage"]
+    assert row.startswith("a.pdf") and "Prüfe cable." in row
+    mixed = repr(notes.search("cable"))
+    assert "size" in mixed and "slow network" in mixed and "power" not in mixed
+    assert [len(notes.search("cable", passages=count)[0].passages) for count in (None, 0, 2)] == [3, 0, 2]
+    hits = notes.query(stage.nearest("cable cable router").limit(2), passages_as_hits=True)
+    assert [[passage.page for passage in hit.passages] for hit in hits] == [[3], [2]]
+
+
+@pytest.mark.parametrize("form", ["copy", "to_pandas", "to_arrow", "to_polars"])
+def test_copy_keeps_vectors_of_passages(notes, create, endpoint, form):
+    notes.upsert([{"key": 4, "text": MANUAL}])
+    copy = create(embedding="m64")
+    for records in [notes.get([4], with_vectors=True), notes.search("disk", with_vectors=True)]:
+        endpoint.texts.clear()
+        copy.upsert(getattr(records, form)())
+        assert endpoint.texts == []
+    expected, actual = (each.scan(with_vectors=True).to_list() for each in (notes, copy))
+    assert [record.payload for record in actual] == [record.payload for record in expected]
+    assert actual[0].vectors["default"] == pytest.approx(expected[0].vectors["default"])
+    assert actual[3].vectors["default"].members == pytest.approx(expected[3].vectors["default"].members)
+    assert actual[3].vectors["default"].spans == expected[3].vectors["default"].spans
+    with pytest.raises(flotilla_db.InvalidArgumentError, match="row 3.*several passages"):
+        actual.to_numpy()
+
+
+def test_size_of_texts_limits_batches_and_extends_timeout(db, notes, monkeypatch):
+    calls = []
+    begin = Transport.begin
+    monkeypatch.setattr(Transport, "begin", lambda self, call: calls.append(call) or begin(self, call))
+    payload = {"text": "Größen. " * 7000}
+    db[notes.name].upsert({"key": [1, 2], **payload})
+    db[notes.name].upsert([Record(1, payload), Record(2, payload)])
+    db[notes.name].patch([Patch(1, payload), Patch(2, payload)])
+    assert [call.timeout for call in calls] == [30 + 70] * 6
+
+
+def test_existing_collection_is_accepted_during_and_after_change_of_model(db, notes, endpoint):
+    notes.upsert([{"key": 4, "text": "rejected " * 50}])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(endpoint, "chars_max", 400)
+        notes.change_model("m128", wait=False)
+        for model in ("m64", "m128"):
+            db.create_collection(notes.name, embedding=model, exist_ok=True)
+        with pytest.raises(FlotillaWarning, match="m128"):
+            notes.change_model("m128", timeout=60)
+        notes.delete([4])
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", FlotillaWarning)
+        notes.change_model("m128", timeout=60)
+    db.create_collection(notes.name, embedding="m128", exist_ok=True).change_model("m128")
+    with pytest.warns(FlotillaWarning, match="from 'm64' to 'm128'"):
+        db.create_collection(notes.name, embedding="m64", exist_ok=True)
+    assert notes.search("disk", with_vectors=True).to_numpy("default").shape == (3, 128)

@@ -19,7 +19,7 @@ def blocking(frame: pandas.DataFrame | polars.DataFrame | pyarrow.Table) -> pand
         items.search(numpy.ones(2), filter=(F.price < 10) & ~(F.a.b == 1), aggregations={"n": agg.count()})
         items.query(stage.fuse(stage.nearest([1, 0]).effort(exact=True), stage.recommend([1])).limit(3))
         items.alter(add_vectors={"meaning": flotilla_db.Embedding("model", ["title"])})
-        items.replace(F.file.exists(), flotilla_db.read_passages("docs"))
+        print(db.ingest("docs", model="model").skipped[0].reason)
         items.search("a question", rerank="model")
         items.search([1, 0], limit="3")  # pyright: ignore[reportArgumentType]
         items.upsert([], mode="insert")  # pyright: ignore[reportArgumentType]

@@ -2,7 +2,7 @@
 
 `open` returns a `Client` for a local folder, and `connect` for a server. A `Collection` reads and writes
 records. `F` builds filters, `agg` aggregations, and `stage` queries of several stages. `migrate` copies a
-collection from another database, and `read_passages` reads a folder of documents.
+collection from another database.
 """
 
 from . import agg, stage
@@ -20,6 +20,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._filters import F, Field, Filter
+from ._ingest import IngestReport, SkippedFile
 from ._migration import MigrationReport, migrate
 from ._models import (
     Bucket,
@@ -34,6 +35,7 @@ from ._models import (
     Hit,
     HnswParams,
     LshParams,
+    Passage,
     Patch,
     Percentiles,
     Record,
@@ -46,10 +48,9 @@ from ._models import (
     VectorParams,
     WriteResult,
 )
-from ._passages import read_passages
 from ._results import Buckets, Hits, Records, Table
 from ._scan import AsyncScan, Scan
-from ._values import SparseVector
+from ._values import PassageVectors, SparseVector
 
 __docformat__ = "google"
 __all__ = [
@@ -58,7 +59,6 @@ __all__ = [
     "open_async",
     "connect_async",
     "migrate",
-    "read_passages",
     "Client",
     "AsyncClient",
     "Collection",
@@ -75,9 +75,13 @@ __all__ = [
     "SparseVector",
     "Record",
     "Hit",
+    "Passage",
+    "PassageVectors",
     "Patch",
     "Conflict",
     "WriteResult",
+    "IngestReport",
+    "SkippedFile",
     "MigrationReport",
     "Text",
     "SearchedField",

@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from ._caller import Caller, Message, Request
+from ._caller import TIMEOUT_S_MAX, Caller, Message, Request
 from ._errors import FlotillaError, describe_outcome
-from ._input import Batch, Input
+from ._input import BATCH_TEXT_BYTES, Batch, Input
 from ._models import Conflict, WriteResult
 
 _IN_FLIGHT_MAX = 4
@@ -56,6 +56,16 @@ def batches_with_progress(source: Input, name: str, progress: bool | None) -> Ge
             bar.update(batch.rows.start, source.row_count)
             yield batch
             bar.update(batch.rows.stop, source.row_count)
+
+
+@contextlib.contextmanager
+def before_write() -> Generator[None, None, None]:
+    try:
+        yield
+    except FlotillaError as error:
+        error.written = []
+        error.uncertain = []
+        raise
 
 
 def locate_row(error: FlotillaError, first_row: int) -> None:
@@ -144,6 +154,9 @@ class BulkWrite:
         return self._result
 
     async def _begin(self, batch: Batch) -> None:
+        if batch.text_bytes > 2 * BATCH_TEXT_BYTES:
+            # The speed of earlier batches is no estimate for a long document.
+            await self._finish_all()
         fingerprints = _fingerprints(batch.keys)
         # The last row of a key must win, so batches with a common key never run at the same time.
         while len(self._pending) >= self._in_flight_max or any(
@@ -151,6 +164,7 @@ class BulkWrite:
         ):
             await self._finish_oldest()
         request = self._caller.prepare(self._method, self._message(batch.encoded))
+        request.call.timeout = min(request.call.timeout + batch.embedding_s, TIMEOUT_S_MAX)
         self._pending.append(_Pending(batch.rows, fingerprints, request, time.monotonic()))
         await self._caller.transport.begin(request.call)
 

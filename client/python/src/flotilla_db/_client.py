@@ -10,12 +10,13 @@ from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Sessi
 from ._collection import AsyncCollection, Collection
 from ._errors import AlreadyExistsError, NotFoundError, invalid
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
+from ._ingest import IngestReport, run_ingest
 from ._local_server import LocalServer
 from ._models import Distance, Embedding, TextSettings, VectorParams
 from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
-from ._schema import differences, fields_to_json, has_embedding, spec_from_json, vector_params, vector_shape
+from ._schema import check_schema, fields_to_json, has_embedding, spec_from_json, vector_params
 from ._transport import Transport
-from ._values import Key, present, to_json
+from ._values import Key, present
 
 
 class AsyncClient:
@@ -64,7 +65,8 @@ class AsyncClient:
             fields: The payload fields to index, with their types: keyword, integer, float, bool, datetime,
                 uuid, geo or text. Text can have a language and options: `text:french/code/ignore_accents`.
             text_settings: Stop words, synonyms and BM25 parameters, by text field.
-            exist_ok: Returns an existing collection if it has these vectors and fields.
+            exist_ok: Returns an existing collection if it has these vectors and fields. After
+                `Collection.change_model`, the former model only causes a warning.
             strict: Rejects payload fields that are not declared.
             lenient_fields: Declared fields that also accept values of other types.
             partitions: 1 to 256. Default: one for each shard node.
@@ -96,17 +98,39 @@ class AsyncClient:
             shard_delimiter=shard_delimiter,
         )
         caller = self._caller.with_long_timeout() if has_embedding(declared) else self._caller
-        try:
-            response = await caller.call("collections/create", {"spec": spec | schema})
-        except AlreadyExistsError:
-            if not exist_ok:
-                raise
-            response = await self._caller.call("collections/get", {"name": name})
-            shapes = {name: vector_shape(each) for name, each in declared.items()}
-            wanted = to_json({**schema, "vectors": shapes}, "")
-            if problems := "; ".join(differences(wanted, response["collection"]["spec"])):
-                raise AlreadyExistsError(f"collection {name!r} has another schema: {problems}") from None
+        # A creation first loads the model, which the server may no longer allow after a change.
+        if not (exist_ok and has_embedding(declared) and name in await self.collections()):
+            try:
+                response = await caller.call("collections/create", {"spec": spec | schema})
+                return AsyncCollection(self._caller, name, spec_from_json(response["collection"]))
+            except AlreadyExistsError:
+                if not exist_ok:
+                    raise
+        response = await self._caller.call("collections/get", {"name": name})
+        check_schema(schema, declared, response["collection"]["spec"])
         return AsyncCollection(self._caller, name, spec_from_json(response["collection"]))
+
+    async def ingest(
+        self,
+        folder: FilePath,
+        collection: str = "documents",
+        *,
+        model: str | None = None,
+        progress: bool = True,
+    ) -> IngestReport:
+        """Stores the Markdown, text, HTML, PDF, DOCX and source files of a folder, with `flotilla ingest`.
+
+        A later call writes only the changes, removes deleted files, and continues after an interruption.
+
+        Args:
+            collection: It is created if it is missing.
+            model: The embedding model of a new collection. Default: the only one in `models`.
+            progress: Shows the progress and the skipped files on standard error.
+        """
+        # This call checks the credentials, and finds a host that answers.
+        await self.models()
+        options = {"collection": collection, "model": model}
+        return await run_ingest(self._caller.transport, folder, options, progress)
 
     async def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
         """Deletes a collection with its records and aliases. Raises `NotFoundError` unless `missing_ok`."""
@@ -182,6 +206,32 @@ class AsyncClient:
         """Like `call`, for a response stream. It first sends all requests, and is not retried."""
         return self._caller.stream(method, {} if request is None else request)
 
+    @property
+    def url(self) -> str:
+        """The address for other clients, which also need `api_key`.
+
+        For an opened folder, the first use opens a port on 127.0.0.1, until its server stops.
+        """
+        transport = self._caller.transport
+        return transport.server.port.url if transport.server else transport.hosts[0].address.url
+
+    @property
+    def api_key(self) -> str | None:
+        """The key for `url`. That of an opened folder grants all rights, until its server stops."""
+        transport = self._caller.transport
+        return transport.server.port.api_key if transport.server else transport.api_key
+
+    async def console(self, *, browser: bool = True) -> str:
+        """Shows the console of an opened folder in a browser. Returns its link, which contains `api_key`.
+
+        The console works while the folder is open. With `browser=False`, the call only returns the link.
+        """
+        server = self._caller.transport.server
+        if not server:
+            raise invalid("console", f"requires open(); this server has it at {self.url}/dashboard/")
+        flags = ["--browser"] if browser else []
+        return await self._caller.transport.runtime.run_blocking(lambda: server.listen(*flags).console)
+
     async def close(self) -> None:
         """Closes this client and those that share its connections.
 
@@ -222,6 +272,7 @@ class Client:
 
     collection = converted(AsyncClient.collection, Collection)
     create_collection = converted(AsyncClient.create_collection, _blocking_collection)
+    ingest = blocking(AsyncClient.ingest)
     delete_collection = blocking(AsyncClient.delete_collection)
     collections = blocking(AsyncClient.collections)
     models = blocking(AsyncClient.models)
@@ -231,10 +282,21 @@ class Client:
     with_options = converted(AsyncClient.with_options, _blocking_client)
     call = blocking(AsyncClient.call)
     stream = converted(AsyncClient.stream, _blocking_stream)
+    console = blocking(AsyncClient.console)
     close = blocking(AsyncClient.close)
 
     __getitem__ = collection
     __iter__ = None
+
+    @property
+    def url(self) -> str:
+        """The address for other clients, which also need `api_key`. See `AsyncClient.url`."""
+        return self._inner.url
+
+    @property
+    def api_key(self) -> str | None:
+        """The key for `url`. That of an opened folder grants all rights, until its server stops."""
+        return self._inner.api_key
 
     def __enter__(self) -> Client:
         return self
@@ -268,7 +330,8 @@ def open(
     The first one starts a private server, which stops when the last one closes its client or ends.
 
     Args:
-        models: ONNX models of the Hugging Face hub to allow, such as `Xenova/all-MiniLM-L6-v2`.
+        models: ONNX models of the Hugging Face hub to allow, such as `Xenova/all-MiniLM-L6-v2`. The folder
+            remembers them.
         config: A configuration file of the server, also for models at endpoints or in folders. It applies
             only if this call starts the server.
         timeout: Seconds for each request, including its retries.
@@ -315,7 +378,8 @@ def connect(
     """
     routers = parse_hosts(hosts, tls_context(ca_file, cert_file, key_file))
     options = Options(timeout, attempt_timeout, read_preference)
-    return Client(AsyncClient(Caller(Transport(BlockingRuntime(), routers, api_key), options)))
+    transport = Transport(BlockingRuntime(), routers, api_key, tls_files=(ca_file, cert_file, key_file))
+    return Client(AsyncClient(Caller(transport, options)))
 
 
 def connect_async(
@@ -332,4 +396,5 @@ def connect_async(
     """Like `connect`, for asyncio. It needs no `await`."""
     routers = parse_hosts(hosts, tls_context(ca_file, cert_file, key_file))
     options = Options(timeout, attempt_timeout, read_preference)
-    return AsyncClient(Caller(Transport(_asyncio_runtime(), routers, api_key), options))
+    transport = Transport(_asyncio_runtime(), routers, api_key, tls_files=(ca_file, cert_file, key_file))
+    return AsyncClient(Caller(transport, options))

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import time
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
 import numpy
 
-from ._bulk import BulkWrite, Progress, add_response, batches_with_progress, locate_row
+from ._bulk import BulkWrite, add_response, batches_with_progress, before_write, locate_row
 from ._caller import Caller, Message
-from ._errors import FlotillaError, error_with_code, invalid, warn
+from ._errors import FlotillaError, error_with_code, invalid
+from ._fill import wait_for_fill
 from ._filters import FilterLike
 from ._input import (
     BATCH_ROWS_MAX,
@@ -21,10 +21,11 @@ from ._input import (
     Data,
     Input,
     Vectors,
+    is_small,
     key_batches,
     may_lack_vectors,
     pack,
-    vectors_to_json,
+    patch_to_json,
 )
 from ._models import (
     CollectionInfo,
@@ -46,24 +47,13 @@ from ._partial_rows import complete
 from ._results import Hits, Records, aggregations_from_json, default_vector_name, records_from_json
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
-from ._schema import fields_to_json, has_embedding, spec_from_json, vector_params
-from ._values import (
-    Key,
-    Vector,
-    key_to_json,
-    keys_to_json,
-    present,
-    reject_mask,
-    show,
-    to_json,
-    vector_to_json,
-)
+from ._schema import derived_models, fields_to_json, has_embedding, spec_from_json, vector_params
+from ._values import Key, Vector, keys_to_json, present, reject_mask, show, vector_to_json
 from .agg import Aggregations
 from .stage import Stage
 
 _BATCH_HITS_MAX = 10_000
 _COMPACT_INTERVAL_S = 0.2
-_FILL_INTERVAL_S = 1
 # The server applies a replacement at least at this rate.
 _REPLACED_RECORDS_PER_S = 20_000
 
@@ -72,33 +62,10 @@ def _selection(fields: Sequence[str] | None, with_vectors: bool) -> dict[str, An
     return present(with_payload=fields is None, fields=fields, with_vectors=with_vectors)
 
 
-def _patch_to_json(patch: object, row: int) -> tuple[int | str, Message]:
-    if not isinstance(patch, Patch):
-        raise invalid("patches", f"must contain Patch objects, got {show(patch)}", row)
-    key = key_to_json(patch.key, "key", row)
-    vectors = vectors_to_json(patch.vectors or {}, row)
-    return key, to_json(msgspec.structs.replace(patch, key=key, vectors=vectors), "", row)
-
-
 def _query_to_json(query: Any, field: str, row: int | None = None) -> Message:
     if isinstance(query, str):
         return {"near_text": query}
     return present(vector=vector_to_json(query, field, row))
-
-
-def _is_small(rows: Any) -> bool:
-    """Whether the rows fit into one batch with any schema."""
-    return rows.__class__ is list and len(rows) <= BATCH_TEXTS_MAX
-
-
-@contextlib.contextmanager
-def _before_write() -> Generator[None, None, None]:
-    try:
-        yield
-    except FlotillaError as error:
-        error.written = []
-        error.uncertain = []
-        raise
 
 
 class AsyncCollection:
@@ -175,28 +142,29 @@ class AsyncCollection:
         The server retries after a failure of a model, so such a failure is only a `FlotillaWarning`.
         Raises `UnavailableError` after `timeout` seconds; the server continues its work.
         """
-        started = time.monotonic()
-        errors: set[str] = set()
-        with contextlib.closing(Progress(self.name, progress)) as bar:
-            while True:
-                response = await self._caller.call("collections/get", {"name": self.name})
-                vectors = spec_from_json(response["collection"]).vectors.values()
-                statuses = response["status"].get("embeddings", {}).values()
-                # The bar shows the vector with the most work left.
-                counts = [(status["pending"], status["embedded"]) for status in statuses]
-                pending, embedded = max(counts, default=(0, 0))
-                bar.update(embedded, embedded + pending)
-                is_filling = any(params.embedding and params.embedding.filling for params in vectors)
-                if not (is_filling or pending or response["status"]["coverage"]["missing"]):
-                    return
-                previous = errors
-                errors = {status["error"] for status in statuses if status["error"]}
-                for error in errors - previous:
-                    warn(error)
-                if timeout is not None and time.monotonic() - started >= timeout:
-                    message = f"the embeddings are incomplete after {timeout} s, with {pending} pending"
-                    raise error_with_code("deadline_exceeded", "; ".join([message, *errors]))
-                await self._caller.transport.runtime.sleep(_FILL_INTERVAL_S)
+        self._cached_spec = await wait_for_fill(self._caller, self.name, timeout, progress)
+
+    async def change_model(
+        self,
+        model: str,
+        *,
+        vector_name: str | None = None,
+        fields: Sequence[str] = (),
+        wait: bool = True,
+        timeout: float | None = None,
+        progress: bool | None = None,
+    ) -> None:
+        """Embeds all records with another model, and then switches to it atomically. Idempotent.
+
+        The vector (default: the only derived one, or `default`) keeps its name, and by default its `fields`.
+        Reads and writes continue. The call waits and reports failures like `wait_for_embeddings`.
+        """
+        name = vector_name or default_vector_name(list(derived_models((await self.info()).spec)))
+        await self.alter(add_vectors={name: Embedding(model, fields, replaces=name)})
+        if wait:
+            await self.wait_for_embeddings(timeout=timeout, progress=progress)
+            if derived_models(await self._spec()).get(name) != model:
+                raise error_with_code("aborted", f"another call has cancelled the change to {model!r}")
 
     async def compact(self) -> None:
         """Removes deleted and replaced records from the files of all nodes. Waits without a time limit."""
@@ -211,8 +179,8 @@ class AsyncCollection:
             isinstance(row, Record) and not may_lack_vectors(row) for row in data
         )
         has_vector_names = isinstance(vectors, Mapping) or (vectors is None and are_records)
-        with _before_write():
-            needs_schema = not (has_vector_names and _is_small(data))
+        with before_write():
+            needs_schema = not (has_vector_names and is_small(data))
             return Input(data, key, keys, vectors, (await self._spec()).vectors if needs_schema else {})
 
     async def upsert(
@@ -286,8 +254,9 @@ class AsyncCollection:
             for batch in batches_with_progress(source, self.name, progress):
                 yield {"records": batch.encoded}
                 count = batch.rows.stop
+                request.call.extra_wait += batch.embedding_s
             sent_rows.append(range(count))
-            request.call.extra_wait = count / _REPLACED_RECORDS_PER_S
+            request.call.extra_wait += count / _REPLACED_RECORDS_PER_S
 
         caller = self._caller.with_long_timeout() if source.has_embedding else self._caller
         request = caller.prepare("records/replace", messages())
@@ -307,16 +276,16 @@ class AsyncCollection:
         Records that do not exist, or that fail `condition` or `if_version`, are `conflicts` of the result.
         """
         patches = [patches] if isinstance(patches, Patch) else patches
-        with _before_write():
-            is_embedded = not _is_small(patches) and has_embedding((await self._spec()).vectors)
+        with before_write():
+            is_embedded = not is_small(patches) and has_embedding((await self._spec()).vectors)
         write = BulkWrite(
             self._caller,
             "records/patch",
             lambda batch: self._request(patches=present(patches=batch, condition=condition)),
             is_embedded,
         )
-        rows = (_patch_to_json(patch, row) for row, patch in enumerate(patches))
-        return await write.run(pack(rows, "patches", BATCH_TEXTS_MAX if is_embedded else BATCH_ROWS_MAX))
+        rows = (patch_to_json(patch, row) for row, patch in enumerate(patches))
+        return await write.run(pack(rows, "patches", is_embedded))
 
     async def patch_matching(
         self, filter: FilterLike, *, set: Mapping[str, Any] | None = None, unset: Sequence[str] | None = None
@@ -416,6 +385,8 @@ class AsyncCollection:
         fields: Sequence[str] | None = None,
         with_vectors: bool = False,
         highlight: bool | Highlight = False,
+        passages: int | None = None,
+        passages_as_hits: bool = False,
         fusion: Fusion | None = None,
         rerank: str | Reranker | None = None,
         rerank_candidates: int | None = None,
@@ -442,6 +413,8 @@ class AsyncCollection:
             vector_name: Default: the only vector, or `default`; for a text, the derived vector.
             fields: Dotted paths of the payload to return. Default: all. An empty list omits the payload.
             highlight: Returns the passages with the words found, as `Hit.highlights`.
+            passages: The number of `Hit.passages` for a derived vector, 0 to 100. Default: 3.
+            passages_as_hits: Each hit has one passage, so a record can occur several times.
             rerank: A model that scores the best `rerank_candidates` hits again (default: 50).
             statistics_filter: Only these records count for the weights of words. It does not restrict hits.
             group_by: Returns `Hits.groups` by this field, with `group_size` hits each (default: 3).
@@ -467,6 +440,7 @@ class AsyncCollection:
             offset=offset,
             vector_name=vector_name,
             highlight=Highlight() if highlight is True else highlight or None,
+            passages=present(limit=passages, as_hits=passages_as_hits or None) or None,
             fusion=fusion,
             rerank=Reranker(rerank) if isinstance(rerank, str) else rerank,
             rerank_candidates=rerank_candidates,
@@ -538,6 +512,8 @@ class AsyncCollection:
         fields: Sequence[str] | None = None,
         with_vectors: bool = False,
         highlight: bool | Highlight = False,
+        passages: int | None = None,
+        passages_as_hits: bool = False,
         group_by: str | None = None,
         group_size: int | None = None,
         aggregations: Aggregations | None = None,
@@ -550,6 +526,7 @@ class AsyncCollection:
             stage=stage,
             offset=None if group_by else offset,
             highlight=Highlight() if highlight is True else highlight or None,
+            passages=present(limit=passages, as_hits=passages_as_hits or None) or None,
             group=present(field=group_by, size=group_size, offset=offset if group_by else None) or None,
             aggregations=aggregations,
             aggregation_scope=aggregation_scope,
@@ -594,4 +571,5 @@ class Collection:
     info = blocking(AsyncCollection.info)
     alter = blocking(AsyncCollection.alter)
     wait_for_embeddings = blocking(AsyncCollection.wait_for_embeddings)
+    change_model = blocking(AsyncCollection.change_model)
     compact = blocking(AsyncCollection.compact)

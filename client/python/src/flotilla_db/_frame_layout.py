@@ -16,6 +16,7 @@ from ._errors import invalid
 
 SCORE = "$score"
 HIGHLIGHTS = "$highlights"
+PASSAGES = "$passages"
 EXPIRY = "$expires_at_ms"
 FIELDS = "$fields"
 PAYLOAD_PREFIX = "$payload."
@@ -30,7 +31,7 @@ _ENCODER = msgspec.json.Encoder(order="sorted")
 def is_reserved(name: object) -> bool:
     prefixes = (PAYLOAD_PREFIX, VECTOR_PREFIX, ORIGINAL_PREFIX)
     return isinstance(name, str) and (
-        name in (SCORE, HIGHLIGHTS, EXPIRY, FIELDS) or name.startswith(prefixes)
+        name in (SCORE, HIGHLIGHTS, PASSAGES, EXPIRY, FIELDS) or name.startswith(prefixes)
     )
 
 

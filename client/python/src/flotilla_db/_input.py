@@ -21,7 +21,7 @@ from ._frame_layout import (
     is_reserved,
     restore,
 )
-from ._models import Record, VectorParams
+from ._models import Patch, Record, VectorParams
 from ._results import default_vector_name, optional_module
 from ._schema import has_embedding
 from ._values import (
@@ -60,6 +60,11 @@ Vectors: TypeAlias = VectorColumn | Mapping[str, VectorColumn]
 BATCH_ROWS_MAX = 1000
 # For rows that the server embeds. At 20 texts per second, a batch needs 1.6 s.
 BATCH_TEXTS_MAX = 32
+# Such a batch also ends with the row that exceeds this size.
+BATCH_TEXT_BYTES = 64 * 1024
+_SHORT_TEXT_BYTES = 8 * 1024
+# A small local model on one idle core is about 3 times as fast.
+_EMBEDDED_BYTES_PER_S = 1000
 _BATCH_BYTES_MAX = 8 * 1024 * 1024
 
 
@@ -79,28 +84,55 @@ class Batch:
     rows: range
     keys: list[int | str]
     encoded: msgspec.Raw
+    text_bytes: int = 0
+    """The size of the texts in the payloads. 0 without a derived vector."""
     omissions: dict[int, Omission] = dataclasses.field(default_factory=dict[int, Omission])
     """By row. If there are any, `encoded` is a list of records."""
 
+    @property
+    def embedding_s(self) -> float:
+        """The time that the server gets in addition to the timeout."""
+        return self.text_bytes / _EMBEDDED_BYTES_PER_S
+
+
+def _text_bytes(value: Any) -> int:
+    kind: type[Any] = value.__class__
+    if issubclass(kind, str):
+        return len(value.encode(errors="replace"))
+    if issubclass(kind, Record | Patch):
+        return _text_bytes(value.payload if issubclass(kind, Record) else value.set)
+    if issubclass(kind, Mapping):
+        return sum(map(_text_bytes, value.values()))
+    return sum(map(_text_bytes, value)) if issubclass(kind, list | tuple) else 0
+
+
+def is_small(rows: Any) -> bool:
+    """Whether the rows fit into one batch and the usual timeout, with any schema."""
+    return rows.__class__ is list and len(rows) <= BATCH_TEXTS_MAX and _text_bytes(rows) <= _SHORT_TEXT_BYTES
+
 
 def pack(
-    items: Iterable[tuple[int | str, Any]], field: str, rows_max: int, first_row: int = 0
+    items: Iterable[tuple[int | str, Any]], field: str, is_embedded: bool, first_row: int = 0
 ) -> Iterator[Batch]:
     """Groups converted records or patches, each with its key, into JSON lists of bounded size."""
+    rows_max = BATCH_TEXTS_MAX if is_embedded else BATCH_ROWS_MAX
     numbered = enumerate(items, first_row)
     while True:
         keys: list[int | str] = []
         parts: list[bytes] = []
-        size = row = 0
+        size = text_bytes = row = 0
         for row, (key, item) in itertools.islice(numbered, rows_max):
             keys.append(key)
             parts.append(serialize(item, field, row))
             size += len(parts[-1])
-            if size > _BATCH_BYTES_MAX:
+            if is_embedded:
+                text_bytes += _text_bytes(item.get("payload") or item.get("set"))
+            if size > _BATCH_BYTES_MAX or text_bytes > BATCH_TEXT_BYTES:
                 break
         if not keys:
             return
-        yield Batch(range(row + 1 - len(keys), row + 1), keys, msgspec.Raw(b"[%b]" % b",".join(parts)))
+        encoded = msgspec.Raw(b"[%b]" % b",".join(parts))
+        yield Batch(range(row + 1 - len(keys), row + 1), keys, encoded, text_bytes)
 
 
 def key_batches(keys: list[int | str]) -> Iterator[Batch]:
@@ -122,6 +154,14 @@ def vectors_to_json(vectors: Mapping[str, Any], row: int) -> dict[str, Any]:
         for name, vector in vectors.items()
         if vector is not None
     }
+
+
+def patch_to_json(patch: object, row: int) -> tuple[int | str, Any]:
+    if not isinstance(patch, Patch):
+        raise invalid("patches", f"must contain Patch objects, got {show(patch)}", row)
+    key = key_to_json(patch.key, "key", row)
+    vectors = vectors_to_json(patch.vectors or {}, row)
+    return key, to_json(msgspec.structs.replace(patch, key=key, vectors=vectors), "", row)
 
 
 def _slice(column: Any, start: int, stop: int) -> Any:
@@ -262,7 +302,9 @@ class Input:
                 yield from self._column_batches(parts, first_row)
                 first_row += len(frame)
         elif is_column(data) and not issubclass(kind, numpy.ndarray):
-            yield from pack(self._records(list(data) if has_side_columns else data), "data", self._rows_max)
+            yield from pack(
+                self._records(list(data) if has_side_columns else data), "data", self.has_embedding
+            )
         else:
             raise invalid("data", f"must be rows or a table, got {kind.__name__}; pass a matrix as vectors=")
 
@@ -367,7 +409,7 @@ class Input:
         )
         if has_nulls or part.fields is not None or (part.lacks_vectors and self._plain_vectors):
             converted = dataclasses.replace(part, key=keys, payload=payload, expires_at_ms=expiries)
-            yield from pack(self._table_records(converted, rows), "data", self._rows_max, rows.start)
+            yield from pack(self._table_records(converted, rows), "data", self.has_embedding, rows.start)
             return
         vectors = {
             name: _vector_column_to_json(column, f"vectors.{name}", rows.start)
@@ -381,8 +423,9 @@ class Input:
             if len(rows) == 1:
                 raise
         else:
-            if len(encoded) <= _BATCH_BYTES_MAX or len(rows) == 1:
-                yield Batch(rows, keys, msgspec.Raw(encoded))
+            text_bytes = _text_bytes(payload) if self.has_embedding else 0
+            if (len(encoded) <= _BATCH_BYTES_MAX and text_bytes <= BATCH_TEXT_BYTES) or len(rows) == 1:
+                yield Batch(rows, keys, msgspec.Raw(encoded), text_bytes)
                 return
         middle = (start + stop) // 2
         yield from self._encode_columns(table, start, middle, first_row)

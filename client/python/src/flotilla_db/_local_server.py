@@ -10,6 +10,7 @@ import subprocess
 import threading
 import weakref
 from collections.abc import Sequence
+from functools import cached_property
 from typing import IO
 
 import msgspec
@@ -36,6 +37,14 @@ def _release(process: "subprocess.Popen[bytes]", reader: IO[bytes], writer: IO[b
         process.communicate()
     elif threading.main_thread().is_alive():
         threading.Thread(target=process.communicate, daemon=True).start()
+
+
+class LoopbackPort(msgspec.Struct):
+    """The output of `flotilla open --listen`."""
+
+    url: str
+    api_key: str
+    console: str
 
 
 class LocalServer:
@@ -73,6 +82,20 @@ class LocalServer:
             self.close()
             raise
         self.address = Address(self._folder, socket_path=msgspec.json.decode(line)["socket"])
+
+    def listen(self, *flags: str) -> LoopbackPort:
+        # A command of its own needs no lock among threads and forked children.
+        self.check_running()
+        command = [find_program(), "open", self._folder, "--listen", *flags]
+        result = subprocess.run(command, input=b"", capture_output=True, check=False)
+        if result.returncode != 0:
+            raise UnavailableError(result.stderr.decode(errors="replace").strip().removeprefix("flotilla: "))
+        self.check_running()
+        return msgspec.json.decode(result.stdout, type=LoopbackPort)
+
+    @cached_property
+    def port(self) -> LoopbackPort:
+        return self.listen()
 
     def check_running(self) -> None:
         # Unlike the exit status, the end of the output is also visible to forked children.

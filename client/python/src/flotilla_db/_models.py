@@ -19,13 +19,29 @@ class Record(Struct, repr_omit_defaults=True):
     """Text that is a decimal integer, such as "42", is the same key as that integer, and returns as one."""
     payload: dict[str, Any] = {}
     vectors: dict[str, Any] = {}
-    """By name. Reads return `SparseVector` or float32 arrays of the shape (dims,) or (members, dims)."""
+    """By name. Float32 arrays (dims,) or (members, dims), `SparseVector` or `PassageVectors`."""
     version: int = 0
     """Changes with each write. The mode `if_version` compares it; 0 stands for a new record."""
     expires_at_ms: int | None = None
     """When the server deletes the record, in milliseconds since 1970."""
     fields: list[str] | None = None
     """After a read with `fields`: these paths. `upsert` then keeps the other fields of the stored record."""
+
+
+class Passage(Struct, frozen=True):
+    """A part of the text of a record, with its position."""
+
+    text: str
+    score: float
+    start: int
+    """The offset in the characters of the text, like `end`. Line breaks join several fields."""
+    end: int
+    line: int
+    """Starts at 1."""
+    page: int
+    """Starts at 1. A form feed ends a page; 0 for a text without any."""
+    heading: str
+    """The last Markdown heading. Can be empty."""
 
 
 class Hit(Record):
@@ -36,7 +52,9 @@ class Hit(Record):
     highlights: list[str] = []
     """With `highlight`: the passages with the words found, best first. They are not escaped for HTML."""
     highlight_fields: list[str] = []
-    """The field of each passage."""
+    """The field of each highlight."""
+    passages: list[Passage] = []
+    """After a search of a derived vector: the best parts of the text, best first."""
 
 
 class Patch(Struct, frozen=True):
@@ -200,7 +218,7 @@ class Embedding(Struct, frozen=True, repr_omit_defaults=True):
     """Identifies the weights. The server sets this attribute and the following ones."""
     pooling: str | None = None
     max_tokens: int | None = None
-    """Longer texts are cut, with a `FlotillaWarning`."""
+    """Longer texts are split into passages."""
     filling: bool | None = None
     """The server still computes the vector for older records."""
 
@@ -239,7 +257,8 @@ class VectorParams(Struct, frozen=True, repr_omit_defaults=True):
     dims: int | None = None
     """1 to 65,536. Sparse vectors have none, and derived vectors those of their model."""
     distance: Distance | None = None
-    kind: Literal["dense", "sparse", "multi"] | None = None
+    kind: Literal["dense", "sparse", "multi", "passages"] | None = None
+    """Derived vectors have `passages` by default. With `dense`, long texts are cut, with a warning."""
     index: Literal["hnsw", "flat", "lsh"] | None = None
     quantization: Literal["none", "scalar", "binary", "product"] | None = None
     datatype: Literal["f32", "f16", "i8", "bit"] | None = None

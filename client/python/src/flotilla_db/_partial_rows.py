@@ -10,7 +10,7 @@ import msgspec
 
 from ._caller import Caller
 from ._errors import invalid
-from ._input import BATCH_ROWS_MAX, Batch, Omission, pack
+from ._input import Batch, Omission, pack
 from ._values import normalized_key
 
 # The options of the client may allow a replica, whose old values would overwrite newer ones.
@@ -33,7 +33,7 @@ async def complete(caller: Caller, collection: str, batch: Batch) -> Iterator[Ba
     for row, omission in batch.omissions.items():
         record = records[row - batch.rows.start]
         _complete_record(record, by_key.get(normalized_key(record["key"])), omission, row)
-    return pack(zip(batch.keys, records, strict=True), "data", BATCH_ROWS_MAX, batch.rows.start)
+    return pack(zip(batch.keys, records, strict=True), "data", batch.text_bytes > 0, batch.rows.start)
 
 
 def _complete_record(record: dict[str, Any], stored: Any, omission: Omission, row: int) -> None:

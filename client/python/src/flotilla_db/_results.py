@@ -22,6 +22,7 @@ from ._frame_layout import (
     FIELDS,
     HIGHLIGHTS,
     ORIGINAL_PREFIX,
+    PASSAGES,
     SCORE,
     VECTOR_PREFIX,
     field_column,
@@ -30,8 +31,9 @@ from ._frame_layout import (
     restore,
 )
 from ._models import Bucket, Cardinality, Hit, Percentiles, Record, Stats
+from ._schema import NEXT_SUFFIX
 from ._typed_columns import plain_list
-from ._values import vectors_from_json
+from ._values import PassageVectors, vectors_from_json
 
 if TYPE_CHECKING:
     import pandas
@@ -44,6 +46,8 @@ _Converter = Callable[[str, list[Any]], Any]
 
 _ROWS_SHOWN_MAX = 20
 _CELL_CHARACTERS_MAX = 60
+_PASSAGE_CHARACTERS_MAX = 200
+_PASSAGE = "$passage"
 
 
 def optional_module(name: str) -> Any:
@@ -91,6 +95,8 @@ def _arrow_column(name: str, values: list[Any]) -> Any:
         return pyarrow.FixedSizeListArray.from_arrays(matrix.ravel(), matrix.shape[1])
     if _is_dense(values):
         return pyarrow.array(values)
+    if PassageVectors in kinds_of(values):
+        values = map_column(_as_passage_vectors, values)
     builtins = msgspec.to_builtins(values, enc_hook=operator.methodcaller("tolist"))
     with contextlib.suppress(TypeError, ValueError, OverflowError):
         column = pyarrow.array(builtins, type=pyarrow.uint64() if _is_unsigned(values) else None)
@@ -99,6 +105,10 @@ def _arrow_column(name: str, values: list[Any]) -> Any:
             return column
     warn(f"the column {name!r} has values of several types, and is converted to JSON text")
     return pyarrow.array(json_texts(builtins))
+
+
+def _as_passage_vectors(vector: Any) -> PassageVectors:
+    return vector if isinstance(vector, PassageVectors) else PassageVectors(vector[numpy.newaxis], [])
 
 
 def _has_one_type(values: list[Any]) -> bool:
@@ -110,11 +120,25 @@ def _are_restorable(cells: list[Any], values: list[Any]) -> bool:
     return cells == values or restore(cells, json_texts(values), "") == values
 
 
-def _cell(value: Any) -> str:
+def _cell(value: Any, column: str) -> str:
+    if isinstance(value, PassageVectors):
+        value = value.members
     if hasattr(value, "shape"):
         return f"float32{list(value.shape)}"
     text = "" if value is None else " ".join(str(value).split())
-    return text if len(text) <= _CELL_CHARACTERS_MAX else text[: _CELL_CHARACTERS_MAX - 1] + "…"
+    width = _PASSAGE_CHARACTERS_MAX if column == _PASSAGE else _CELL_CHARACTERS_MAX
+    return text if len(text) <= width else text[: width - 1] + "…"
+
+
+def is_file(record: Record) -> bool:
+    """Whether the record has the layout of `ingest`."""
+    return str(record.key).partition("#part=")[0] == record.payload.get("file")
+
+
+def _contains_passage(value: object, hit: Hit) -> bool:
+    # A passage can begin in an earlier field.
+    ends = (passage.text.strip().rpartition("\n")[2] for passage in hit.passages)
+    return isinstance(value, str) and any(end in value for end in ends)
 
 
 class Table(list[T], abc.ABC):
@@ -138,12 +162,19 @@ class Table(list[T], abc.ABC):
         """Has the types of `to_arrow`, and also requires pyarrow."""
         return optional_module("polars").DataFrame(self.to_arrow())
 
+    def _shown_columns(self, rows: list[T]) -> Columns:
+        return self._columns(rows)
+
     def _cells(self) -> list[tuple[str, ...]]:
-        columns = self._columns(self[:_ROWS_SHOWN_MAX])
+        columns = self._shown_columns(self[:_ROWS_SHOWN_MAX])
         if SCORE in columns:
             columns[SCORE] = [f"{score:.3f}" for score in columns[SCORE]]
-        titles = {name: name[1:] for name in (SCORE, HIGHLIGHTS) if name[1:] not in columns}
-        cells = ([titles.get(name, name), *map(_cell, values)] for name, values in columns.items())
+        added = (SCORE, HIGHLIGHTS, _PASSAGE, "$page", "$heading")
+        titles = {name: name[1:] for name in added if name[1:] not in columns}
+        cells = (
+            [titles.get(name, name), *(_cell(value, name) for value in values)]
+            for name, values in columns.items()
+        )
         return list(zip(*cells, strict=True))
 
     def _footer(self) -> str:
@@ -167,7 +198,8 @@ class Records(Table[R]):
 
     The vector `default` is the column `vector`. The names of all other columns start with `$`:
 
-    - `$score` and `$highlights` for hits, `$expires_at_ms`, and `$fields` after a read with `fields`.
+    - `$score`, `$highlights` and `$passages` for hits.
+    - `$expires_at_ms`, and `$fields` after a read with `fields`.
     - `$payload.key` for a field with a reserved name, and `$vectors.NAME` for a vector named like a field.
     - `$original.NAME` with the JSON of values that their column changes, such as null or 5 among floats.
     """
@@ -187,7 +219,8 @@ class Records(Table[R]):
         if "default" in vectors and "vector" not in vectors:
             columns["vector"] = vectors.pop("default")
         for name, values in vectors.items():
-            columns[VECTOR_PREFIX + name if name == "key" or name in fields else name] = values
+            is_ambiguous = name == "key" or name in fields or name.endswith(NEXT_SUFFIX)
+            columns[VECTOR_PREFIX + name if is_ambiguous else name] = values
         return columns | {field_column(name): values for name, values in fields.items()}
 
     def _frame_columns(self, convert: _Converter) -> dict[str, Any]:
@@ -210,6 +243,8 @@ class Records(Table[R]):
         vectors = list(map(operator.methodcaller("get", name), attribute(self, "vectors")))
         if (matrix := _join_vectors(vectors)) is None:
             row = next((row for row, vector in enumerate(vectors) if not _is_dense([vector])), None)
+            if isinstance(vectors[row or 0], PassageVectors):
+                raise invalid("vector_name", f"{name!r} has several passages; use Record.vectors", row)
             raise invalid("vector_name", f"no dense vector {name!r}; read with with_vectors=True", row)
         return matrix
 
@@ -243,7 +278,28 @@ class Hits(Records[Hit]):
         columns: Columns = {SCORE: attribute(rows, "score")}
         if any(highlights := attribute(rows, "highlights")):
             columns[HIGHLIGHTS] = highlights
+        if any(passages := attribute(rows, "passages")):
+            columns[PASSAGES] = msgspec.to_builtins(passages)
         return columns
+
+    def _shown_columns(self, rows: list[Hit]) -> Columns:
+        """Replaces long texts by their best passages, and the fields of files by the source."""
+        columns = self._columns(rows)
+        if not (passages := columns.pop(PASSAGES, None)):
+            return columns
+        if all(map(is_file, rows)):
+            columns = {name: columns[name] for name in ("file", SCORE, HIGHLIGHTS) if name in columns}
+        elif any(passage.end > _CELL_CHARACTERS_MAX for hit in rows for passage in hit.passages):
+            for name, values in transpose(attribute(rows, "payload")).items():
+                if any(map(_contains_passage, values, rows)):
+                    del columns[field_column(name)]
+        else:
+            return columns
+        best = transpose([each[0] if each else {} for each in passages])
+        for name in ("page", "heading"):
+            if any(best[name]):
+                columns[f"${name}"] = [value or None for value in best[name]]
+        return columns | {_PASSAGE: best["text"]}
 
 
 class Buckets(Table[Bucket]):
@@ -267,7 +323,8 @@ class Buckets(Table[Bucket]):
 
 
 def default_vector_name(names: Sequence[str]) -> str:
-    return names[0] if len(names) == 1 else "default"
+    lasting = set(names) - {name + NEXT_SUFFIX for name in names}
+    return lasting.pop() if len(lasting) == 1 else "default"
 
 
 def _finish(records: list[R], fields: Sequence[str] | None) -> list[R]:

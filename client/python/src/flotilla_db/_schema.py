@@ -5,7 +5,12 @@ from typing import Any, cast
 
 import msgspec
 
+from ._errors import AlreadyExistsError, warn
 from ._models import CollectionSpec, Embedding, VectorParams
+from ._values import to_json
+
+NEXT_SUFFIX = ".next"
+"""During a change of the model, the new vector has the name of the present one with this suffix."""
 
 
 def fields_to_json(fields: Mapping[str, str], types_name: str) -> dict[str, Any]:
@@ -37,6 +42,11 @@ def has_embedding(vectors: Mapping[str, VectorParams]) -> bool:
     return any(params.embedding for params in vectors.values())
 
 
+def derived_models(spec: CollectionSpec) -> dict[str, str]:
+    """Returns the model of each derived vector."""
+    return {name: params.embedding.model for name, params in spec.vectors.items() if params.embedding}
+
+
 def vector_shape(params: VectorParams) -> VectorParams:
     """Returns the parameters that determine the meaning of a vector."""
     embedding = params.embedding and msgspec.structs.replace(params.embedding, replaces=None, filling=None)
@@ -59,3 +69,23 @@ def differences(wanted: Mapping[str, Any], actual: Mapping[str, Any], prefix: st
             yield from differences(cast(dict[str, Any], value), actual[name], f"{prefix}{name}.")
         elif actual.get(name) != value:
             yield f"{prefix}{name} is {actual.get(name)!r}, not {value!r}"
+
+
+def check_schema(
+    fields: Mapping[str, Any], vectors: Mapping[str, VectorParams], spec: Mapping[str, Any]
+) -> None:
+    """Also accepts the next model of a vector, and with a warning its former one."""
+    shapes = {name: to_json(vector_shape(params), "") for name, params in vectors.items()}
+    for name, params in vectors.items():
+        if not params.embedding:
+            continue
+        model = params.embedding.model
+        current = spec["vectors"].get(name, {}).get("embedding", {}).get("model")
+        former = spec.get("annotations", {}).get(f"vector:former_model:{name}")
+        if not any(differences(shapes[name], spec["vectors"].get(name + NEXT_SUFFIX, {}))):
+            del shapes[name]
+        elif model == former and model != current:
+            warn(f"the model of collection {spec['name']!r} has changed from {model!r} to {current!r}")
+            del shapes[name]
+    if problems := "; ".join(differences({**fields, "vectors": shapes}, spec)):
+        raise AlreadyExistsError(f"collection {spec['name']!r} has another schema: {problems}")

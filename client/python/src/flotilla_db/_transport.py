@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 from ._connection import Connection, seconds_until
 from ._errors import FlotillaError, InvalidArgumentError, OverloadedError, invalid
-from ._hosts import Host, ReadPreference
+from ._hosts import FilePath, Host, ReadPreference
 from ._local_server import LocalServer
 from ._runtime import Runtime
 
@@ -71,13 +71,16 @@ class Transport:
         hosts: list[Host],
         api_key: str | None = None,
         server: LocalServer | None = None,
+        tls_files: tuple[FilePath | None, FilePath | None, FilePath | None] = (None, None, None),
     ) -> None:
         if api_key and not (api_key.isascii() and api_key.isprintable()):
             raise invalid("api_key", "must contain only printable ASCII characters, without a line break")
         self.runtime = runtime
         self.hosts = hosts
+        self.api_key = api_key
         self._authorization = f"authorization: Bearer {api_key}\r\n" if api_key else ""
-        self._server = server
+        self.server = server
+        self.tls_files = tls_files
         self._free_request_ids: list[dict[str, int]] = []
         self._is_closed = False
         _transports.add(self)
@@ -186,8 +189,8 @@ class Transport:
             try:
                 return await self._try_hosts(call, deadline)
             except FlotillaError as error:
-                if self._server and error.code == "unavailable":
-                    self._server.check_running()
+                if self.server and error.code == "unavailable":
+                    self.server.check_running()
                 if call.may_wait(error):
                     delay = (error.retry_after_ms or _OVERLOAD_DELAY_MS_DEFAULT) / 1000
                 elif call.is_idempotent and call.may_fail_over(error):
@@ -217,8 +220,8 @@ class Transport:
         self._is_closed = True
         for host in self.hosts:
             host.close()
-        if self._server:
-            await self.runtime.run_blocking(self._server.close)
+        if self.server:
+            await self.runtime.run_blocking(self.server.close)
 
     def reset_after_fork(self) -> None:
         # With the parent's request ids, the server would reject the child's writes.

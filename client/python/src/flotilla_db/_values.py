@@ -35,6 +35,15 @@ class SparseVector(msgspec.Struct, frozen=True):
     values: Sequence[float] | SupportsArray
 
 
+class PassageVectors(msgspec.Struct, frozen=True):
+    """The derived vector of a text with several passages."""
+
+    members: NDArray[numpy.float32]
+    """The shape is (passages, dims)."""
+    spans: Sequence[int]
+    """The start and the end of each passage, in UTF-8 bytes."""
+
+
 Key: TypeAlias = int | str | uuid.UUID | numpy.integer[Any]
 Vector: TypeAlias = Sequence[float] | Sequence[Sequence[float]] | SupportsArray | SparseVector
 
@@ -238,8 +247,10 @@ def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
     if vector is None:
         return None
     kind: type[Any] = vector.__class__
-    if issubclass(kind, SparseVector | dict):
-        parts = msgspec.structs.asdict(vector) if isinstance(vector, SparseVector) else vector
+    if issubclass(kind, SparseVector | PassageVectors | dict):
+        parts = msgspec.structs.asdict(vector) if isinstance(vector, msgspec.Struct) else vector
+        if parts.keys() == {"members", "spans"}:
+            return _passages_to_json(parts["members"], to_list(parts["spans"], field), field, row)
         exact = {name: plain_list(part) if is_column(part) else part for name, part in parts.items()}
         return _sparse_to_json(to_json(exact, field, row), field, row)
     reject_mask(vector, field, row)
@@ -263,6 +274,13 @@ def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
     )
 
 
+def _passages_to_json(members: Any, spans: list[Any], field: str, row: int | None) -> Any:
+    # In a column of Arrow, the plain vectors of short texts have the same type.
+    if not spans and len(members) == 1:
+        return vector_to_json(members[0], field, row)
+    return {"members": vector_to_json(members, field, row), "spans": to_json(spans, field, row)}
+
+
 def _sparse_to_json(vector: dict[str, Any], field: str, row: int | None) -> dict[str, Any]:
     has_lists = vector.keys() == {"indices", "values"} and all(map(is_column, vector.values()))
     if not has_lists or len(vector["indices"]) != len(vector["values"]):
@@ -275,12 +293,20 @@ def _sparse_to_json(vector: dict[str, Any], field: str, row: int | None) -> dict
 
 def vectors_from_json(vectors: list[Any]) -> Iterable[Any]:
     """Decodes vectors of one kind. Each owns its memory, so that a record does not keep its page alive."""
+    if "spans" in next(itertools.compress(vectors, have_kind(vectors, dict)), ()):
+        return map(_derived_from_json, vectors)
     if isinstance(vectors[0], str):
         buffers = msgspec.convert(vectors, list[bytearray])
         return map(numpy.frombuffer, buffers, itertools.repeat(numpy.dtype("<f4")))
     if isinstance(vectors[0], dict):
         return itertools.starmap(SparseVector, map(operator.itemgetter("indices", "values"), vectors))
     return map(numpy.array, vectors, itertools.repeat(numpy.float32))
+
+
+def _derived_from_json(vector: Any) -> Any:
+    if vector.__class__ is dict:
+        return PassageVectors(numpy.array(list(vectors_from_json(vector["members"]))), vector["spans"])
+    return next(iter(vectors_from_json([vector])))
 
 
 def serialize(converted: Any, field: str, row: int | None = None) -> bytes:

@@ -1,0 +1,91 @@
+"""Runs `flotilla ingest` against the server of a client."""
+
+import os
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterable
+
+import msgspec
+
+from ._errors import InvalidArgumentError, UnavailableError
+from ._hosts import FilePath
+from ._program import find_program
+from ._transport import Transport
+
+
+class SkippedFile(msgspec.Struct):
+    """A file that `Client.ingest` could not read. It keeps its former records."""
+
+    file: str
+    reason: str
+
+
+class IngestReport(msgspec.Struct, repr_omit_defaults=True):
+    """The numbers of files that `Client.ingest` has found. A renamed file counts as added and as removed."""
+
+    added: int = 0
+    updated: int = 0
+    removed: int = 0
+    unchanged: int = 0
+    unsupported: int = 0
+    """Files of other types, such as images."""
+    skipped: list[SkippedFile] = []
+
+
+def _target(transport: Transport) -> dict[str, FilePath | None]:
+    address = min(transport.hosts, key=lambda host: host.rank("master")).address
+    if transport.server:
+        return {"data": address.url}
+    if not address.url.startswith("https:"):
+        return {"to": address.url}
+    ca_file, cert_file, key_file = transport.tls_files
+    ca_file = ca_file or ssl.get_default_verify_paths().cafile
+    return {"to": address.url, "tls-ca": ca_file, "tls-cert": cert_file, "tls-key": key_file or cert_file}
+
+
+def _read_result(lines: Iterable[str], progress: bool) -> str:
+    """Returns the report or the error, and shows the lines before it."""
+    result = ""
+    width = 0
+    for line in lines:
+        if result or line.startswith(("{", "flotilla: ", "error: ")):
+            result += line
+        elif progress:
+            is_counter = line.startswith("ingest: ")
+            print(line.rstrip().ljust(width), end="\r" if is_counter else "\n", file=sys.stderr, flush=True)
+            width = len(line) if is_counter else 0
+    if width:
+        print(" " * width, end="\r", file=sys.stderr, flush=True)
+    return result
+
+
+async def run_ingest(
+    transport: Transport, folder: FilePath, options: dict[str, str | None], progress: bool
+) -> IngestReport:
+    flags = [
+        f"--{name}={value}" for name, value in (options | _target(transport)).items() if value is not None
+    ]
+    command = [find_program(), "ingest", "--output=json", *flags, "--", os.path.expanduser(folder)]
+    # Other users can read the arguments of a process, but not its environment.
+    environment = {**os.environ, "FLOTILLA_API_KEY": transport.api_key or ""}
+    try:
+        process = subprocess.Popen(
+            command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8"
+        )
+    except OSError as error:
+        raise UnavailableError(f"cannot run {command[0]}: {error}") from error
+    with process:
+        try:
+            result = await transport.runtime.run_blocking(
+                lambda: _read_result(process.stdout or [], progress)
+            )
+        except BaseException:
+            process.kill()
+            raise
+    if process.returncode != 0:
+        reason = result.strip().removeprefix("flotilla: ") or f"exit status {process.returncode}"
+        # Errors about an argument start with its flag, or name the folder.
+        is_invalid = reason.startswith(("--", "error: ", "cannot read the folder"))
+        raise (InvalidArgumentError if is_invalid else UnavailableError)(reason.removeprefix("--"))
+    return msgspec.json.decode(result, type=IngestReport)
