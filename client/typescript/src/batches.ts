@@ -10,6 +10,11 @@ import type { WriteResult } from "./types.js";
 const BATCH_ROWS_MAX = 1_000;
 /** For rows that the server embeds. At 20 texts per second, a batch needs 3.2 s. */
 const BATCH_TEXTS_MAX = 64;
+/** Such a batch also ends with the row that reaches this size. */
+const BATCH_TEXT_BYTES = 64 << 10;
+/** With less text, a write needs no additional time, so the schema is irrelevant. */
+const SHORT_TEXT_BYTES = 8 << 10;
+const UTF8 = new TextEncoder();
 /** A batch ends with the row that reaches this size, far below the limit of a message. */
 const BATCH_CHARS = 4 << 20;
 
@@ -19,6 +24,8 @@ export interface Batch {
   /** Index of the first row in the input. */
   start: number;
   rows: RawJson[];
+  /** The size of the texts in the payloads, if the server may embed them. */
+  textBytes: number;
 }
 
 /** Also rejects a string, which is an iterable of characters. */
@@ -38,24 +45,46 @@ export async function* batches(
   isEmbedded?: () => Promise<boolean>,
 ): AsyncGenerator<Batch> {
   checkItems(name, items);
-  let batch: Batch = { start: 0, rows: [] };
+  let batch: Batch = { start: 0, rows: [], textBytes: 0 };
+  let hasModel = isEmbedded ? undefined : false;
   let chars = 0;
   for await (const item of items) {
     const row = batch.start + batch.rows.length;
     const text = encode(packVectors(item), [name, row]);
     batch.rows.push(new RawJson(text));
     chars += text.length;
-    const isFull =
-      batch.rows.length === BATCH_TEXTS_MAX ? await isEmbedded?.() : batch.rows.length === BATCH_ROWS_MAX;
+    if (hasModel !== false) {
+      const { payload, set } = Object(item);
+      batch.textBytes += textBytes(payload ?? set);
+      if (batch.rows.length === BATCH_TEXTS_MAX || batch.textBytes > SHORT_TEXT_BYTES) {
+        hasModel ??= await isEmbedded?.();
+      }
+    }
+    const isFull = hasModel
+      ? batch.rows.length === BATCH_TEXTS_MAX || batch.textBytes >= BATCH_TEXT_BYTES
+      : batch.rows.length === BATCH_ROWS_MAX;
     if (isFull || chars >= BATCH_CHARS) {
       yield batch;
-      batch = { start: row + 1, rows: [] };
+      batch = { start: row + 1, rows: [], textBytes: 0 };
       chars = 0;
     }
   }
   if (batch.rows.length > 0) {
     yield batch;
   }
+}
+
+function textBytes(value: unknown): number {
+  if (typeof value === "string") {
+    return UTF8.encode(value).length;
+  }
+  if (typeof value !== "object" || !value) {
+    return 0;
+  }
+  if ("toJSON" in value && typeof value.toJSON === "function") {
+    return textBytes(value.toJSON());
+  }
+  return Object.values(value).reduce((sum: number, member) => sum + textBytes(member), 0);
 }
 
 /** On Node.js, converts each Float32Array to base64, which is shorter and faster than decimal numbers. */
@@ -90,7 +119,7 @@ export function rethrowAtRow(error: unknown, batch: Batch): never {
 export async function writeBatches(
   name: Argument,
   items: Items<unknown>,
-  write: (rows: RawJson[]) => Promise<{ coverage?: Coverage; conflicts?: Conflict[] }>,
+  write: (batch: Batch) => Promise<{ coverage?: Coverage; conflicts?: Conflict[] }>,
   {
     onProgress,
     isEmbedded,
@@ -100,7 +129,7 @@ export async function writeBatches(
   let tokens: PartitionIndex[] = [];
   try {
     for await (const batch of batches(name, items, isEmbedded)) {
-      const { coverage, conflicts = [] } = await write(batch.rows).catch((error) => {
+      const { coverage, conflicts = [] } = await write(batch).catch((error) => {
         progress.uncertain = error?.mayBeApplied === false ? 0 : batch.rows.length;
         rethrowAtRow(error, batch);
       });

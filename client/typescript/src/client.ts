@@ -7,9 +7,11 @@ import { hasEmbedding } from "./embeddings.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import { parseHosts } from "./hosts.js";
+import type { Ingest, IngestOptions, IngestReport } from "./ingest.js";
 import type { RequestOf, ResponseOf, StreamMethod, UnaryMethod } from "./methods.js";
 import {
   type CallOptions,
+  checkNames,
   checkObject,
   checkOptions,
   CLIENT_OPTIONS,
@@ -19,6 +21,8 @@ import {
   type TlsOptions,
   type MessageOptions,
 } from "./options.js";
+import { checkSchema } from "./schema.js";
+import { expandSpec } from "./short-forms.js";
 import type { Transport } from "./transport.js";
 import type { CreateOptions, Payload } from "./types.js";
 
@@ -32,13 +36,63 @@ declare global {
 /** An address, several addresses by role, or an object with `hosts` and options. */
 export type Target = string | Hosts | ({ hosts: Hosts } & ConnectOptions);
 
+/** How other clients reach the server. */
+interface ServerAccess {
+  readonly url: string;
+  readonly apiKey?: string;
+  console?(browser: boolean): string;
+  readonly ingest?: Ingest;
+}
+
 /** The result of `open` and `connect`. All methods reject with a {@link FlotillaError}. */
 export class Client {
   readonly #dispatcher: Dispatcher;
+  readonly #access: ServerAccess;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher) {
+  constructor(dispatcher: Dispatcher, access: ServerAccess) {
     this.#dispatcher = dispatcher;
+    this.#access = access;
+  }
+
+  /**
+   * The address for other clients, which also need {@link apiKey}. For an opened folder, the first use opens
+   * a port on 127.0.0.1, until its server stops.
+   */
+  get url(): string {
+    return this.#access.url;
+  }
+
+  /** The key for {@link url}. That of an opened folder grants all rights, until its server stops. */
+  get apiKey(): string | undefined {
+    return this.#access.apiKey;
+  }
+
+  /**
+   * Shows the console of an opened folder in a browser, unless `browser` is false. Returns its link, which
+   * contains {@link apiKey}. The console works while the folder is open.
+   */
+  async console(options: { browser?: boolean } = {}): Promise<string> {
+    checkNames("options", options, ["browser"]);
+    if (!this.#access.console) {
+      throw invalid("console", `requires open(); this server has it at ${this.url}/dashboard/`);
+    }
+    return this.#access.console(options.browser ?? true);
+  }
+
+  /**
+   * Stores the Markdown, text, HTML, PDF, DOCX and source files of a folder, with `flotilla ingest`. A later
+   * call writes only the changes, removes deleted files, and continues after an interruption. Only on Node.js.
+   * It uses only the first address of the client.
+   */
+  async ingest(folder: string, options: IngestOptions = {}): Promise<IngestReport> {
+    checkNames("options", options, ["collection", "model", "onProgress", "signal"]);
+    if (!this.#access.ingest) {
+      throw new FlotillaError("unimplemented", "ingest requires Node.js");
+    }
+    // This call checks the credentials, and that the client is open.
+    await this.call("collections/list_models", {}, { signal: options.signal });
+    return this.#access.ingest(folder, options);
   }
 
   /** Returns a collection or an alias, without checking that it exists. */
@@ -54,19 +108,24 @@ export class Client {
     name: string,
     options: CreateOptions = {},
   ): Promise<Collection<P>> {
-    const [{ existOk, ...spec }, callOptions] = splitOptions(options);
+    const [{ existOk, ...schema }, callOptions] = splitOptions(options);
+    const spec = expandSpec(schema);
     const collection = this.collection<P>(name);
-    try {
-      await this.call("collections/create", { spec: { ...spec, name } }, callOptions);
-      return new Collection(this.#dispatcher, name, hasEmbedding(spec.vectors));
-    } catch (error) {
-      if (!(existOk && error instanceof FlotillaError && error.code === "already_exists")) {
-        throw error;
+    // A creation first loads the model, which the server may no longer allow after a change.
+    const existing = existOk && hasEmbedding(spec.vectors) ? await this.collections(callOptions) : [];
+    if (!existing.some((each) => each.spec?.name === name)) {
+      try {
+        await this.call("collections/create", { spec: { ...spec, name } }, callOptions);
+        return new Collection(this.#dispatcher, name, spec.vectors ?? {});
+      } catch (error) {
+        if (!(existOk && error instanceof FlotillaError && error.code === "already_exists")) {
+          throw error;
+        }
       }
-      const info = await collection.info(callOptions);
-      checkSchema(spec, info.collection!.spec!);
-      return collection;
     }
+    const info = await collection.info(callOptions);
+    checkSchema(spec, info.collection!.spec!, (warning) => this.#dispatcher.warn(warning));
+    return collection;
   }
 
   /** Returns all collections that the caller may read, ordered by name. */
@@ -124,7 +183,7 @@ export class Client {
    * replica. It shares the connections of this client, and needs no `close`.
    */
   session(): Client {
-    return new Client(this.#dispatcher.withSession());
+    return new Client(this.#dispatcher.withSession(), this.#access);
   }
 
   /**
@@ -146,40 +205,16 @@ export function connectWith(
   createTransport: (tls?: TlsOptions) => Transport,
   target: Target,
   options: ConnectOptions,
+  createIngest?: (url: string, options: ConnectOptions) => Ingest,
 ): Client {
   if (target && typeof target === "object" && "hosts" in target) {
     const { hosts, ...more } = target;
-    return connectWith(createTransport, hosts, { ...more, ...options });
+    return connectWith(createTransport, hosts, { ...more, ...options }, createIngest);
   }
   checkOptions(options, [...CLIENT_OPTIONS, "apiKey", "tls"]);
   const hosts = parseHosts(target, options.tls !== undefined);
   const connection = new Connection(hosts, createTransport(options.tls), options.apiKey);
-  return new Client(new Dispatcher(connection, options));
-}
-
-/** Compares the parts of a schema that determine the meaning of data and queries. */
-function checkSchema(requested: v1.CollectionSpecInput, existing: v1.CollectionSpec): void {
-  function compare(field: string, wanted: unknown, found: unknown): void {
-    if (wanted !== undefined && wanted !== found) {
-      const message = `collection ${existing.name} exists, but its ${field} is ${found ?? "missing"} instead of ${wanted}`;
-      throw new FlotillaError("already_exists", message, { field });
-    }
-  }
-  for (const [name, vector] of Object.entries(requested.vectors ?? {})) {
-    for (const part of ["dims", "distance", "kind", "datatype"] as const) {
-      compare(`vectors.${name}.${part}`, vector[part], existing.vectors[name]?.[part]);
-    }
-    for (const part of ["model", "fields", "query_prefix", "passage_prefix"] as const) {
-      const found = existing.vectors[name]?.embedding?.[part];
-      compare(`vectors.${name}.embedding.${part}`, vector.embedding?.[part]?.toString(), found?.toString());
-    }
-  }
-  for (const part of ["fields", "languages"] as const) {
-    for (const [name, value] of Object.entries(requested[part] ?? {})) {
-      compare(`${part}.${name}`, value, existing[part][name]);
-    }
-  }
-  for (const [name, analyzer] of Object.entries(requested.analyzers ?? {})) {
-    compare(`analyzers.${name}.code`, analyzer.code, existing.analyzers[name]?.code ?? false);
-  }
+  const { url } = hosts[0]!;
+  const access = { url, apiKey: options.apiKey, ingest: createIngest?.(url, options) };
+  return new Client(new Dispatcher(connection, options), access);
 }

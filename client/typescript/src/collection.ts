@@ -1,15 +1,18 @@
 // Typed access to the records of one collection.
 
-import { batches, checkItems, rethrowAtRow, writeBatches } from "./batches.js";
+import { type Batch, batches, checkItems, rethrowAtRow, writeBatches } from "./batches.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { areEmbeddingsComplete, hasEmbedding } from "./embeddings.js";
+import { areEmbeddingsComplete, defaultVectorName, hasEmbedding } from "./embeddings.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
+import { searchResult } from "./hits.js";
 import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
 import { type CallOptions, checkNames, checkObject, splitOptions } from "./options.js";
 import { markSelection, wholeRecords } from "./partial-records.js";
+import { type DeclaredVectors, expandRows, expandSearch } from "./short-forms.js";
 import type {
   AggregateResult,
+  ChangeModelOptions,
   DeleteResult,
   Hit,
   NewRecord,
@@ -19,7 +22,9 @@ import type {
   PatchResult,
   Payload,
   Read,
+  Row,
   SearchResult,
+  SearchTarget,
   Selected,
   StoredRecord,
   UpsertOptions,
@@ -38,14 +43,14 @@ const FILL_INTERVAL_MS = 1_000;
 export class Collection<P extends object = Payload> {
   readonly #dispatcher: Dispatcher;
   readonly name: string;
-  /** Whether the last known schema has a derived vector. */
-  #hasEmbedding?: boolean;
+  /** From the last known schema. */
+  #vectors?: DeclaredVectors;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, name: string, hasEmbedding?: boolean) {
+  constructor(dispatcher: Dispatcher, name: string, vectors?: DeclaredVectors) {
     this.#dispatcher = dispatcher;
     this.name = name;
-    this.#hasEmbedding = hasEmbedding;
+    this.#vectors = vectors;
   }
 
   /** Returns the schema, the size and the progress of the indexes. */
@@ -58,6 +63,25 @@ export class Collection<P extends object = Payload> {
     change: Omit<v1.UpdateCollectionRequest, "name"> & CallOptions,
   ): Promise<v1.UpdateCollectionResponse> {
     return this.#cacheSchema(await this.#call("collections/update", change));
+  }
+
+  /**
+   * Embeds all records with another model, and then switches to it atomically. The vector keeps its name, and
+   * reads and writes continue. Waits like `waitForEmbeddings`. Idempotent.
+   */
+  async changeModel(model: string, options: ChangeModelOptions = {}): Promise<void> {
+    checkNames("options", options, ["vector_name", "fields", "wait", "signal", "onProgress"]);
+    const { vector_name, fields, wait = true, signal, onProgress } = options;
+    const { vectors } = (await this.info({ signal })).collection!.spec!;
+    const name =
+      vector_name ?? defaultVectorName(Object.keys(vectors).filter((each) => vectors[each]?.embedding));
+    await this.update({ add_vectors: { [name]: { embedding: { model, fields, replaces: name } } }, signal });
+    if (wait) {
+      await this.waitForEmbeddings({ signal, onProgress });
+      if (this.#vectors?.[name]?.embedding?.model !== model) {
+        throw new FlotillaError("aborted", `another call has cancelled the change to the model ${model}`);
+      }
+    }
   }
 
   /**
@@ -96,17 +120,20 @@ export class Collection<P extends object = Payload> {
   }
 
   /**
-   * Inserts or replaces any number of records, in batches of up to 1,000, or 64 with a derived vector.
+   * Inserts or replaces any number of records or flat rows, in batches of up to 1,000.
    * The timeout applies to each batch. Hits and the results of other reads are valid records. If their read
    * has omitted vectors or fields, the call reads these parts of the stored records and keeps them.
    *
    * @throws {@link FlotillaError} with the invalid `row`, and with the written records in `progress`.
    */
-  async upsert(records: Items<NewRecord<P> | Hit<P>>, options: UpsertOptions = {}): Promise<UpsertResult> {
+  async upsert(
+    records: Items<NewRecord<P> | Row<P> | Hit<P>>,
+    options: UpsertOptions = {},
+  ): Promise<UpsertResult> {
     const { onProgress, ...rest } = options;
     const counts = { upserted: 0, inserted: 0 };
-    const write = async (rows: unknown[]) => {
-      const response = await this.#call("records/upsert", rest, { records: rows });
+    const write = async ({ rows, textBytes }: Batch) => {
+      const response = await this.#call("records/upsert", rest, { records: rows }, textBytes);
       counts.upserted += Number(response.upserted);
       counts.inserted += Number(response.inserted);
       return response;
@@ -125,10 +152,9 @@ export class Collection<P extends object = Payload> {
   ): Promise<PatchResult> {
     const [fields, callOptions] = splitOptions(options);
     let patched = 0;
-    const write = async (rows: unknown[]) => {
-      const response = await this.#call("records/patch", callOptions, {
-        patches: { ...fields, patches: rows },
-      });
+    const write = async ({ rows, textBytes }: Batch) => {
+      const request = { patches: { ...fields, patches: rows } };
+      const response = await this.#call("records/patch", callOptions, request, textBytes);
       patched += Number(response.patched);
       return response;
     };
@@ -154,7 +180,7 @@ export class Collection<P extends object = Payload> {
       return { deleted: Number(response.deleted), tokens: response.coverage?.indexes ?? [] };
     }
     let deleted = 0;
-    const { tokens } = await writeBatches("keys", target, async (keys) => {
+    const { tokens } = await writeBatches("keys", target, async ({ rows: keys }) => {
       const response = await this.#call("records/delete", options, { keys });
       deleted += Number(response.deleted);
       return response;
@@ -168,7 +194,7 @@ export class Collection<P extends object = Payload> {
    */
   async replace(
     filter: v1.Filter,
-    records: Items<NewRecord<P>>,
+    records: Items<NewRecord<P> | Row<P>>,
     options: CallOptions = {},
   ): Promise<v1.ReplaceResponse> {
     checkItems("records", records);
@@ -260,22 +286,32 @@ export class Collection<P extends object = Payload> {
     return (await this.#call("records/aggregate", options, { aggregations })) as AggregateResult<N>;
   }
 
-  /** Searches by `vector` or `near_text`, by `text`, by both (hybrid search), or by `recommend`. */
+  /**
+   * Searches by `vector` or `near_text`, by `text`, by both (hybrid search), or by `recommend`.
+   * `search("question", options)` and `search(vector, options)` are short for the first two.
+   */
   async search<F extends string = string>(
-    request: Read<v1.SearchRequest, F> & CallOptions,
+    query: SearchTarget | (Read<v1.SearchRequest, F> & CallOptions),
+    options: Read<v1.SearchRequest, F> & CallOptions = {},
   ): Promise<SearchResult<Selected<P, F>>> {
-    return searchResult(await this.#call("search/search", withPayload(request)));
+    const request = expandSearch(query);
+    checkObject("request", request);
+    checkObject("options", options);
+    return searchResult(await this.#call("search/search", withPayload({ ...options, ...request })));
   }
 
   /** Runs up to 1,000 searches in one request, and returns the results in the same order. */
   async searchBatch<F extends string = string>(
-    requests: readonly Read<v1.SearchRequest, F>[],
+    requests: readonly (SearchTarget | Read<v1.SearchRequest, F>)[],
     options: CallOptions = {},
   ): Promise<SearchResult<Selected<P, F>>[]> {
     checkItems("requests", requests);
-    const searches = requests.map((request) => ({ ...withPayload(request), collection: this.name }));
+    const searches = requests.map((request) => ({
+      ...withPayload(expandSearch(request)),
+      collection: this.name,
+    }));
     const { responses } = await this.#dispatcher.call("search/search_batch", { searches }, options);
-    responses.forEach((response, index) => markSelection(response, requests[index]?.fields));
+    responses.forEach((response, index) => markSelection(response, searches[index]?.fields));
     return responses.map((response) => searchResult(response));
   }
 
@@ -290,7 +326,7 @@ export class Collection<P extends object = Payload> {
     // The old values of a replica would overwrite newer ones.
     const options = { signal, timeoutMs, readPreference: "master", with_vectors: true } as const;
     return wholeRecords(
-      records,
+      expandRows(records, () => this.#declaredVectors(options)),
       (keys, withPayload) =>
         this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] }) as Promise<
           StoredRecord<Payload>[]
@@ -299,15 +335,19 @@ export class Collection<P extends object = Payload> {
   }
 
   #cacheSchema<R extends { collection?: v1.Collection }>(response: R): R {
-    this.#hasEmbedding = hasEmbedding(response.collection?.spec?.vectors);
+    this.#vectors = response.collection?.spec?.vectors ?? {};
     return response;
   }
 
-  async #isEmbedded({ signal, timeoutMs }: CallOptions): Promise<boolean> {
-    if (this.#hasEmbedding === undefined) {
+  async #declaredVectors({ signal, timeoutMs }: CallOptions): Promise<DeclaredVectors> {
+    if (!this.#vectors) {
       await this.info({ signal, timeoutMs });
     }
-    return this.#hasEmbedding === true;
+    return this.#vectors!;
+  }
+
+  async #isEmbedded(options: CallOptions): Promise<boolean> {
+    return hasEmbedding(await this.#declaredVectors(options));
   }
 
   /** Sends a request with the name of this collection, the request fields among `options`, and `more`. */
@@ -315,11 +355,12 @@ export class Collection<P extends object = Payload> {
     method: M,
     options: O,
     more: object = {},
+    textBytes?: number,
   ): Promise<ResponseOf<M>> {
     const [fields, callOptions] = splitOptions(options);
     const nameField = method.startsWith("collections/") ? "name" : "collection";
-    const runsModel = this.#hasEmbedding && (method === "records/upsert" || method === "records/patch");
-    const dispatcher = runsModel ? this.#dispatcher.withLongAttempts() : this.#dispatcher;
+    const runsModel = textBytes !== undefined && hasEmbedding(this.#vectors);
+    const dispatcher = runsModel ? this.#dispatcher.withTimeToEmbed(textBytes) : this.#dispatcher;
     const response = await dispatcher.call(
       method,
       { ...more, ...fields, [nameField]: this.name },
@@ -338,12 +379,4 @@ function isFilterTarget(target: unknown): target is { filter: v1.Filter } {
 function withPayload<R extends { fields?: readonly string[] }>(request: R): R {
   checkObject("request", request);
   return { with_payload: !request.fields, ...request };
-}
-
-function searchResult<P>(response: v1.SearchResponse): SearchResult<P> {
-  // JSON contains an infinite score as text.
-  for (const hit of [response, ...response.groups].flatMap(({ hits }) => hits)) {
-    hit.score = Number(hit.score);
-  }
-  return response as SearchResult<P>;
 }

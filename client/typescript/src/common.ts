@@ -12,6 +12,7 @@ export {
 /** The messages of the HTTP API. */
 export type * as v1 from "./generated/messages.js";
 export type { Methods } from "./generated/methods.js";
+export type { IngestOptions, IngestReport } from "./ingest.js";
 export {
   parse as parseJson,
   parseExact as parseExactJson,

@@ -23,6 +23,7 @@ import {
   type ClientOptions,
   type MessageOptions,
   type ReadPreference,
+  TIMEOUT_MS_MAX,
 } from "./options.js";
 import { RequestIdPool } from "./request-id.js";
 import { Session } from "./session.js";
@@ -31,6 +32,8 @@ const TIMEOUT_MS_DEFAULT = 30_000;
 const ATTEMPT_TIMEOUT_MS_DEFAULT = 10_000;
 /** The declaration of a derived vector can wait for the download of its model. */
 const DOWNLOAD_TIMEOUT_MS = 600_000;
+/** A small local model on one idle core is about 3 times as fast. */
+const EMBEDDED_BYTES_PER_MS = 1;
 
 /** The fields of requests that the dispatcher reads. */
 interface RequestFields {
@@ -73,8 +76,14 @@ export class Dispatcher {
   }
 
   /** For writes that the server embeds. A retry would start this work again. */
-  withLongAttempts(): Dispatcher {
-    const options = { ...this.#options, attemptTimeoutMs: Infinity };
+  withTimeToEmbed(textBytes: number): Dispatcher {
+    const extended =
+      (this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT) + Math.ceil(textBytes / EMBEDDED_BYTES_PER_MS);
+    const options = {
+      ...this.#options,
+      timeoutMs: Math.min(extended, TIMEOUT_MS_MAX),
+      attemptTimeoutMs: Infinity,
+    };
     const dispatcher = new Dispatcher(this.connection, options, this.#requestIds);
     dispatcher.#session = this.#session;
     return dispatcher;

@@ -2,6 +2,14 @@
 
 import type * as v1 from "./generated/messages.js";
 
+/** During a change of the model, the new vector has the name of the present one with this suffix. */
+export const NEXT_SUFFIX = ".next";
+
+export function defaultVectorName(names: string[]): string {
+  const lasting = names.filter((name) => !names.some((other) => name === other + NEXT_SUFFIX));
+  return lasting.length === 1 ? lasting[0]! : "default";
+}
+
 export function hasEmbedding(vectors?: Record<string, { embedding?: unknown }>): boolean {
   return Object.values(vectors ?? {}).some((vector) => vector?.embedding);
 }

@@ -8,6 +8,7 @@ import { Dispatcher } from "./dispatcher.js";
 import { describe, invalid } from "./error.js";
 import { Host } from "./hosts.js";
 import { NodeTransport } from "./node/http.js";
+import { remoteIngest } from "./node/ingest.js";
 import { FolderServer } from "./node/server.js";
 import { checkOptions, CLIENT_OPTIONS, type ConnectOptions, type OpenOptions } from "./options.js";
 
@@ -19,7 +20,7 @@ export * from "./common.js";
  * @throws {@link FlotillaError} if an address or an option is invalid.
  */
 export function connect(target: Target, options: ConnectOptions = {}): Client {
-  return connectWith((tls) => new NodeTransport({ tls }), target, options);
+  return connectWith((tls) => new NodeTransport({ tls }), target, options, remoteIngest);
 }
 
 /**
@@ -40,5 +41,5 @@ export async function open(folder: string, options: OpenOptions = {}): Promise<C
     close: () => transport.close().then(() => server.close()),
   });
   void server.ended.then((reason) => connection.fail(`open ${server.folder} again: ${reason}`));
-  return new Client(new Dispatcher(connection, options));
+  return new Client(new Dispatcher(connection, options), server);
 }

@@ -69,7 +69,7 @@ export interface OpenOptions extends ClientOptions {
 
 export const CALL_OPTIONS = ["signal", "timeoutMs", "readPreference", "parse", "vectorEncoding"];
 export const CLIENT_OPTIONS = ["timeoutMs", "attemptTimeoutMs", "readPreference", "onWarning"];
-const TIMEOUT_MS_MAX = 99_999_999;
+export const TIMEOUT_MS_MAX = 99_999_999;
 
 export function checkObject(name: string, value: unknown): void {
   if (describe(value) !== "Object") {

@@ -19,10 +19,23 @@ export interface NewRecord<P> extends Omit<v1.RecordInput, "payload"> {
   payload?: P;
 }
 
+/**
+ * A record as one flat object. `vector` is the only vector, or `default`; other vectors have their names.
+ * The rest is the payload. An object with `payload` or `vectors` is a {@link NewRecord}.
+ */
+export type Row<P> = P & { key: v1.KeyInput; vector?: v1.VectorInput; payload?: never; vectors?: never };
+
+/** The derived vector of a text with several passages. */
+export interface PassageVectors {
+  members: number[][];
+  /** The start and the end of each passage, in UTF-8 bytes. */
+  spans: number[];
+}
+
 /** A record that was read. `vectors` is empty unless the request contains `with_vectors`. */
 export interface StoredRecord<P> extends Omit<v1.Record, "payload" | "vectors"> {
   key: v1.Key;
-  vectors: Record<string, number[] | number[][] | { indices: number[]; values: number[] }>;
+  vectors: Record<string, number[] | number[][] | { indices: number[]; values: number[] } | PassageVectors>;
   payload: P;
 }
 
@@ -38,7 +51,14 @@ export interface PatchMatching<P> extends Omit<v1.PatchMatching, "filter" | "set
   set?: Changes<P>;
 }
 
+/** A part of a text, with its position. `start` and `end` count code points, not UTF-16 units. */
+export interface Passage extends Omit<v1.Passage, "score"> {
+  score: number;
+}
+
 export interface Hit<P> extends Omit<v1.Hit, "record"> {
+  /** After a search of a derived vector: the best parts of the text, best first. */
+  passages: Passage[];
   record: StoredRecord<P>;
   /** Larger is better. */
   score: number;
@@ -67,7 +87,16 @@ export type Read<R, F extends string = string> = Omit<
   fields?: readonly F[];
 };
 
+/** A text to search by meaning, or a dense vector. */
+export type SearchTarget = string | number[] | Float32Array | Float64Array;
+
 export interface CreateOptions extends Omit<v1.CollectionSpecInput, "name">, CallOptions {
+  /** The dimensions of the vector `default`. */
+  dims?: number;
+  /** The distance of the vector `default`. Default: cosine. */
+  distance?: v1.Distance;
+  /** The server derives the vector `default` with this model, by default from the field `text`. */
+  embedding?: string | v1.EmbeddingInput;
   /** Accept an existing collection if it has the requested vectors, fields and languages. */
   existOk?: boolean;
 }
@@ -82,6 +111,15 @@ export interface WaitOptions {
   signal?: AbortSignal;
   /** Receives the progress of each derived vector, about once per second. */
   onProgress?: (embeddings: Record<string, v1.EmbeddingStatus>) => void;
+}
+
+export interface ChangeModelOptions extends WaitOptions {
+  /** Default: the only derived vector, or `default`. */
+  vector_name?: string;
+  /** The dotted paths to embed. Default: the present ones. */
+  fields?: string[];
+  /** With `false`, the call only starts the change. */
+  wait?: boolean;
 }
 
 export interface WriteResult {

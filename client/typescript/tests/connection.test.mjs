@@ -51,8 +51,9 @@ test("concurrent writes have different client ids, and large records form smalle
   await Promise.all([items.delete([1]), items.delete([2])]);
   assert.notEqual(requests[0].request.client, requests[1].request.client);
   await items.upsert(Array(7).fill({ key: 1, payload: { text: "x".repeat(1_000_000) } }));
+  assert.deepEqual(requests[2], { name: "items" }, "long texts require the schema");
   assert.deepEqual(
-    requests.slice(2).map(({ records }) => records.length),
+    requests.slice(3).map(({ records }) => records.length),
     [5, 2],
   );
 });

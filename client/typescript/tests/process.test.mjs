@@ -31,6 +31,18 @@ async function serverOf(folder) {
   return JSON.parse(line);
 }
 
+test("an opened folder serves other clients that have its key", async () => {
+  const db = await open(freshFolder());
+  await db.createCollection("items");
+  const other = connect(db.url, { apiKey: db.session().apiKey });
+  assert.equal((await other.call("collections/list", {})).collections.length, 1);
+  await assert.rejects(connect(other.url).call("collections/list", {}), { code: "unauthenticated" });
+  assert.equal(await db.console({ browser: false }), `${db.url}/dashboard/#/?api_key=${db.apiKey}`);
+  await assert.rejects(other.console(), /requires open/);
+  await db.close();
+  await assert.rejects(db.console(), { reason: "CLOSED" });
+});
+
 test("processes share a server, which stops with its last user", async () => {
   const folder = freshFolder();
   const db = await open(folder);

@@ -109,7 +109,7 @@ test("a bad record is reported with its row and the written records", async (t) 
     "missing await": [{ vectors: { default: Promise.resolve([1, 2]) } }, /Promise/],
     "missing key": [{ key: undefined }, /key/],
     "rounded key": [{ key: 2 ** 60 }, /key/],
-    "unknown field": [{ title: "a" }, /title/],
+    "unknown field": [{ payload: {}, title: "a" }, /title/],
     "wrong type": [{ payload: { n: "many" } }, /integer/],
     "65 bits": [{ payload: { n: 2n ** 64n } }, /18446744073709551615, got 18446744073709551616/],
     "half a character": [{ payload: { text: "🚢".slice(0, 1) } }, /payload.text/],
@@ -169,7 +169,8 @@ test("a mistake in the arguments never selects other records", async () => {
     () => items.replace(undefined, []),
     () => items.patchMatching(undefined, { set: { n: -1 } }),
     () => items.upsert({ key: 1 }),
-    () => items.search([1, 2]),
+    () => items.search(12),
+    () => items.search([1, 2], 5),
     () => items.search({ vector: [1, 2], filtr: "n = 1" }),
     () => collect(items.scan("n = 1")),
     () => collect(items.scan({ limit: 0 })),
@@ -209,4 +210,13 @@ test("aliases and collections can be listed and removed", async () => {
   await items.compact();
   await db.deleteCollection("temporary");
   await assert.rejects(items.info(), { kind: "not_found" });
+});
+
+test("a flat row contains the key, the vectors and the payload", async () => {
+  await db.createCollection("flat", { dims: 2, distance: "dot", vectors: { image: { dims: 1 } } });
+  const items = db.collection("flat");
+  await items.upsert([{ key: 1, vector: Float32Array.of(1, 2), image: [1], tags: [3], version: "v2" }]);
+  const { record } = (await items.search([1, 0], { with_vectors: true })).hits[0];
+  assert.deepEqual(record.vectors, { default: [1, 2], image: [1] });
+  assert.deepEqual(record.payload, { tags: [3], version: "v2" });
 });

@@ -21,6 +21,12 @@ await vms.count({ all: ["cpu > 1", { range: { field: "created", gt: new Date() }
 await vms.update({ text_settings: { name: { k1: 2, synonyms: "vm, virtual machine" } } });
 await vms.search({ text: { query: "web", fields: [{ name: "name", weight: 2 }], fuzzy_auto: true } });
 (await vms.analyze("web-1", "name"))[0]!.term satisfies string;
+await vms.upsert([{ key: 1, vector: [1], name: "a", cpu: 1, power: { state: "on" } }]);
+(await vms.search("web", { passages: { limit: 1 } })).hits[0]!.passages[0]!.score satisfies number;
+// @ts-expect-error: wrong type of a field
+await vms.upsert([{ key: 1, name: "a", cpu: "1", power: { state: "on" } }]);
+// @ts-expect-error: not selected
+(await vms.search("web", { fields: ["cpu"] })).hits[0]!.record.payload.name;
 
 const { payload } = (await vms.search({ vector: [1], fields: ["cpu", "power.state"] })).hits[0]!.record;
 payload satisfies { cpu: number; power?: { state?: string } };

@@ -1018,7 +1018,7 @@ export type Embedding = {
   /** Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them. */
   identity: string;
   /**
-   * longer texts are cut, with a warning; 0: an endpoint decides
+   * the limit of a passage; a dense vector cuts longer texts; 0: an endpoint decides
    */
   max_tokens: number;
   /** a name from Collections.ListModels */
@@ -1031,7 +1031,8 @@ export type Embedding = {
   query_prefix?: string;
   /**
    * Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
-   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none. The vector's own name changes its
+   * model: the cluster fills NAME.next, which inherits the absent settings, and then atomically renames it to NAME.
    */
   replaces?: string;
 };
@@ -1045,7 +1046,7 @@ export type EmbeddingInput = {
   /** Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them. */
   identity?: string;
   /**
-   * longer texts are cut, with a warning; 0: an endpoint decides
+   * the limit of a passage; a dense vector cuts longer texts; 0: an endpoint decides
    */
   max_tokens?: number;
   /** a name from Collections.ListModels */
@@ -1058,7 +1059,8 @@ export type EmbeddingInput = {
   query_prefix?: string;
   /**
    * Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
-   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none. The vector's own name changes its
+   * model: the cluster fills NAME.next, which inherits the absent settings, and then atomically renames it to NAME.
    */
   replaces?: string;
 };
@@ -1541,10 +1543,12 @@ export type HistoryPositionInput = {
 };
 
 export type Hit = {
-  /** the field of each passage */
+  /** the field of each highlight */
   highlight_fields: string[];
   /** with highlight: the passages, best first */
   highlights: string[];
+  /** best first: see PassageOptions */
+  passages: Passage[];
   /** key and version; payload and vectors on request */
   record?: Record;
   /** larger is better: see Distance, TextQuery and Fusion */
@@ -2233,6 +2237,41 @@ export type PartitionsResponse = {
   placement?: CollectionPlacement;
 };
 
+/** A part of the text of a derived vector, which joins its fields by line breaks. */
+export type Passage = {
+  /**
+   * position after its last character
+   */
+  end: number;
+  /** the Markdown heading of its section */
+  heading: string;
+  /**
+   * its first line, from 1
+   */
+  line: number;
+  /**
+   * from 1; a form feed ends a page; 0: the text has none
+   */
+  page: number;
+  /** its similarity, raised by the words of a full-text query; or the score of a reranker */
+  score: number | ("NaN" | "Infinity" | "-Infinity");
+  /**
+   * position of its first character, in Unicode code points from 0
+   */
+  start: number;
+  text: string;
+};
+
+/** How to return the passages of a derived vector: see VECTOR_KIND_PASSAGES. */
+export type PassageOptions = {
+  /** each hit is one passage, so a record can occur several times; not with groups */
+  as_hits?: boolean;
+  /**
+   * passages per record, 0 to 100; absent: 3, or all with as_hits
+   */
+  limit?: number;
+};
+
 /** Changes parts of one record. `set` and `unset` contain at most 256 dotted paths, which step through maps; no path may lie
  * within another one. The record stays unchanged, and the response returns it as a conflict, if it does not exist, if a list or
  * a scalar lies on a path, or if the result would not fit the collection. */
@@ -2544,6 +2583,8 @@ export type QueryRequest = {
    * At most one of: offset, group.
    */
   offset?: number;
+  /** as in SearchRequest */
+  passages?: PassageOptions;
   read?: ReadOptions;
   /** the last stage; its hits are the result */
   stage?: QueryStage;
@@ -3069,6 +3110,8 @@ export type SearchRequest = {
    * candidates. Absent: a default for the quantization. Not with exact or target_recall.
    */
   oversampling?: number;
+  /** absent: the defaults if the search compares a vector with passages, otherwise none */
+  passages?: PassageOptions;
   read?: ReadOptions;
   /** instead of vector: examples of wanted and unwanted records */
   recommend?: Recommend;
@@ -3953,7 +3996,13 @@ export type Vector =
       /** dense: one value per dimension; sparse: one value per index */
       values: (number | ("NaN" | "Infinity" | "-Infinity"))[];
     }
-  | MultivectorMember[];
+  | MultivectorMember[]
+  | {
+      /** multivector: at most 2,048 vectors with at most 262,144 components in total */
+      members: MultivectorMember[];
+      /** passages: the start and the end of each member in the text, in bytes */
+      spans: number[];
+    };
 
 /** A vector that a collection has or had. Stored rows refer to it by its position. */
 export type VectorColumn = {
@@ -3982,18 +4031,26 @@ export type VectorInput =
       values?: number[];
     }
   | MultivectorMemberInput[]
+  | {
+      /** multivector: at most 2,048 vectors with at most 262,144 components in total */
+      members?: MultivectorMemberInput[];
+      /** passages: the start and the end of each member in the text, in bytes */
+      spans?: number[];
+    }
   | Float32Array
   | Float64Array
   | Int8Array
   | Uint8Array
   | Float32Array[];
 
-/** - `unspecified`: dense
+/** - `unspecified`: passages with an embedding, otherwise dense
  * - `dense`: one value per dimension
  * - `sparse`: values for some of 2^32 indices; distance dot and datatype f32; uses an inverted index
  * - `multi`: Several dense vectors of the same dimensions. The score is the sum, over the vectors of the query, of the score of the most
- * similar vector of the record (late interaction, MaxSim). */
-export type VectorKind = "unspecified" | "dense" | "sparse" | "multi";
+ * similar vector of the record (late interaction, MaxSim).
+ * - `passages`: Requires an embedding. A short text has a dense vector, and a long one a member for each passage: at most 4,096 with at most
+ * 2,097,152 components. A query is a dense vector, and the score is that of the best passage. */
+export type VectorKind = "unspecified" | "dense" | "sparse" | "multi" | "passages";
 
 export type VectorParams = {
   datatype: Datatype;
@@ -4002,7 +4059,7 @@ export type VectorParams = {
    */
   dims: number;
   distance: Distance;
-  /** Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
+  /** Only for passages and dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
   embedding?: Embedding;
   /** only for index hnsw */
   hnsw?: HnswParams;
@@ -4032,7 +4089,7 @@ export type VectorParamsInput = {
    */
   dims?: number;
   distance?: Distance;
-  /** Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
+  /** Only for passages and dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
   embedding?: EmbeddingInput;
   /** only for index hnsw */
   hnsw?: HnswParamsInput;

@@ -1,21 +1,34 @@
 // Keeps the server of a folder running by means of the command `flotilla open`. The command ends with its
 // standard input, so also when this process exits or is killed.
 
-import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
+import { type ChildProcessWithoutNullStreams, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 
 import { aborted, FlotillaError } from "../error.js";
+import type { Ingest } from "../ingest.js";
 import type { OpenOptions } from "../options.js";
+import { runIngest } from "./ingest.js";
 import { findProgram } from "./program.js";
 
 const STDERR_CHARS_MAX = 8_192;
 
+/** The output of `flotilla open --listen`. */
+interface LoopbackPort {
+  socket: string;
+  url: string;
+  api_key: string;
+  console: string;
+}
+
 export class FolderServer {
+  #socket?: string;
+  #port?: LoopbackPort;
   readonly #child: ChildProcessWithoutNullStreams;
   /** Resolves with the reason when the command has ended. */
   readonly ended: Promise<string>;
+  readonly ingest: Ingest = (documents, options) => runIngest(documents, options, { data: this.folder });
 
   constructor(
     readonly folder: string,
@@ -44,7 +57,7 @@ export class FolderServer {
         once(createInterface(this.#child.stdout), "line", { signal }),
         failure,
       ]);
-      return JSON.parse(line).socket;
+      return (this.#socket = JSON.parse(line).socket);
     } catch (error) {
       this.#child.stdin.destroy();
       const message = `cannot open ${this.folder}: ${(error as Error).message}`;
@@ -55,6 +68,35 @@ export class FolderServer {
       // A script without close() must still exit.
       this.#handles().forEach((handle) => handle.unref());
     }
+  }
+
+  get url(): string {
+    return (this.#port ??= this.#listen()).url;
+  }
+
+  get apiKey(): string {
+    return (this.#port ??= this.#listen()).api_key;
+  }
+
+  console(browser: boolean): string {
+    return this.#listen(browser ? ["--browser"] : []).console;
+  }
+
+  /** Blocks for some milliseconds, so that `url` needs no `await`. */
+  #listen(flags: string[] = []): LoopbackPort {
+    if (!this.#child.stdin.destroyed) {
+      const result = spawnSync(findProgram(), ["open", this.folder, "--listen", ...flags], {
+        encoding: "utf8",
+      });
+      if (result.status !== 0) {
+        throw new FlotillaError("unavailable", result.error?.message ?? result.stderr.trim());
+      }
+      const port: LoopbackPort = JSON.parse(result.stdout);
+      if (port.socket === this.#socket) {
+        return port;
+      }
+    }
+    throw new FlotillaError("unavailable", `${this.folder} is closed; open it again`, { reason: "CLOSED" });
   }
 
   /** If this is the last user of the server, waits until the server has stopped. */

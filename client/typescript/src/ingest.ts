@@ -1,0 +1,26 @@
+// The types of `Client.ingest`. Only the entry point for Node.js contains its implementation.
+
+export interface IngestOptions {
+  /** Default: `documents`. It is created if it is missing. */
+  collection?: string;
+  /** The embedding model of a new collection. Default: the only model of the server. */
+  model?: string;
+  /** Receives the numbers of finished files and of all files, at most once per second. */
+  onProgress?: (done: number, total: number) => void;
+  /** Stops the call. The next one continues its work. */
+  signal?: AbortSignal;
+}
+
+/** The numbers of files. A renamed file counts as added and as removed. */
+export interface IngestReport {
+  added: number;
+  updated: number;
+  removed: number;
+  unchanged: number;
+  /** Files of other types, such as images. */
+  unsupported: number;
+  /** The files that could not be read. They keep their former records. */
+  skipped: { file: string; reason: string }[];
+}
+
+export type Ingest = (folder: string, options: IngestOptions) => Promise<IngestReport>;
