@@ -19,7 +19,7 @@ export async function serve({ server, port, rebuilds = true }) {
   let files;
   const listener = http.createServer(async (request, response) => {
     const [path] = request.url.split("?");
-    if (path.startsWith("/v1/")) {
+    if (path.startsWith("/v1/") || path.startsWith("/documents/")) {
       return forward(server, request, response);
     }
     if (!path.startsWith("/dashboard/")) {

@@ -36,6 +36,7 @@ consoleTest(
     await expectBestHit(page, "network");
     await page.getByLabel("Words").fill("disk");
     await clickButton(page, "Search");
+    await clickButton(page, "Options");
     await page.getByLabel("Fusion").selectOption("90");
     await expectBestHit(page, "disk");
     await page.getByLabel("Reranking").selectOption("longest");
@@ -58,16 +59,22 @@ consoleTest(
     await notes.upsert(NOTES);
     cluster.endpoint.failingModel = "letters-v2";
     await open("#/collections/notes/schema");
-    await clickButton(page, "Add embedding");
-    await page.getByLabel("Vector name").fill("v2");
-    await page.getByLabel("Model").selectOption("letters-v2");
-    await checkPage(page, "add-embedding");
-    await clickButton(page, "Add");
-    await page.getByRole("row", { name: /v2.*0 of 3 records letters-v2 text/ }).waitFor();
-    await waitForText(page, "The vector v2 makes no progress.");
+    await clickButton(page, "Change model of default");
+    await page.getByLabel("New model").selectOption("letters-v2");
+    await checkPage(page, "change-model");
+    await clickButton(page, "Change");
+    await page.getByRole("row", { name: /default.next.*0 of 3 records letters-v2 text/ }).waitFor();
+    await waitForText(page, "The vector default.next makes no progress.");
     await checkPage(page, "schema-embeddings");
 
     cluster.endpoint.failingModel = undefined;
+    await page.getByRole("row", { name: "default Complete 3 records letters-v2" }).waitFor();
+    assert.deepEqual(await columnTexts(page, "Embeddings", "Vector"), ["default"]);
+
+    await clickButton(page, "Add embedding");
+    await page.getByLabel("Vector name").fill("v2");
+    await checkPage(page, "add-embedding");
+    await clickButton(page, "Add");
     await page.getByRole("row", { name: "v2 Complete 3 records" }).waitFor();
     await clickButton(page, "Delete the vector default");
     await page.getByLabel("Type default to confirm").fill("default");

@@ -135,3 +135,14 @@ test("an import stops after 1,000 invalid rows", async () => {
   );
   assert.equal(job.rejects.size, 1_000);
 });
+
+test("the bytes of its texts limit a batch for a model", async () => {
+  const { file, plan } = await prepare(`id,text\n${`1,${"語".repeat(6_000)}\n`.repeat(5)}`);
+  const sizes: number[] = [];
+  await new ImportJob(file, plan, true).run(async ({ length }, timeoutMs) => {
+    sizes.push(length);
+    assert(timeoutMs! > 30_000 + 9_000 * length);
+    return { upserted: length, inserted: length, conflicts: [] };
+  });
+  assert.deepEqual(sizes, [2, 2, 1]);
+});

@@ -16,7 +16,7 @@ async function dropFile(page: Page, name: string, text: string): Promise<void> {
     },
     { name, text },
   );
-  await page.getByText("Drop a CSV").dispatchEvent("drop", { dataTransfer });
+  await page.getByText("Drop documents").dispatchEvent("drop", { dataTransfer });
 }
 
 async function exportAs(page: Page, format: string): Promise<string> {
@@ -76,9 +76,7 @@ consoleTest("an import keeps existing records and continues after a failure", as
   );
   await open("#/import?collection=existing");
   const buffer = Buffer.from(Array.from({ length: 1_500 }, (_, id) => `{"id": ${id}}\n`).join(""));
-  await page
-    .getByLabel("Choose a file")
-    .setInputFiles({ name: "more.jsonl", mimeType: "text/plain", buffer });
+  await page.getByLabel("Choose files").setInputFiles({ name: "more.jsonl", mimeType: "text/plain", buffer });
   await clickButton(page, "Import records");
   await waitForText(page, /stopped after line 1,000/);
   await clickButton(page, "Continue");
@@ -113,3 +111,28 @@ consoleTest(
     assert.deepEqual({ ...after, version: 0 }, { ...before, version: 0 });
   },
 );
+
+consoleTest("a dropped CSV file is searched by meaning, and gets a field", async ({ page, open, db }) => {
+  await open("#/import");
+  const rows = [`1,Disk,${"The disk is full. ".repeat(5)}`, `2,Network,${"A **slow** network. ".repeat(5)}`];
+  await dropFile(page, "tickets.csv", ["id,title,body", ...rows].join("\n"));
+  await page.getByLabel("Model").selectOption("letters-v2");
+  await page.getByLabel("Search title by meaning").check();
+  await checkPage(page, "import-meaning");
+  await clickButton(page, "Create collection and import");
+  await page.getByRole("link", { name: "Search" }).click();
+  await page.getByLabel("Meaning", { exact: true }).fill("networks slowly");
+  await clickButton(page, "Search");
+  assert.match(await page.getByRole("listitem").first().innerText(), /A slow network/);
+
+  await page.getByRole("link", { name: "Schema" }).click();
+  await clickButton(page, "Add field");
+  await page.getByLabel("Field name").fill("owner.age");
+  await page.getByLabel("Type").selectOption("integer");
+  await checkPage(page, "add-field");
+  await clickButton(page, "Add");
+  await page.getByRole("row", { name: "owner.age integer" }).waitFor();
+  const { model, fields } = (await db.collection("tickets").info()).collection!.spec!.vectors.default!
+    .embedding!;
+  assert.deepEqual([model, fields], ["letters-v2", ["title", "body"]]);
+});

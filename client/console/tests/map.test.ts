@@ -42,6 +42,9 @@ test("features follow the kind and the distance of the vector", () => {
   assert.deepEqual(toFeatures([3, 4], params(2, "cosine")), Float32Array.of(0.6, 0.8));
   assert.deepEqual(toFeatures([0, 0], params(2, "dot")), Float32Array.of(0, 0));
   assert.deepEqual(toFeatures([[1], [3]], params(1, "euclidean", "multi")), Float32Array.of(2));
+  const passages = params(2, "euclidean", "passages");
+  assert.deepEqual(toFeatures({ members: [base64, [1, 2]] }, passages), Float32Array.of(2, 3));
+  assert.deepEqual(toFeatures([1, 2], passages), Float32Array.of(1, 2));
   assert.deepEqual([...toFeatures(range(500), params(500, "manhattan"))], range(500));
   const sparse = toFeatures({ indices: [0, 2 ** 32 - 1], values: [3, 4] }, params(0, "dot", "sparse"));
   assert.deepEqual(sparse.filter(Boolean).map(Math.abs).sort(), Float32Array.of(0.6, 0.8));

@@ -7,6 +7,7 @@ import { type Client, parseJson, type v1 } from "flotilla-db";
 import type { Locator, Page } from "playwright-core";
 
 import { keyText } from "../src/pages/collections/values";
+import { plainText } from "../src/pages/search/markdown";
 import { parseKeys, parseVector } from "../src/pages/search/request";
 import { compareRanks, ranksOf, scoreShares, stageTree } from "../src/pages/search/response";
 import { checkPage, columnTexts, consoleTest, eventually } from "./support/harness";
@@ -47,6 +48,23 @@ test("a query vector must have the kind and the dimensions of the collection", (
   }
   assert.throws(() => parse("[1, 2]", "sparse"), /indices/);
   assert.throws(() => parse("[[1, 2], [3]]", "multi"), /2 dimensions, got 1/);
+});
+
+test("an excerpt loses the signs of Markdown, and keeps other signs", () => {
+  for (const [markdown, text] of [
+    ["## Disks\n\nA **full `disk`** is _bad_.\f", "Disks\nA full disk is bad."],
+    ["> See [`df`](a_(b).md), ![a chart](c.png) and [more](http://cu", "See df, a chart and more"],
+    ["- one\n* *two*\n\n---\n| a | b |\n|---|:-:|", "• one\n• two\na · b"],
+    ["```sh\n# *all*\n```\n\n`*x*`", "# *all*\n*x*"],
+    ["| a | cu", "a · cu"],
+    ["# code\n```\n\n# Title", "# code\nTitle"],
+    ["**\ufdd0found\ufdd1**", "\ufdd0found\ufdd1"],
+  ] as const) {
+    assert.equal(plainText(markdown), text);
+  }
+  for (const text of ["count(*) + count(*)", "__init__ a_b_c", "2 * 3 * 4*5*6", "#7 f[0](x) *.md *.rs"]) {
+    assert.equal(plainText(text), text);
+  }
 });
 
 test("a comparison counts shared and moved hits", () => {
@@ -127,6 +145,7 @@ consoleTest("a search that fails shows the reason and no earlier hits", async ({
   await open("#/collections/articles/search");
   await page.getByRole("button", { name: "Use a random record" }).click();
   await page.getByRole("list", { name: "Hits" }).waitFor();
+  await page.getByRole("button", { name: "Options" }).click();
   for (const [label, text, message] of [
     ["Query vector", "[1, 2]", /must have 32 dimensions, got 2/],
     ["Filter", "views >", /column 8/i],

@@ -10,4 +10,4 @@ export {
   useParam,
   useUnsavedGuard,
 } from "./router";
-export { client, serverUrl, useCaller, useClusterRight, useRight } from "./session";
+export { client, sendHttp, serverUrl, useCaller, useClusterRight, useRight } from "./session";

@@ -5,14 +5,15 @@
 
 import { type Client, connect, FlotillaError, type ResponseOf, stringifyJson } from "flotilla-db";
 
+import { setParams } from "./router";
 import { persistentStore, Store, unlessBlocked, useStore } from "./store";
 
 const PROBE_INTERVAL_MS = 5_000;
 /** Includes the client's retries, so a short restart of a router causes no message. */
 const PROBE_TIMEOUT_MS = 4_000;
 const SIGN_IN_TIMEOUT_MS = 15_000;
-/** An attempt can use the whole timeout of its call, because a retry would only restart a slow read. */
-const ATTEMPT_TIMEOUT_MS = 120_000;
+/** An attempt can use the whole timeout of its call, because a retry would only restart slow work. */
+const ATTEMPT_TIMEOUT_MS = 600_000;
 
 export type Caller = ResponseOf<"cluster/identify">;
 
@@ -29,8 +30,20 @@ export const isVisible = new Store(!document.hidden);
 
 // Unlike a cookie, this storage ends with the tab, and the browser never adds it to a request.
 const apiKey = persistentStore("sessionStorage", "flotilla.key");
+apiKey.set(takeLinkedKey() ?? apiKey.value);
 let current = createClient(apiKey.value);
 let isProbing = false;
+
+/** Returns the key in a link of `flotilla console`, and removes it from the address bar. */
+function takeLinkedKey(): string | undefined {
+  const key = /^#\/\?api_key=([0-9a-f]+)$/.exec(location.hash)?.[1];
+  // On a shared server, a stranger's link could direct the user's uploads to the stranger's tenant.
+  if (key === undefined || location.hostname !== "127.0.0.1") {
+    return undefined;
+  }
+  setParams({ api_key: undefined });
+  return key;
+}
 
 function createClient(key: string): Client {
   // Pages show the warnings of their own responses.
@@ -44,6 +57,24 @@ function createClient(key: string): Client {
 /** Do not keep the result: each sign-in replaces the client. */
 export function client(): Client {
   return current;
+}
+
+/** Sends one request with the key, for bodies that the client cannot send. Without a body, it is a GET. */
+export async function sendHttp(
+  path: string,
+  { body, contentType, signal }: { body?: BodyInit; contentType?: string; signal?: AbortSignal },
+): Promise<Response> {
+  const headers = {
+    ...(contentType && { "content-type": contentType }),
+    ...(hasKey() && { authorization: `Bearer ${apiKey.value}` }),
+  };
+  const method = body === undefined ? "GET" : "POST";
+  try {
+    return await fetch(serverUrl + path, { method, headers, body, signal });
+  } catch (cause) {
+    signal?.throwIfAborted();
+    throw new FlotillaError("unavailable", "the server did not respond", { cause });
+  }
 }
 
 export function hasKey(): boolean {
@@ -94,6 +125,13 @@ export function reportFailure(error: unknown): void {
 
 export function watchSession(): void {
   document.addEventListener("visibilitychange", () => isVisible.set(!document.hidden));
+  // A link that is pasted into an open console does not load the page again.
+  addEventListener("hashchange", () => {
+    const key = takeLinkedKey();
+    if (key !== undefined) {
+      signIn(key).catch(reportFailure);
+    }
+  });
   isVisible.subscribe(probeIfVisible);
   setInterval(probeIfVisible, PROBE_INTERVAL_MS);
   void probe();

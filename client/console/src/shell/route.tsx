@@ -7,6 +7,7 @@ import { CollectionList } from "../pages/collections/collection-list";
 import { ImportPage } from "../pages/collections/import/import-page";
 import { OperationsPage } from "../pages/operations/operations-page";
 import { OverviewPage } from "../pages/overview/overview-page";
+import { RequestsPage } from "../pages/requests/requests-page";
 import { PartitionPage } from "../pages/ring/partition-page";
 import { RingPage } from "../pages/ring/ring-page";
 import { Button, EmptyCard, PageHeader, truncate } from "../ui";
@@ -15,6 +16,7 @@ const PAGES = new Map([
   ["/", OverviewPage],
   ["/collections", CollectionList],
   ["/import", ImportPage],
+  ["/requests", RequestsPage],
   ["/ring", RingPage],
   ["/operations", OperationsPage],
 ]);

@@ -1,4 +1,4 @@
-import { CircleDashed, Database, Gauge, LogOut, Monitor, Moon, Sun, Wrench } from "lucide-preact";
+import { CircleDashed, Database, Gauge, LogOut, Monitor, Moon, Send, Sun, Wrench } from "lucide-preact";
 
 import { confirmLeave } from "../app/router";
 import { signOut, useCaller } from "../app/session";
@@ -8,6 +8,7 @@ import { formatCaller, formatTime, IconButton, Segmented, themeChoice } from "..
 const SECTIONS = [
   { label: "Overview", href: "#/", icon: Gauge, paths: /^\/$/ },
   { label: "Collections", href: "#/collections", icon: Database, paths: /^\/(collections|import)\b/ },
+  { label: "Requests", href: "#/requests", icon: Send, paths: /^\/requests\b/ },
   { label: "Ring", href: "#/ring", icon: CircleDashed, paths: /^\/(ring|partitions)\b/ },
   { label: "Operations", href: "#/operations", icon: Wrench, paths: /^\/operations\b/ },
 ];

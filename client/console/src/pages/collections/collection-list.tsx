@@ -125,7 +125,7 @@ export function CollectionList() {
       "No collection matches."
     ) : (
       <EmptyState icon={Database} title="No collections yet">
-        Import a CSV or JSON Lines file, or create an empty collection.
+        Import documents, CSV or JSON Lines, or create an empty collection.
       </EmptyState>
     );
   return (

@@ -1,4 +1,4 @@
-// The derived vectors of a collection, with the steps of a change of the model: add, wait and drop.
+// The derived vectors of a collection, and the change of their models.
 
 import type { v1 } from "flotilla-db";
 import { Plus, Trash2 } from "lucide-preact";
@@ -27,7 +27,7 @@ import { DeleteDialog } from "./delete-dialog";
 import { derivedVectors, embeddedFields, toEmbedding } from "./schema";
 import { own } from "./values";
 
-type EmbeddingRow = v1.Embedding & Partial<v1.EmbeddingStatus> & { name: string };
+type EmbeddingRow = v1.Embedding & Partial<v1.EmbeddingStatus> & { name: string; kind: v1.VectorKind };
 
 const COLUMNS: Column<EmbeddingRow>[] = [
   { header: "Vector", cell: ({ name }) => <span class="mono">{name}</span> },
@@ -35,9 +35,12 @@ const COLUMNS: Column<EmbeddingRow>[] = [
   { header: "Model", cell: ({ model, identity }) => <span title={identity}>{model}</span> },
   { header: "Text fields", cell: ({ fields }) => <span class="mono">{fields.join(", ")}</span> },
   {
-    header: "Length limit",
+    header: "Long texts",
     wide: true,
-    cell: ({ max_tokens }) => (max_tokens ? plural(max_tokens, "token") : "–"),
+    cell: ({ kind, max_tokens }) =>
+      kind === "passages"
+        ? "Split into passages"
+        : `Truncated${max_tokens ? ` to ${plural(max_tokens, "token")}` : ""}`,
   },
 ];
 
@@ -70,14 +73,23 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
   const isAdmin = useRight("admin");
   const [isAdding, setAdding] = useState(false);
   const [dropped, setDropped] = useState("");
+  const [changed, setChanged] = useState("");
   const canAdd = isAdmin && models.length > 0;
   const rows: EmbeddingRow[] = derivedVectors(spec).map((name) => ({
     ...spec.vectors[name]!.embedding!,
     ...own(status.embeddings, name),
     name,
+    kind: spec.vectors[name]!.kind,
   }));
-  const dropColumn = actionsColumn<EmbeddingRow>(({ name }) => (
-    <IconButton small icon={Trash2} label={`Delete the vector ${name}`} onClick={() => setDropped(name)} />
+  const actions = actionsColumn<EmbeddingRow>(({ name, model, filling }) => (
+    <div class="embedding-actions">
+      {!filling && !own(spec.vectors, `${name}.next`) && models.some((other) => other !== model) && (
+        <Button small aria-label={`Change model of ${name}`} onClick={() => setChanged(name)}>
+          Change model
+        </Button>
+      )}
+      <IconButton small icon={Trash2} label={`Delete the vector ${name}`} onClick={() => setDropped(name)} />
+    </div>
   ));
 
   async function drop() {
@@ -103,7 +115,7 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
       )}
       <TableCard
         label="Embeddings"
-        description="To change the model, add an embedding of the same fields. Searches switch when it is complete."
+        description="Vectors that the server derives from text, for searches by meaning."
         actions={
           canAdd && (
             <Button small icon={Plus} onClick={() => setAdding(true)}>
@@ -113,11 +125,20 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
         }
         rows={rows}
         rowKey={({ name }) => name}
-        columns={isAdmin ? [...COLUMNS, dropColumn] : COLUMNS}
+        columns={isAdmin ? [...COLUMNS, actions] : COLUMNS}
         empty="No vector is derived from text. An embedding lets you search by meaning."
       />
       {isAdding && (
         <AddDialog spec={spec} models={models} onChange={onChange} onClose={() => setAdding(false)} />
+      )}
+      {changed && (
+        <ModelDialog
+          name={changed}
+          spec={spec}
+          models={models}
+          onChange={onChange}
+          onClose={() => setChanged("")}
+        />
       )}
       {dropped && (
         <DeleteDialog
@@ -133,7 +154,34 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
   );
 }
 
-function AddDialog({ spec, models, onChange, onClose }: SchemaProps & { models: string[]; onClose(): void }) {
+interface DialogProps extends SchemaProps {
+  models: string[];
+  onClose(): void;
+}
+
+function ModelDialog({ name, spec, models, onChange, onClose }: DialogProps & { name: string }) {
+  const others = models.filter((model) => model !== spec.vectors[name]?.embedding?.model);
+  const [model, setModel] = useState(others[0]!);
+  const change = useAction(async () => {
+    await client()
+      .collection(spec.name)
+      .update({ add_vectors: { [name]: { embedding: { model, replaces: name } } } });
+    onChange();
+    onClose();
+  });
+  return (
+    <ActionDialog title={`Change the model of ${name}`} verb="Change" action={change} onClose={onClose}>
+      <p>
+        The cluster embeds all records again as <code>{name}.next</code>, which then replaces{" "}
+        <code>{name}</code>. Until then, searches use the current model, and deleting the new vector cancels
+        the change.
+      </p>
+      <Select label="New model" autofocus options={others} value={model} onValue={setModel} />
+    </ActionDialog>
+  );
+}
+
+function AddDialog({ spec, models, onChange, onClose }: DialogProps) {
   const [name, setName] = useState("");
   const [model, setModel] = useState(models[0]!);
   const [fields, setFields] = useState(embeddedFields(spec).join(", "));

@@ -1,7 +1,7 @@
 // The schema of a collection, with its sizes, the progress of its indexes and the measured recall.
 
 import type { v1 } from "flotilla-db";
-import { Trash2 } from "lucide-preact";
+import { Plus, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 
 import { client, href, navigate, partitionHref, useRight } from "../../app";
@@ -26,6 +26,7 @@ import {
 } from "../../ui";
 import { DeleteDialog } from "./delete-dialog";
 import { EmbeddingsCard } from "./embeddings-card";
+import { FieldDialog } from "./field-dialog";
 import { own } from "./values";
 
 type VectorRow = v1.VectorParams & { name: string; status?: v1.VectorStatus };
@@ -123,6 +124,8 @@ export function SchemaTab({
 }) {
   const spec = collection.spec!;
   const [isDeleting, setDeleting] = useState(false);
+  const [isAddingField, setAddingField] = useState(false);
+  const isAdmin = useRight("admin");
   const missing = status.coverage?.missing ?? [];
   const vectors = Object.entries(spec.vectors).map(([name, params]) => ({
     ...params,
@@ -165,6 +168,13 @@ export function SchemaTab({
       <div class="columns schema-columns">
         <TableCard
           label="Indexed fields"
+          actions={
+            isAdmin && (
+              <Button small icon={Plus} onClick={() => setAddingField(true)}>
+                Add field
+              </Button>
+            )
+          }
           rows={Object.keys(spec.fields)}
           empty="The collection declares no fields, so filters read the payloads."
           columns={[
@@ -191,7 +201,7 @@ export function SchemaTab({
           <Card
             title="Settings"
             actions={
-              useRight("admin") && (
+              isAdmin && (
                 <Button small icon={Trash2} onClick={() => setDeleting(true)}>
                   Delete collection
                 </Button>
@@ -217,6 +227,9 @@ export function SchemaTab({
           </Card>
         </div>
       </div>
+      {isAddingField && (
+        <FieldDialog collection={spec.name} onChange={onChange} onClose={() => setAddingField(false)} />
+      )}
       {isDeleting && (
         <DeleteDialog
           title="Delete this collection?"

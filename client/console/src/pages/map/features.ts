@@ -6,7 +6,9 @@ import type { v1 } from "flotilla-db";
 const WIDTH_MAX = 384;
 
 /** A dense vector can be base64 of little-endian 32-bit floats. */
-export type StoredVector = string | number[] | number[][] | { indices: number[]; values: number[] };
+type DenseVector = string | number[];
+export type StoredVector =
+  DenseVector | DenseVector[] | { members: DenseVector[] } | { indices: number[]; values: number[] };
 
 export function featureWidth({ kind, dims, distance }: v1.VectorParams): number {
   if (kind === "sparse") {
@@ -25,6 +27,13 @@ function decode(base64: string): Float32Array {
   return new Float32Array(bytes.buffer);
 }
 
+function membersOf(vector: StoredVector, { kind }: v1.VectorParams): DenseVector[] {
+  if (typeof vector === "object" && "members" in vector) {
+    return vector.members;
+  }
+  return (kind === "multi" ? vector : [vector]) as DenseVector[];
+}
+
 function hash(index: number): number {
   let bits = index + 1;
   for (let round = 0; round < 3; round++) {
@@ -39,8 +48,8 @@ export function normalize(row: Float32Array): Float32Array {
 }
 
 /**
- * Shortens long and sparse vectors by feature hashing (Weinberger et al., ICML 2009), and averages a
- * multivector. A dot product is not a distance, so such vectors are compared by their angle.
+ * Shortens long and sparse vectors by feature hashing (Weinberger et al., ICML 2009), and averages passages
+ * and multivectors. A dot product is not a distance, so such vectors are compared by their angle.
  */
 export function toFeatures(vector: StoredVector, params: v1.VectorParams): Float32Array {
   const row = new Float32Array(featureWidth(params));
@@ -50,7 +59,7 @@ export function toFeatures(vector: StoredVector, params: v1.VectorParams): Float
       row[(bits >>> 1) % row.length]! += (bits & 1 ? -1 : 1) * vector.values[i]!;
     });
   } else {
-    const members = (params.kind === "multi" ? vector : [vector]) as (string | number[])[];
+    const members = membersOf(vector, params);
     for (const member of members) {
       const values = typeof member === "string" ? decode(member) : member;
       for (let i = 0; i < values.length; i++) {

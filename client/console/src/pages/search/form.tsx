@@ -46,7 +46,7 @@ const RECALLS: Choices = [
 const FUSIONS: Choices = [
   ["10", "10% words"],
   ["30", "30% words"],
-  ["", "Equal weights"],
+  ["", "Default weights"],
   ["70", "70% words"],
   ["90", "90% words"],
   ["rrf", "By rank (RRF)"],
@@ -61,6 +61,7 @@ function controlsOf<T extends Record<string, string>>({ draft, error, edit, subm
   return {
     text: (name: keyof T, label: string, placeholder: string) => (
       <Input
+        fieldClass={`search-input-${String(name)}`}
         label={label}
         error={errorOf(name)}
         value={draft[name]}
@@ -80,7 +81,13 @@ function controlsOf<T extends Record<string, string>>({ draft, error, edit, subm
   };
 }
 
-export function QueryFields(props: FormPart<Query> & { using: string; children: ComponentChildren }) {
+interface QueryFieldsProps extends FormPart<Query> {
+  using: string;
+  showsOptions: boolean;
+  children: ComponentChildren;
+}
+
+export function QueryFields(props: QueryFieldsProps) {
   const { spec, applied, draft, error, edit, submit } = props;
   const { text } = controlsOf(props);
   const vector = spec.vectors[props.using] ? props.using : vectorNames(spec)[0];
@@ -95,12 +102,12 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
   });
   return (
     <Form class="search-form" role="search" onSubmit={() => submit({})}>
-      {(derivedVectors(spec).length > 0 || applied.meaning !== "") &&
-        text("meaning", "Meaning", "A question or a description")}
-      {textFields(spec).length > 0 &&
-        text("words", "Words", 'words, "a phrase", +required, -excluded, prefix*')}
-      {vector && (
-        <div class="search-examples">
+      <div class="search-inputs">
+        {(derivedVectors(spec).length > 0 || applied.meaning !== "") &&
+          text("meaning", "Meaning", "A question or a description")}
+        {textFields(spec).length > 0 &&
+          text("words", "Words", 'words, "a phrase", +required, -excluded, prefix*')}
+        {vector && (
           <div class="search-like">
             {text("like", "Similar to records", "Keys, separated by commas")}
             <IconButton
@@ -111,6 +118,10 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
               onClick={() => pickExample.run()}
             />
           </div>
+        )}
+      </div>
+      {vector && props.showsOptions && (
+        <div class="search-inputs">
           {text("unlike", "Unlike records", "Keys, separated by commas")}
           {text("vector", "Query vector", vectorExample(spec.vectors[vector]!))}
         </div>

@@ -15,19 +15,14 @@ import {
   Loading,
   plural,
   Segmented,
-  truncate,
   Warnings,
 } from "../../ui";
 import { isFilterError } from "../collections/filter/text";
-import { embeddedFields, textFields } from "../collections/schema";
-import { addPaths, previewText, valueAt } from "../collections/values";
+import { Excerpt } from "./excerpt";
 import { Bar, Explain, formatMicros } from "./explain";
 import { InputError } from "./request";
-import { type Ranks, scoreShares, splitPassage } from "./response";
+import { type Ranks, scoreShares } from "./response";
 import { type SnippetLanguage, SNIPPETS } from "./snippets";
-
-const TEXTS_MAX = 3;
-const FIELDS_MAX = 6;
 
 export interface Outcome {
   request: v1.SearchRequest;
@@ -146,42 +141,6 @@ function RankChange({ rank, otherRank, otherName }: { rank: number; otherRank?: 
     <Badge tone="info">
       {rank < otherRank ? <ArrowUp /> : <ArrowDown />}Rank {otherRank} in {otherName}
     </Badge>
-  );
-}
-
-/** The passages and texts of a hit, followed by its first other fields. */
-function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionSpec }) {
-  const { payload } = hit.record;
-  const exists = (path: string) => valueAt(payload, path) != null;
-  const searched = [...textFields(spec), ...embeddedFields(spec)];
-  const textPaths = [...new Set([...hit.highlight_fields, ...searched.filter(exists)])].slice(0, TEXTS_MAX);
-  const texts = textPaths.map((path) => ({
-    path,
-    text: hit.highlights[hit.highlight_fields.indexOf(path)] ?? previewText(valueAt(payload, path), 220),
-  }));
-  // The shortest text is usually a title.
-  texts.sort((a, b) => a.text.length - b.text.length);
-  const others = addPaths(Object.keys(spec.fields), [payload]).filter(
-    (path) => !textPaths.includes(path) && exists(path),
-  );
-  return (
-    <>
-      {texts.map(({ path, text }) => (
-        <p class="search-passage" title={path}>
-          {splitPassage(text).map((part, index) => (index % 2 ? <mark>{part}</mark> : part))}
-        </p>
-      ))}
-      <p class="search-fields small">
-        {others.slice(0, FIELDS_MAX).map((path) => (
-          <span>
-            <span class="muted">{truncate(path, 40)}</span> {previewText(valueAt(payload, path), 60)}
-          </span>
-        ))}
-        {others.length > FIELDS_MAX && (
-          <span class="muted">{plural(others.length - FIELDS_MAX, "more field")}</span>
-        )}
-      </p>
-    </>
   );
 }
 

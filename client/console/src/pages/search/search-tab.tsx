@@ -3,7 +3,7 @@
 import "./search.css";
 
 import type { v1 } from "flotilla-db";
-import { Columns2, Search } from "lucide-preact";
+import { Columns2, Search, SlidersHorizontal } from "lucide-preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
 import { client, collectionHref, setParams, useLoad, useParam } from "../../app";
@@ -11,7 +11,14 @@ import { Button, Card, EmptyCard, Notice, plural } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
 import { textFields, vectorNames } from "../collections/schema";
 import { type FormPart, QueryFields, SettingsFields } from "./form";
-import { buildRequest, DEFAULT_SETTINGS, EMPTY_QUERY, type Query, type Settings } from "./request";
+import {
+  buildRequest,
+  DEFAULT_SETTINGS,
+  EMPTY_QUERY,
+  InputError,
+  type Query,
+  type Settings,
+} from "./request";
 import { compareRanks, MARKS, type Ranks, ranksOf } from "./response";
 import { type Outcome, Results } from "./results";
 
@@ -48,6 +55,16 @@ function useSearch(name: string, spec: v1.CollectionSpec, query: Query, settings
   return load.error || !enabled ? { ...load, data: undefined } : load;
 }
 
+/** The number of options that differ from their defaults. */
+function countOptions(
+  spec: v1.CollectionSpec,
+  { unlike, vector }: Query,
+  { using, ...settings }: Settings,
+): number {
+  return [unlike, vector, using !== vectorNames(spec)[0] && using, ...Object.values(settings)].filter(Boolean)
+    .length;
+}
+
 export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpec }) {
   const query = useDraft(EMPTY_QUERY);
   const settingsA = useDraft(DEFAULT_SETTINGS);
@@ -57,6 +74,15 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
   const a = useSearch(name, spec, query.applied, settingsA.applied);
   const b = useSearch(name, spec, query.applied, settingsB.applied, isComparing);
   const ranks = a.data && b.data && { a: ranksOf(a.data.result.hits), b: ranksOf(b.data.result.hits) };
+  const [showsOptions, setShowsOptions] = useState(false);
+  const optionCount = countOptions(spec, query.applied, settingsA.applied);
+  // The marked input can be one of the options.
+  const inputError = [a.error, b.error].find((error) => error instanceof InputError);
+  useLayoutEffect(() => {
+    if (optionCount > 0 || isComparing || inputError) {
+      setShowsOptions(true);
+    }
+  }, [optionCount, isComparing, inputError]);
 
   function reload() {
     a.reload();
@@ -94,14 +120,25 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
         title="This collection has no text fields and no vectors"
         actions={<Button href={collectionHref(name)}>Filter the records</Button>}
       >
-        A search needs one of them. <code>flotilla collections update</code> adds both.
+        A search needs one of them. Add a text field or an embedding in the tab Schema.
       </EmptyCard>
     );
   }
   return (
     <>
       <Card>
-        <QueryFields {...formPart(query, a.error ?? b.error)} using={settingsA.draft.using}>
+        <QueryFields
+          {...formPart(query, a.error ?? b.error)}
+          using={settingsA.draft.using}
+          showsOptions={showsOptions}
+        >
+          <Button
+            icon={SlidersHorizontal}
+            aria-expanded={showsOptions}
+            onClick={() => setShowsOptions(!showsOptions)}
+          >
+            Options{optionCount > 0 && ` (${optionCount})`}
+          </Button>
           <Button icon={Columns2} onClick={toggleComparison}>
             {isComparing ? "End comparison" : "Compare"}
           </Button>
@@ -119,7 +156,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
           other={ranks && { name: "B", ranks: ranks.b }}
           onOpen={setRecord}
         >
-          <SettingsFields {...formPart(settingsA, a.error)} query={query.applied} />
+          {showsOptions && <SettingsFields {...formPart(settingsA, a.error)} query={query.applied} />}
         </Results>
         {isComparing && (
           <Results
@@ -129,7 +166,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
             other={ranks && { name: "A", ranks: ranks.a }}
             onOpen={setRecord}
           >
-            <SettingsFields {...formPart(settingsB, b.error)} query={query.applied} />
+            {showsOptions && <SettingsFields {...formPart(settingsB, b.error)} query={query.applied} />}
           </Results>
         )}
       </div>

@@ -1,17 +1,18 @@
-// The import of a file: its choice, the preview, and the progress.
+// The import of files: their choice, the preview, and the progress.
 
 import "./import.css";
 
 import { FileUp } from "lucide-preact";
-import { useLayoutEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { href, useLoad } from "../../../app";
+import { href, useAction, useLoad } from "../../../app";
 import {
   binder,
   Button,
   Card,
   classes,
   EmptyState,
+  ErrorNotice,
   formatBytes,
   Loaded,
   Notice,
@@ -20,11 +21,14 @@ import {
   Select,
   toast,
 } from "../../../ui";
+import { DocumentImport } from "./document-import";
+import { listFiles, useFileDrop } from "./files";
 import { ImportPreview } from "./import-preview";
 import { ImportProgress, type ImportTask } from "./import-progress";
 import { readSample } from "./plan";
 import { describeAmbiguousNumber, detectDialect, type Dialect } from "./rows";
 
+const TABLE_FILE = /\.(csv|tsv|jsonl?|ndjson)$/i;
 const ENCODINGS = ["utf-8", "utf-16le", "windows-1252"];
 const COMMA = { value: ",", label: "Comma" };
 const DELIMITERS = [
@@ -36,36 +40,49 @@ const DELIMITERS = [
 const DECIMAL_MARKS = [{ value: ".", label: "Point" }, COMMA];
 
 export function ImportPage() {
-  const [file, setFile] = useState<File>();
-  const isDragging = useFileDrop((files) => {
-    if (file || files.length > 1) {
-      toast("Import one file at a time.");
-    } else {
-      setFile(files[0]);
+  const [files, setFiles] = useState<File[]>([]);
+  const [isTable, setTable] = useState(false);
+  const drop = useAction(async (transfer: DataTransfer) => choose(await listFiles(transfer)));
+  const isDragging = useFileDrop((transfer) =>
+    files.length > 0 || drop.isRunning ? toast("Close the current import first.") : drop.run(transfer),
+  );
+
+  function choose(chosen: File[]) {
+    drop.reset();
+    if (chosen.length > 1 && chosen.every(({ name }) => TABLE_FILE.test(name))) {
+      return toast("Import one table at a time.");
     }
-  });
+    setFiles(chosen);
+    setTable(chosen.length === 1 && TABLE_FILE.test(chosen[0]!.name));
+  }
+
   return (
     <>
       <PageHeader title="Import" crumbs={[{ label: "Collections", href: href("/collections") }]} />
-      {file ? (
-        <FileImport file={file} onReset={() => setFile(undefined)} />
-      ) : (
+      <ErrorNotice error={drop.error} />
+      {isTable && <TableImport file={files[0]!} onReset={() => choose([])} />}
+      {!isTable && files.length > 0 && (
+        <DocumentImport files={files} onReadAsTable={() => setTable(true)} onReset={() => choose([])} />
+      )}
+      {files.length === 0 && (
         <div class={classes("import-drop", isDragging && "is-dragging")}>
           <EmptyState
             icon={FileUp}
-            title="Drop a CSV or JSON Lines file here"
+            title="Drop documents, a folder or a table here"
             actions={
               <label class="button button-primary">
-                Choose a file
+                Choose files
                 <input
                   type="file"
+                  multiple
                   class="sr-only"
-                  onChange={(event) => setFile(event.currentTarget.files?.[0])}
+                  onChange={(event) => choose([...event.currentTarget.files!])}
                 />
               </label>
             }
           >
-            You can check the columns and their types before the import starts.
+            Documents can be PDF, DOCX, HTML, Markdown, text or source code. A table is a CSV or JSON Lines
+            file.
           </EmptyState>
         </div>
       )}
@@ -73,31 +90,7 @@ export function ImportPage() {
   );
 }
 
-/** Accepts files in the whole window, because the browser opens a file that misses its target. */
-function useFileDrop(onDrop: (files: FileList) => void): boolean {
-  const [isDragging, setDragging] = useState(false);
-  useLayoutEffect(() => {
-    const controller = new AbortController();
-    for (const type of ["dragover", "dragleave", "drop"] as const) {
-      addEventListener(type, onDrag, { signal: controller.signal });
-    }
-    return () => controller.abort();
-  });
-
-  function onDrag(event: DragEvent) {
-    if (event.dataTransfer?.types.includes("Files")) {
-      event.preventDefault();
-      setDragging(event.type === "dragover");
-      if (event.type === "drop") {
-        onDrop(event.dataTransfer.files);
-      }
-    }
-  }
-
-  return isDragging;
-}
-
-function FileImport({ file, onReset }: { file: File; onReset(): void }) {
+function TableImport({ file, onReset }: { file: File; onReset(): void }) {
   const detected = useLoad(() => detectDialect(file), [file]);
   const [chosen, setChosen] = useState<Dialect>();
   const [task, setTask] = useState<ImportTask>();

@@ -1,15 +1,14 @@
 // The preview of the first rows, with the choice of the collection, the key and the types.
 
-import { FlotillaError, type v1 } from "flotilla-db";
+import type { v1 } from "flotilla-db";
 import { useMemo, useState } from "preact/hooks";
 
-import { client, useAction, useCall, useDebounced, useLoad, useParam } from "../../../app";
+import { useAction } from "../../../app";
 import {
   Button,
   Card,
   Checkbox,
   ErrorNotice,
-  Input,
   Notice,
   plural,
   Select,
@@ -19,6 +18,7 @@ import {
 import { DISTANCES, FIELD_TYPES } from "../create-dialog";
 import { derivedVectors } from "../schema";
 import { previewText } from "../values";
+import { useDestination } from "./destination";
 import { type ImportTask, RejectList } from "./import-progress";
 import { ImportJob, type Reject, rejectOf } from "./job";
 import {
@@ -26,30 +26,21 @@ import {
   defaultKeyPath,
   encodeRow,
   type ImportPlan,
+  isEmbedded,
   isFieldType,
+  passageVectors,
   planColumns,
   plannedSchema,
   plannedVectors,
   type Sample,
+  suitsModel,
 } from "./plan";
-import { convertCell } from "./types";
+import { convertCell, isTextType } from "./types";
 
 const MODES = [
   { value: "insert_only", label: "Keep the stored record" },
   { value: "upsert", label: "Replace the record" },
 ];
-
-/** Returns null if the collection does not exist. */
-async function findCollection(name: string, signal: AbortSignal): Promise<v1.CollectionSpec | null> {
-  try {
-    return (await client().collection(name).info({ signal })).collection!.spec!;
-  } catch (error) {
-    if (error instanceof FlotillaError && error.code === "not_found") {
-      return null;
-    }
-    throw error;
-  }
-}
 
 function sampleRejects(plan: ImportPlan): Reject[] {
   return plan.sample.rows.flatMap((row) => {
@@ -71,21 +62,21 @@ export function ImportPreview({
   sample: Sample;
   onStart(task: ImportTask): void;
 }) {
-  const [initialName, rememberName] = useParam(
-    "collection",
-    file.name.replace(/\.\w+$/, "").replace(/[^\w-]+/g, "_"),
+  const { name, existing, model, isChecked, target, controls, create } = useDestination(
+    file.name.replace(/\.\w+$/, ""),
+    suitsModel(sample),
   );
-  const [typedName, setTypedName] = useState(initialName);
-  const name = useDebounced(typedName.trim(), 200);
-  const target = useLoad((signal) => findCollection(name, signal), [name], { enabled: name !== "" });
-  const similar = useCall("collections/list", { name_contains: name, limit: 20 }, { keepData: true });
-  const existing = target.data ?? undefined;
   const [keyPath, setKeyPath] = useState(() => defaultKeyPath(sample));
   const [mode, setMode] = useState<v1.WriteMode>("insert_only");
   const [distance, setDistance] = useState<v1.Distance>("cosine");
   const [choices, setChoices] = useState(new Map<string, Partial<Column>>());
   const plan = useMemo(
-    () => ({ sample, keyPath, columns: planColumns(sample, choices, existing) }),
+    () => ({
+      sample,
+      keyPath,
+      columns: planColumns(sample, choices, existing),
+      omittedVectors: existing ? [] : passageVectors(sample),
+    }),
     [sample, keyPath, choices, existing],
   );
   const rejects = useMemo(() => sampleRejects(plan), [plan]);
@@ -97,17 +88,15 @@ export function ImportPreview({
   const keyOptions = sample.columns
     .filter(({ path, shape }) => path && !shape)
     .map(({ path }) => ({ value: path, label: truncate(path, 60) }));
-  const isChecked = target.data !== undefined && name === typedName.trim();
 
   const start = useAction(async () => {
     if (!existing) {
-      // The collection can also exist after a failed call.
-      await client().createCollection(name, plannedSchema(plan, distance)).finally(target.reload);
+      await create(plannedSchema(plan, distance, model));
     }
     onStart({
       collection: name,
       mode: existing ? mode : "upsert",
-      job: new ImportJob(file, plan, derived.length > 0),
+      job: new ImportJob(file, plan, derived.length > 0 || model !== ""),
     });
   });
 
@@ -115,16 +104,7 @@ export function ImportPreview({
     <>
       <Card title="Destination">
         <div class="import-fields">
-          <Input
-            label="Collection"
-            hint={
-              isChecked ? `${existing ? "An existing" : "A new"} collection.` : "A new or an existing name."
-            }
-            suggestions={similar.data?.collections.map(({ spec }) => spec!.name)}
-            value={typedName}
-            onValue={setTypedName}
-            onBlur={() => rememberName(typedName)}
-          />
+          {controls}
           {!sample.hasWholeRecords && (
             <Select
               label="Key"
@@ -149,6 +129,12 @@ export function ImportPreview({
             "The new collection gets the types below and default settings, not the schema of the original."}
         </Notice>
       )}
+      {plan.omittedVectors.length > 0 && (
+        <Notice tone="warning" title={`The import omits the passages of ${plan.omittedVectors.join(", ")}.`}>
+          The file does not name their model. Choose a model to embed the texts again, or a collection with
+          the original embedding.
+        </Notice>
+      )}
       {absentVectors.length > 0 && (
         <Notice tone="warning" title={`The file has no values for the vector ${absentVectors.join(", ")}.`}>
           {mode === "upsert"
@@ -159,6 +145,7 @@ export function ImportPreview({
       <ColumnTable
         plan={plan}
         existing={existing}
+        hasModel={model !== ""}
         onChoose={(path, choice) =>
           setChoices(new Map(choices).set(path, { ...choices.get(path), ...choice }))
         }
@@ -207,11 +194,24 @@ function describeExamples(column: Column, { dialect }: Sample): string {
 interface ColumnTableProps {
   plan: ImportPlan;
   existing?: v1.CollectionSpec;
+  hasModel: boolean;
   onChoose(path: string, choice: Partial<Column>): void;
 }
 
-function ColumnTable({ plan, existing, onChoose }: ColumnTableProps) {
+function ColumnTable({ plan, existing, hasModel, onChoose }: ColumnTableProps) {
   const { isComplete, rows } = plan.sample;
+  const meaningColumn = {
+    header: "Meaning",
+    cell: (column: Column) =>
+      isTextType(column.type) && (
+        <Checkbox
+          hideLabel
+          label={`Search ${column.path} by meaning`}
+          checked={isEmbedded(column)}
+          onValue={(isOn) => onChoose(column.path, { isEmbedded: isOn })}
+        />
+      ),
+  };
   return (
     <TableCard
       label="Columns"
@@ -247,6 +247,7 @@ function ColumnTable({ plan, existing, onChoose }: ColumnTableProps) {
               />
             ),
         },
+        ...(hasModel ? [meaningColumn] : []),
         {
           header: "Examples",
           cell: (column) => <span class="muted">{describeExamples(column, plan.sample)}</span>,

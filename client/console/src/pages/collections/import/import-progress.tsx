@@ -1,5 +1,6 @@
 import type { v1 } from "flotilla-db";
 import { Download } from "lucide-preact";
+import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { client, collectionHref, useAction, useUnsavedGuard } from "../../../app";
@@ -29,6 +30,58 @@ export interface ImportTask {
 
 const PAUSE = new Error("The import is paused.");
 
+/** Starts `run`, which calls `checkpoint` between its requests to show its progress and to allow a pause. */
+export function usePausable(run: (checkpoint: () => void) => Promise<void>) {
+  const [, setSteps] = useState(0);
+  // A pause waits for the running request, so that the counts are exact.
+  const shouldPause = useRef(false);
+  const { error, run: resume } = useAction(() => {
+    shouldPause.current = false;
+    return run(() => {
+      if (shouldPause.current) {
+        throw PAUSE;
+      }
+      setSteps((steps) => steps + 1);
+    });
+  });
+
+  function pause() {
+    shouldPause.current = true;
+  }
+
+  useEffect(() => {
+    void resume();
+    return pause;
+  }, []);
+  return { isStopped: Boolean(error), failure: error !== PAUSE && error, resume, pause };
+}
+
+interface ProgressCardProps {
+  collection: string;
+  /** 0 to 1. */
+  progress: number;
+  isComplete: boolean;
+  status: string;
+  children: ComponentChildren;
+}
+
+export function ProgressCard({ collection, progress, isComplete, status, children }: ProgressCardProps) {
+  const statusLine = useRef<HTMLParagraphElement>(null);
+  useEffect(() => statusLine.current!.focus(), []);
+  useUnsavedGuard(!isComplete);
+  return (
+    <Card title={`Import into ${collection}`} actions={<span class="muted">{formatPercent(progress)}</span>}>
+      <div class="stack">
+        <Progress label="Import" value={progress} tone={isComplete ? "success" : "info"} />
+        <p ref={statusLine} class="import-status" tabIndex={-1} role="status">
+          {status}
+        </p>
+        {children}
+      </div>
+    </Card>
+  );
+}
+
 export function ImportProgress({
   task,
   onBack,
@@ -39,68 +92,46 @@ export function ImportProgress({
   onReset(): void;
 }) {
   const { collection, mode, job } = task;
-  const [, setLine] = useState(0);
-  const status = useRef<HTMLParagraphElement>(null);
-  // A pause waits for the running request, so that the counts are exact.
-  const shouldPause = useRef(false);
-  const action = useAction(() => {
-    shouldPause.current = false;
-    return job.run((records) => {
-      if (shouldPause.current) {
-        throw PAUSE;
-      }
-      setLine(job.line);
-      return client().call("records/upsert", { collection, mode, records: records as v1.RecordInput[] });
-    });
-  });
-
-  function pause() {
-    shouldPause.current = true;
-  }
-
-  useEffect(() => {
-    void action.run();
-    status.current!.focus();
-    return pause;
-  }, []);
-  useUnsavedGuard(!job.isComplete);
-
-  const activity = action.error
+  const { isStopped, failure, resume, pause } = usePausable((checkpoint) =>
+    job.run((records, timeoutMs) => {
+      checkpoint();
+      const request = { collection, mode, records: records as v1.RecordInput[] };
+      return client().call("records/upsert", request, { timeoutMs });
+    }),
+  );
+  const activity = isStopped
     ? `The import stopped after line ${formatCount(job.line)}. The written records remain.`
     : "The import is running. Keep this page open.";
   return (
     <>
-      <Card
-        title={`Import into ${collection}`}
-        actions={<span class="muted">{formatPercent(job.progress)}</span>}
+      <ProgressCard
+        collection={collection}
+        progress={job.progress}
+        isComplete={job.isComplete}
+        status={job.isComplete ? `Imported ${plural(job.inserted + job.replaced, "row")}.` : activity}
       >
-        <div class="stack">
-          <Progress label="Import" value={job.progress} tone={job.isComplete ? "success" : "info"} />
-          <p ref={status} class="import-status" tabIndex={-1} role="status">
-            {job.isComplete ? `Imported ${plural(job.inserted + job.replaced, "row")}.` : activity}
-          </p>
-          <Warnings warnings={job.warnings} />
-          <ErrorNotice error={action.error !== PAUSE && action.error} />
-          <div class="row">
-            {job.isComplete && (
-              <Button variant="primary" href={collectionHref(collection)}>
-                Show records
-              </Button>
-            )}
-            {!job.isComplete && job.rejects.size < REJECTS_MAX && (
-              <Button onClick={action.error ? action.run : pause}>
-                {action.error ? "Continue" : "Pause"}
-              </Button>
-            )}
-            {(job.isComplete || action.error) && (
-              <>
-                <Button onClick={onBack}>Back to the preview</Button>
-                <Button onClick={onReset}>Import another file</Button>
-              </>
-            )}
-          </div>
+        <Warnings warnings={job.warnings} />
+        <ErrorNotice error={failure} />
+        <div class="row">
+          {job.isComplete && (
+            <Button variant="primary" href={collectionHref(collection)}>
+              Show records
+            </Button>
+          )}
+          {job.isComplete && job.isEmbedded && (
+            <Button href={collectionHref(collection, "search")}>Search</Button>
+          )}
+          {!job.isComplete && job.rejects.size < REJECTS_MAX && (
+            <Button onClick={isStopped ? resume : pause}>{isStopped ? "Continue" : "Pause"}</Button>
+          )}
+          {(job.isComplete || isStopped) && (
+            <>
+              <Button onClick={onBack}>Back to the preview</Button>
+              <Button onClick={onReset}>Import another file</Button>
+            </>
+          )}
         </div>
-      </Card>
+      </ProgressCard>
       <Stats>
         <Stat label="New records" value={formatCount(job.inserted)} />
         <Stat

@@ -2,14 +2,14 @@
 
 import { FlotillaError, type RawJson, type v1 } from "flotilla-db";
 
+import { byteLength, embeddingTimeoutMs } from "../embedding-timeout";
 import { previewText } from "../values";
 import { encodeRow, type ImportPlan } from "./plan";
 import { readRows, type Row } from "./rows";
 
-const BATCH_ROWS_MAX = 1_000;
-/** For rows that the server embeds. */
-const BATCH_TEXTS_MAX = 64;
-const BATCH_CHARS_MAX = 2 << 20;
+const BATCH_MAX = { rows: 1_000, bytes: 2 << 20 };
+/** For rows that the server embeds. A local model reads about 10 kB per second. */
+const EMBEDDED_BATCH_MAX = { rows: 64, bytes: 32_000 };
 export const REJECTS_MAX = 1_000;
 const WARNINGS_MAX = 3;
 
@@ -22,8 +22,9 @@ export interface Reject {
 
 export type Upsert = (
   records: RawJson[],
+  timeoutMs?: number,
 ) => Promise<Pick<v1.UpsertResponse, "upserted" | "inserted" | "conflicts" | "coverage">>;
-type Batch = { row: Row; record: RawJson }[];
+type Batch = { row: Row; record: RawJson; bytes: number }[];
 
 export function rejectOf(row: Row, error: unknown): Reject {
   const reason = (error as Error).message.replace(/^records\[\d+\][.:] ?/, "");
@@ -58,23 +59,28 @@ export class ImportJob {
 
   /** After an error, a further call continues after the last acknowledged row. */
   async run(upsert: Upsert): Promise<void> {
+    const limits = this.isEmbedded ? EMBEDDED_BATCH_MAX : BATCH_MAX;
     let batch: Batch = [];
-    let chars = 0;
+    let batchBytes = 0;
     for await (const row of readRows(this.file, this.plan.sample.dialect)) {
       if (row.line <= this.line) {
         continue;
       }
       try {
         const record = encodeRow(row, this.plan);
-        batch.push({ row, record });
-        chars += Math.max(record.text.length, row.text.length);
+        const bytes = Math.max(
+          this.isEmbedded ? byteLength(record.text) : record.text.length,
+          row.text.length,
+        );
+        batch.push({ row, record, bytes });
+        batchBytes += bytes;
       } catch (error) {
         this.#reject(row, error);
       }
-      if (batch.length === (this.isEmbedded ? BATCH_TEXTS_MAX : BATCH_ROWS_MAX) || chars >= BATCH_CHARS_MAX) {
+      if (batch.length === limits.rows || batchBytes >= limits.bytes) {
         await this.#write(batch, upsert);
         batch = [];
-        chars = 0;
+        batchBytes = 0;
       }
     }
     await this.#write(batch, upsert);
@@ -88,7 +94,11 @@ export class ImportJob {
       return;
     }
     try {
-      const response = await upsert(batch.map(({ record }) => record));
+      const bytes = batch.reduce((sum, entry) => sum + entry.bytes, 0);
+      const response = await upsert(
+        batch.map(({ record }) => record),
+        this.isEmbedded ? embeddingTimeoutMs(bytes) : undefined,
+      );
       this.inserted += Number(response.inserted);
       this.replaced += Number(response.upserted) - Number(response.inserted);
       this.skipped += response.conflicts.length;

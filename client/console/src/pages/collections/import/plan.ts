@@ -10,6 +10,7 @@ const SAMPLE_ROWS_MAX = 10_000;
 const SAMPLE_CHARS_MAX = 2 << 20;
 const DECLARED_FIELDS_MAX = 256;
 const EXAMPLES_MAX = 3;
+const SENTENCE_WORDS_MIN = 4;
 const RECORD_PARTS = ["key", "payload", "vectors", "version", "expires_at_ms", "collection"];
 
 export interface Column {
@@ -17,6 +18,8 @@ export interface Column {
   type: ColumnType;
   /** Whether the collection declares the field, and so has an index of it. */
   isDeclared: boolean;
+  /** The user's choice whether the model of a new collection reads the field. */
+  isEmbedded?: boolean;
   /** As in the file. */
   examples: unknown[];
   /** Whether each row of the sample has a different value. */
@@ -46,6 +49,8 @@ export interface ImportPlan {
   columns: Map<string, Column>;
   /** Empty for generated keys. */
   keyPath: string;
+  /** The vectors of whole records that the import does not write. */
+  omittedVectors?: string[];
 }
 
 export async function readSample(file: File, dialect: Dialect): Promise<Sample> {
@@ -72,8 +77,9 @@ export async function readSample(file: File, dialect: Dialect): Promise<Sample> 
   for (const [name, vector] of hasWholeRecords
     ? records.flatMap((record) => Object.entries(record.vectors ?? {}))
     : []) {
-    const shape = vectors.get(name) ?? vectorShape(vector);
-    if (shape) {
+    const shape = vectorShape(vector);
+    // A text with one passage has a dense vector.
+    if (shape && (!vectors.has(name) || shape.kind === "passages")) {
       vectors.set(name, shape);
     }
   }
@@ -195,16 +201,48 @@ export function isFieldType(type: ColumnType): type is v1.FieldType {
   return !["vector", "any", "skip"].includes(type);
 }
 
+/** Passages need the definition of their embedding, which an export of the console does not contain. */
+export function passageVectors({ vectors }: Sample): string[] {
+  return [...vectors.keys()].filter((name) => vectors.get(name)!.kind === "passages");
+}
+
 /** Returns the vectors that the import writes, by name. */
-export function plannedVectors({ sample, columns }: ImportPlan): Map<string, v1.VectorParamsInput> {
+export function plannedVectors({
+  sample,
+  columns,
+  omittedVectors,
+}: ImportPlan): Map<string, v1.VectorParamsInput> {
   const vectors = [...columns.values()].filter(({ type }) => type === "vector");
   return new Map([
-    ...sample.vectors,
+    ...[...sample.vectors].filter(([name]) => !omittedVectors?.includes(name)),
     ...vectors.map(({ vectorName, shape }) => [vectorName!, shape!] as const),
   ]);
 }
 
-export function plannedSchema(plan: ImportPlan, distance: v1.Distance): v1.CollectionSpecInput {
+export function isEmbedded(column: Column): boolean {
+  // Short sentences have the type `keyword`.
+  const hasSentences = column.examples.some(
+    (value) => previewText(value).split(" ").length >= SENTENCE_WORDS_MIN,
+  );
+  return isTextType(column.type) && (column.isEmbedded ?? (column.type === "text" || hasSentences));
+}
+
+/** Whether the file has texts and no vectors. A large file needs the user's choice: a model can need hours. */
+export function suitsModel({ isComplete, columns, vectors }: Sample): boolean {
+  return (
+    isComplete &&
+    columns.some(isEmbedded) &&
+    vectors.size === 0 &&
+    !columns.some(({ type }) => type === "vector")
+  );
+}
+
+/** With a `model`, the schema also has a derived vector. */
+export function plannedSchema(
+  plan: ImportPlan,
+  distance: v1.Distance,
+  model: string,
+): v1.CollectionSpecInput {
   const fields = [...plan.columns.values()].flatMap(({ path, type, isDeclared }) =>
     isDeclared && isFieldType(type) ? [[path, type]] : [],
   );
@@ -212,6 +250,17 @@ export function plannedSchema(plan: ImportPlan, distance: v1.Distance): v1.Colle
     name,
     shape.kind === "sparse" ? shape : { ...shape, distance },
   ]);
+  if (model) {
+    const paths = [...plan.columns.values()].filter(isEmbedded).map(({ path }) => path);
+    if (paths.length === 0) {
+      throw new Error("Select at least one field in the column Meaning, or choose no model.");
+    }
+    let name = "default";
+    while (plannedVectors(plan).has(name)) {
+      name += "_text";
+    }
+    vectors.push([name, { embedding: { model, fields: paths } }]);
+  }
   return { fields: Object.fromEntries(fields), vectors: Object.fromEntries(vectors) };
 }
 
@@ -227,7 +276,11 @@ export function encodeRow(row: Row, plan: ImportPlan): RawJson {
       throw new Error("expected a record with key, payload and vectors, as in the other lines");
     }
     const payload = jsonPayload((fields.payload ?? {}) as Fields, plan, vectors);
-    return new RawJson(stringifyJson({ ...fields, payload, collection: undefined, version: undefined }));
+    Object.assign(vectors, fields.vectors);
+    plan.omittedVectors?.forEach((name) => delete vectors[name]);
+    return new RawJson(
+      stringifyJson({ ...fields, payload, vectors, collection: undefined, version: undefined }),
+    );
   }
   const payload = (plan.sample.dialect.format === "csv" ? csvPayload : jsonPayload)(fields, plan, vectors);
   return new RawJson(stringifyJson({ key: keyOf(row, plan), payload, vectors }));

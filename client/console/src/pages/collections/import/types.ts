@@ -2,7 +2,7 @@
 
 import { parseExactJson, RawJson, type v1 } from "flotilla-db";
 
-import { isNumber, isPoint, isSparseVector, previewText } from "../values";
+import { isMap, isNumber, isPoint, isSparseVector, previewText } from "../values";
 
 /** `any` has no declaration, and `skip` omits the column. */
 export type ColumnType = v1.FieldType | "vector" | "any" | "skip";
@@ -42,6 +42,10 @@ function scalarType(value: unknown): ColumnType {
 export function vectorShape(value: unknown): v1.VectorParamsInput | undefined {
   if (isSparseVector(value)) {
     return { kind: "sparse", dims: 0 };
+  }
+  if (isMap(value) && Array.isArray(value.spans)) {
+    const shape = vectorShape(value.members);
+    return shape && { ...shape, kind: "passages" };
   }
   if (!Array.isArray(value) || value.length === 0) {
     return undefined;

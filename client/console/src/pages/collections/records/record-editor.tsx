@@ -18,6 +18,7 @@ import {
   toast,
   truncate,
 } from "../../../ui";
+import { byteLength, embeddingTimeoutMs } from "../embedding-timeout";
 import { derivedVectors } from "../schema";
 import { own, prettyJson, previewText } from "../values";
 import { changedNames, type Merge, merge, parseObject } from "./edits";
@@ -43,13 +44,11 @@ async function writeRecord(
   collection: string,
   record: RecordRow,
   base: RecordRow | null,
+  timeoutMs?: number,
 ): Promise<v1.UpsertResponse | v1.PatchResponse> {
   if (!base) {
-    return client().call("records/upsert", {
-      collection,
-      records: [record as v1.RecordInput],
-      mode: "insert_only",
-    });
+    const records = [record as v1.RecordInput];
+    return client().call("records/upsert", { collection, records, mode: "insert_only" }, { timeoutMs });
   }
   const changed = changedNames(base.vectors, record.vectors);
   const patch = {
@@ -63,7 +62,7 @@ async function writeRecord(
     unset_vectors: changed.filter((vector) => (own(record.vectors, vector) ?? null) === null),
   };
   const change = { replace: record.payload as v1.MapValueInput };
-  return client().call("records/patch", { collection, patches: { patches: [patch], change } });
+  return client().call("records/patch", { collection, patches: { patches: [patch], change } }, { timeoutMs });
 }
 
 function toTexts(record?: { payload?: unknown; vectors?: unknown }) {
@@ -100,7 +99,9 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
       // The vectors of a deleted record can belong to an older text.
       derivedVectors(spec).forEach((name) => delete edited.vectors[name]);
     }
-    const { conflicts, coverage } = await writeRecord(spec.name, edited, base);
+    const timeoutMs =
+      derivedVectors(spec).length > 0 ? embeddingTimeoutMs(byteLength(texts.Payload)) : undefined;
+    const { conflicts, coverage } = await writeRecord(spec.name, edited, base, timeoutMs);
     const [conflict] = conflicts;
     if (!conflict) {
       toast(["Saved the record.", ...(coverage?.warnings ?? []).map(sentence)].join(" "));
