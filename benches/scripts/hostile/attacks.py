@@ -323,6 +323,15 @@ def embeddings(g):
     yield from native("Search/SearchBatch", {"searches": [{"collection": name, "near_text": text} for text in texts]})
 
 
+@attack(uses_model=True)
+def passages(g):
+    name = g.collection(data.derived)
+    for key, piece in enumerate(["a\n", "a\f", "# a\n", "aa"]):
+        text = NONCE + piece * (g.size(900_000, 20_000) // len(piece))
+        yield from native("Records/Upsert", {"collection": name, "records": [{"key": key, "payload": {"text": text}}]})
+    yield from native("Search/Search", {"collection": name, "near_text": NONCE, "limit": 10_000, "passages": {"as_hits": True}})
+
+
 # Qdrant's points
 
 
@@ -421,6 +430,12 @@ def mcp_tools(g):
         "delete_records": {"collection": g.collection(data.empty), "keys": KEYS[:100]},
     }.items():
         yield mcp("tools/call", name=name, arguments=arguments)
+    name = g.collection(data.document_parts)
+    documents = [{"file": "a.md", "text": "# a\n" * g.size(200_000, 100)}]
+    for tool, arguments in {"create_collection": {}, "add_documents": {"documents": documents, "overwrite": True}}.items():
+        call = mcp("tools/call", name=tool, arguments={"collection": name, **arguments})
+        call.allowed = ("conflict",)
+        yield call
     yield mcp("tools/list")
 
 

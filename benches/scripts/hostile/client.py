@@ -32,6 +32,7 @@ HTTP_STATUSES = {
 ERROR_TEXTS = {
     rb"invalid_argument|Correct the arguments": "invalid",
     rb"resource_exhausted|Wait before|Request fewer|max_heap_mb": "exhausted",
+    rb"already exists": "conflict",
     rb"deadline": "deadline",
     rb"unavailable|Retry the call": "unavailable",
 }

@@ -117,6 +117,10 @@ def empty(g):
     return {"vectors": FLAT}, []
 
 
+def document_parts(g):
+    return {"fields": {"text": "text", "file": "keyword"}, "annotations": {"part_delimiter": "#part="}}, []
+
+
 def indexed(g):
     """Has the most expensive options for the indexes of texts and vectors."""
     vectors = {"default": {"dims": DIMS, "hnsw": {"m": 256, "ef_construction": 65_536}}}
