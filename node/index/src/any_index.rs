@@ -109,15 +109,13 @@ impl AnyIndex {
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
         let scan = self.scan(query, k, rerank_count)?;
-        let all = 0..scan.codes.len().min(query.rows.len()) as u32;
         self.request_codes(if let RowFilter::Bits(bits) = query.filter { Some(bits) } else { None });
-        Some(match query.filter {
-            RowFilter::All => scan.scan_rows(all, stats),
-            RowFilter::Bits(bits) => scan.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats),
-            filter @ (RowFilter::Live { .. } | RowFilter::AllExcept(_)) => {
-                scan.scan_rows(all.filter(|row| filter.contains(*row)), stats)
-            }
-        })
+        Some(scan.scan_accepted(stats))
+    }
+
+    /// Whether [`AnyIndex::scan_codes`] can read the sketches of all rows from contiguous memory.
+    pub fn packs_all_codes(&self) -> bool {
+        self.codes().is_some_and(|codes| codes.scans_all_packed(codes.len()))
     }
 
     /// Returns the `k` nearest rows that are both packed and accepted, or `None` without codes.

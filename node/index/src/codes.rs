@@ -57,11 +57,14 @@ pub(crate) mod sketch_writer;
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
+
 use bytes::{Bytes, BytesMut};
 
 use self::centred_vector::CentredVector;
 use self::codebooks::Codebooks;
 use self::link_sketches::LinkSketches;
+use self::packed::PackedCodes;
 use self::parallel::{RowParts, in_parallel};
 pub use self::product_query::ProductQuery;
 pub use self::scalar_query::ScalarQuery;
@@ -113,6 +116,8 @@ pub struct Codes {
     layout: CodesLayout,
     centre: Vec<f32>,
     rotation: Rotation,
+    /// See [`Codes::all_packed`].
+    packed: OnceLock<Box<PackedCodes>>,
 }
 
 /// The contents of the header.
@@ -259,7 +264,7 @@ impl Codes {
             }
             *buffer = centred.values;
         })?;
-        Ok(Codes { bytes: buffer.freeze(), header, layout, centre, rotation })
+        Ok(Codes { bytes: buffer.freeze(), header, layout, centre, rotation, packed: OnceLock::new() })
     }
 
     /// Adds the sketches of the links of each vertex.
@@ -300,7 +305,7 @@ impl Codes {
     fn from_parts(header: CodesHeader, bytes: Bytes) -> Codes {
         let centre = bytemuck::cast_slice(&bytes[HEADER..][..header.dims * 4]).to_vec();
         let rotation = Rotation::new(header.dims, header.seed);
-        Codes { bytes, header, layout: header.layout(), centre, rotation }
+        Codes { bytes, header, layout: header.layout(), centre, rotation, packed: OnceLock::new() }
     }
 
     /// Values per row.

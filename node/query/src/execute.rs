@@ -93,7 +93,9 @@ pub(super) fn filtered_input(
     let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
     if let Some(rows) = &rows {
         input.accepted = rows.count() as u64;
-        input.is_packed = segment.packs_codes(round.search.column_name(), rows);
+        if segment.packs_codes(round.search.column_name(), rows) {
+            input.packed_rows = Some(input.accepted);
+        }
     }
     Ok((input, rows))
 }
@@ -123,6 +125,8 @@ pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
     let rerank_count = rerank_count(round, limit).filter(|_| has_codes && clusters.is_none());
     let (ef, exact) = effort(segment, round);
     let ef = ef.max(rerank_count.unwrap_or(0));
+    // Without a filter or the bound of other segments, a scan also reads many scalar codes.
+    let is_scan_pruned = round.filter.is_some() || round.share_of(segment) < 0.5;
     PlanInput {
         rows: u64::from(segment.rows()),
         accepted: u64::from(segment.live()),
@@ -130,7 +134,7 @@ pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
         is_filtered: round.filter.is_some(),
         is_indexed,
         has_codes,
-        is_packed: false,
+        packed_rows: (is_scan_pruned && segment.packs_all_codes(vector)).then_some(u64::from(segment.rows())),
         limit,
         ef,
         cluster_rows: clusters.map(|clusters| {
@@ -262,7 +266,10 @@ impl SegmentSearch<'_> {
             SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => Method::Graph { ef },
         };
         let found = self.nearest(method, self.limit)?;
-        if found.len() >= self.limit.min(accepted) {
+        // A filtered search can change to a scan, which omits the rows beyond the bound.
+        let is_bounded =
+            self.rows.is_some() && self.distance_max.is_some() && self.segment.has_codes(self.vector);
+        if is_bounded || found.len() >= self.limit.min(accepted) {
             return Ok(found);
         }
         *step = SegmentPlan::Exact;
@@ -304,9 +311,9 @@ impl SegmentSearch<'_> {
 
     fn nearest(&mut self, method: Method, limit: usize) -> Result<Vec<Neighbor>, Fault> {
         let SegmentSearch { vector, query, rows, rerank_count, sums_squares, .. } = *self;
-        // Too few rows from a graph must mean that it has missed some.
-        let distance_max =
-            self.distance_max.filter(|_| !matches!(method, Method::Graph { .. })).unwrap_or(f32::INFINITY);
+        // Without a filter, too few rows from a graph must mean that it has missed some.
+        let has_bound = rows.is_some() || !matches!(method, Method::Graph { .. });
+        let distance_max = self.distance_max.filter(|_| has_bound).unwrap_or(f32::INFINITY);
         let nearest =
             NearestQuery { vector, query, limit, method, rerank_count, rows, distance_max, sums_squares };
         self.segment.nearest(&nearest, &mut self.stats)

@@ -221,6 +221,10 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.accepted_vectors(vector, rows.or(Some(&self.shown)))
     }
 
+    fn packs_all_codes(&self, vector: &str) -> bool {
+        self.segment.packs_all_codes(vector)
+    }
+
     fn packs_codes(&self, vector: &str, rows: &FilterMatches) -> bool {
         self.segment.packs_codes(vector, rows)
     }

@@ -5,8 +5,8 @@
 //!
 //! * *Exact* reads the vector of each accepted row.
 //! * *Codes* reads the sketch of each accepted row, one cache line, and re-ranks a few rows with their
-//!   vectors. For a repeated filter, the sketches are stored contiguously. The recall is almost that of
-//!   *exact*.
+//!   vectors. For a repeated filter, the sketches are stored contiguously, and so are those of all rows of a
+//!   graph. The recall is almost that of *exact*.
 //! * *Graph* collects `ef` accepted rows. It visits about `ef * rows / accepted` vertices, at most `rows`.
 //!   With codes, a vertex is one contiguous read. Without codes, it takes about [`DISTANCES_PER_CANDIDATE`]
 //!   vectors, each at twice the cost of a scanned one because of memory latency.
@@ -35,6 +35,8 @@ const PACKED_SKETCH: u64 = 5;
 const LISTED_SKETCH: u64 = 10;
 /// Fixed cost of a scan of codes: preparing the query and re-ranking the candidates.
 const CODES_BASE: u64 = 6_000;
+/// Fixed cost of a graph search with codes: the same, and the steps from its starts to the query.
+const CODED_GRAPH_BASE: u64 = 19_000;
 /// Cost of a graph vertex with codes.
 const CODED_VERTEX: u64 = 800;
 /// Vectors that a graph search without codes reads per candidate.
@@ -135,8 +137,8 @@ pub(super) struct PlanInput {
     pub(super) is_indexed: bool,
     /// Whether the segment has quantized codes, with or without a graph.
     pub(super) has_codes: bool,
-    /// Whether the sketches of the accepted rows are in contiguous memory.
-    pub(super) is_packed: bool,
+    /// Number of rows with sketches in contiguous memory, if the accepted rows are among them.
+    pub(super) packed_rows: Option<u64>,
     pub(super) limit: usize,
     /// Requested number of candidates.
     pub(super) ef: usize,
@@ -177,7 +179,7 @@ impl PlanInput {
         }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
         let reads = if self.has_codes {
-            vertices.min(self.rows * self.passages).saturating_mul(CODED_VERTEX)
+            vertices.min(self.rows * self.passages).saturating_mul(CODED_VERTEX) + CODED_GRAPH_BASE
         } else {
             vertices
                 .saturating_mul(DISTANCES_PER_CANDIDATE)
@@ -192,8 +194,8 @@ impl PlanInput {
     /// Returns the cheapest method without a graph, and its cost.
     fn scan_cost(&self) -> (u64, SegmentPlan) {
         let exact = (self.accepted * self.passages).saturating_mul(SCANNED_VECTOR);
-        let sketch_cost = if self.is_packed { PACKED_SKETCH } else { SCATTERED_SKETCH };
-        let codes = (self.accepted * self.passages).saturating_mul(sketch_cost).saturating_add(CODES_BASE);
+        let packed = self.packed_rows.map_or(u64::MAX, |rows| rows * PACKED_SKETCH);
+        let codes = packed.min(self.accepted * SCATTERED_SKETCH) * self.passages + CODES_BASE;
         // If most accepted rows are hits anyway, reading their codes first only adds work.
         let is_limit_small = (self.limit as u64).saturating_mul(2) < self.accepted;
         if self.has_codes && is_limit_small && codes < exact {
@@ -267,7 +269,6 @@ mod tests {
 
     fn plain(rows: u64, accepted: u64, is_filtered: bool) -> PlanInput {
         let has_codes = false;
-        let is_packed = false;
         let probe_accepted = None;
         PlanInput {
             rows,
@@ -276,7 +277,7 @@ mod tests {
             is_filtered,
             is_indexed: true,
             has_codes,
-            is_packed,
+            packed_rows: None,
             limit: 10,
             ef: 100,
             cluster_rows: None,
@@ -286,7 +287,11 @@ mod tests {
     }
 
     fn coded(rows: u64, accepted: u64, is_packed: bool) -> PlanInput {
-        PlanInput { has_codes: true, is_packed, ..plain(rows, accepted, true) }
+        PlanInput {
+            has_codes: true,
+            packed_rows: is_packed.then_some(accepted),
+            ..plain(rows, accepted, true)
+        }
     }
 
     #[test]
@@ -315,6 +320,9 @@ mod tests {
         let all = PlanInput { is_filtered: false, ..coded(100_000, 100_000, false) };
         assert_eq!(choose(&all), SegmentPlan::Graph { ef: 100 });
         assert_eq!(choose(&PlanInput { rows: 3_000, accepted: 3_000, ..all }), SegmentPlan::Codes);
+        let small = PlanInput { rows: 6_000, accepted: 6_000, ef: 33, ..all };
+        assert_eq!(choose(&small), SegmentPlan::Graph { ef: 33 });
+        assert_eq!(choose(&PlanInput { packed_rows: Some(6_000), ..small }), SegmentPlan::Codes);
     }
 
     #[test]
@@ -364,8 +372,12 @@ mod tests {
     #[test]
     fn cost_is_that_of_chosen_method() {
         let all = coded(100_000, 100_000, false);
-        assert_eq!(all.cost(), 80_000, "100 vertices");
-        assert_eq!(PlanInput { accepted: 1_800, is_packed: true, ..all }.cost(), 15_000, "packed codes");
+        assert_eq!(all.cost(), 99_000, "100 vertices");
+        assert_eq!(
+            PlanInput { accepted: 1_800, packed_rows: Some(1_800), ..all }.cost(),
+            15_000,
+            "packed codes"
+        );
         assert_eq!(PlanInput { exact: true, ..all }.cost(), 10_000_000, "all vectors");
         assert_eq!(PlanInput { is_indexed: false, accepted: 20, ..all }.cost(), 2_000);
     }

@@ -308,6 +308,10 @@ pub trait SegmentView: Send + Sync {
     fn packs_codes(&self, _vector: &str, rows: &FilterMatches) -> bool {
         rows.is_repeated()
     }
+    /// Whether [`Method::Codes`] can instead read the codes of all rows from contiguous memory.
+    fn packs_all_codes(&self, _vector: &str) -> bool {
+        false
+    }
     /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A
     /// segment without a graph creates the codes when they are needed.
     fn has_codes(&self, _vector: &str) -> bool {

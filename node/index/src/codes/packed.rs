@@ -2,7 +2,7 @@
 //!
 //! For a filter that is used repeatedly, the codes of its rows are copied once. A scan then reads contiguous
 //! memory, which takes a fraction of the time of scattered sketches. See the benchmark results for 8,901 of
-//! 100,000 x 384 (2026-11).
+//! 100,000 x 384 (2026-11). Scans of a large share of the rows of a graph use one copy of all its sketches.
 
 use bytes::BytesMut;
 use flotilla_meter as meter;
@@ -12,6 +12,32 @@ use super::link_sketches::{self, LinkSketches};
 use super::{CodeKind, Codes, RowCode, part};
 use crate::file_format::aligned_zeros;
 use crate::metered;
+
+/// A scattered sketch costs as much as this many packed ones.
+const PACKED_PER_SCATTERED: usize = 3;
+/// Maximum number of rows of [`Codes::all_packed`].
+const ALL_ROWS_MAX: usize = 1 << 18;
+
+impl Codes {
+    /// Whether a scan of this number of rows is faster with the packed sketches of all rows.
+    pub(crate) fn scans_all_packed(&self, accepted: usize) -> bool {
+        self.kind() == CodeKind::Scalar && self.len() <= ALL_ROWS_MAX.min(accepted * PACKED_PER_SCATTERED)
+    }
+
+    /// Returns the cost of a scan of this number of rows, in packed sketches.
+    pub(crate) fn scan_cost(&self, accepted: usize) -> usize {
+        if self.scans_all_packed(accepted) { self.len() } else { accepted * PACKED_PER_SCATTERED }
+    }
+
+    /// Returns the sketches of all rows. The first call copies them, which adds 3 % to the memory of a graph.
+    pub(crate) fn all_packed(&self) -> &PackedCodes {
+        self.packed.get().unwrap_or_else(|| {
+            // The meter can pause this search, so no other one may wait for the copy.
+            let packed = Box::new(PackedCodes::new(self, 0..self.len() as u32));
+            self.packed.get_or_init(|| packed)
+        })
+    }
+}
 
 /// The copied codes of selected rows. With 384 dims, it takes 64 bytes per row, or 60 bytes with product
 /// codes.

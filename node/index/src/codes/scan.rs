@@ -12,7 +12,7 @@ use flotilla_meter as meter;
 use super::super::distance::code_kernels::BATCH_MAX;
 use super::super::distance::prefetch::prefetch;
 use super::super::duplicates::DuplicateSkipper;
-use super::super::{Duplicates, Neighbor, Shortlist, Stats, TopK, VectorQuery};
+use super::super::{Duplicates, Neighbor, RowFilter, Shortlist, Stats, TopK, VectorQuery};
 use super::packed::PackedCodes;
 use super::{CodeKind, Codes, ScalarQuery, SketchQuery};
 use crate::metered;
@@ -82,6 +82,19 @@ pub struct CodeScan<'a> {
 }
 
 impl CodeScan<'_> {
+    /// Returns the `k` nearest accepted rows, nearest first.
+    pub(crate) fn scan_accepted(&self, stats: &mut Stats) -> Vec<Neighbor> {
+        let all = 0..self.codes.len().min(self.query.rows.len()) as u32;
+        let accepted = if let RowFilter::Bits(bits) = self.query.filter { bits.count() } else { all.len() };
+        match self.query.filter {
+            _ if all.len() == self.codes.len() && self.codes.scans_all_packed(accepted) => {
+                self.scan_packed(self.codes.all_packed(), stats)
+            }
+            RowFilter::Bits(bits) => self.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats),
+            filter => self.scan_rows(all.filter(|row| filter.contains(*row)), stats),
+        }
+    }
+
     /// Returns the `k` nearest of these rows, nearest first.
     pub fn scan_rows(&self, rows: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let mut skipper = DuplicateSkipper::new(self.duplicates, self.k);
@@ -142,7 +155,7 @@ impl CodeScan<'_> {
         skipper.expand(found)
     }
 
-    fn packed_by_sketches(
+    pub(crate) fn packed_by_sketches(
         &self,
         packed: &PackedCodes,
         mut accepts: impl FnMut(u32) -> bool,

@@ -18,6 +18,8 @@ use super::visited::Visited;
 const START_BLOCKS_MIN: usize = 24;
 /// The scan for starts reads the scalar code of a row if its sketch is among this many nearest so far.
 const NEAREST_STARTS: usize = 2;
+/// A vertex costs as much as this many packed sketches: 1.1 us and 7 ns with 384 dimensions.
+const PACKED_SKETCHES_PER_VERTEX: usize = 160;
 
 /// A query that estimates distances from codes.
 pub(super) trait CodedDistance: QueryDistance {
@@ -143,7 +145,10 @@ impl QueryDistance for ScalarProbe<'_> {
     /// with 1, 35,200 and 16,800 with 2, 36,000 and 17,900 with 3. If other programs use the memory bus,
     /// smaller batches are faster.
     const EXPAND_BATCH: usize = 2;
-    const HAS_SKETCHES: bool = true;
+
+    fn vertices_per_scan(&self, accepted: usize) -> usize {
+        self.codes.scan_cost(accepted) / PACKED_SKETCHES_PER_VERTEX
+    }
 
     #[inline]
     fn expand<L: Layer>(

@@ -84,8 +84,11 @@ pub(super) trait QueryDistance: Sized {
     /// memory. The disadvantage: it may expand vertices that the links of the others would have made
     /// unnecessary.
     const EXPAND_BATCH: usize = 1;
-    /// Whether the rows have sketches, which a scan reads quickly.
-    const HAS_SKETCHES: bool = false;
+
+    /// Returns the number of vertices that cost as much as a scan of the sketches of this number of rows.
+    fn vertices_per_scan(&self, _accepted: usize) -> usize {
+        usize::MAX
+    }
 
     /// Calls `found` with the unvisited vertices that `vertices` of layer 0 link to. It may skip those that
     /// are unlikely to be within the bounds. `fresh` is used as a buffer.

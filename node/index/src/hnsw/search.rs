@@ -16,13 +16,31 @@ use super::query_distance::{Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
 use crate::metered;
 
-/// A filtered search with codes changes to a scan after one vertex for this many accepted rows, which cost
-/// about as much. This happens if the rows near the query fail the filter.
-const SKETCHES_PER_VERTEX: usize = 40;
-/// It first expands at least this many vertices for each candidate.
+/// A filtered search may expand at least this many vertices for each candidate.
 const VERTICES_PER_CANDIDATE_MIN: usize = 3;
-/// Until the beam is full, no sketch excludes a link, so a vertex costs this many times as much.
-const UNBOUNDED_VERTEX_COST: u64 = 8;
+/// The weight of the overall acceptance rate against the rate that a search observes, in accepted vertices.
+const PRIOR_ACCEPTED: f32 = 3.0;
+
+/// Decides when a filtered search changes to a scan. This happens if the rows near the query fail the filter.
+#[derive(Clone, Copy)]
+struct VertexBudget {
+    vertices_max: f32,
+    /// The inverse of the acceptance rate in the whole graph.
+    rows_per_accepted: f32,
+}
+
+impl VertexBudget {
+    const UNLIMITED: VertexBudget = VertexBudget { vertices_max: f32::INFINITY, rows_per_accepted: 1.0 };
+
+    /// Whether the search has expanded too many vertices, or probably needs too many further ones. It ends
+    /// when `width` of the expanded ones are accepted.
+    fn is_exceeded(self, expanded: u64, accepted: usize, width: usize) -> bool {
+        let vertices_per_accepted =
+            (expanded as f32 + PRIOR_ACCEPTED * self.rows_per_accepted) / (accepted as f32 + PRIOR_ACCEPTED);
+        let remaining = width.saturating_sub(accepted) as f32 * vertices_per_accepted;
+        remaining.max(expanded as f32) > self.vertices_max
+    }
+}
 
 impl Graph {
     /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest
@@ -95,8 +113,7 @@ impl Graph {
         let rerank_count = effort.rerank_count.or(is_complete.then_some(found.len()));
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
         if found.is_empty() || near_copies::fill_beam(query, found, true) {
-            return scan
-                .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
+            return self.scan_vertices(&scan, stats);
         }
         let may_fall_back = rerank_count.is_none();
         let has_scalar_codes = codes.kind() == CodeKind::Scalar;
@@ -105,7 +122,8 @@ impl Graph {
         }
         let is_checked = may_fall_back && !has_scalar_codes && coarse_codes::can_check_ranks(found, k);
         let scan = CodeScan { k: if is_checked { k.max(coarse_codes::CHECKED_ROWS_MIN) } else { k }, ..scan };
-        let mut shortlist = scan.shortlist();
+        // The check of the ranks needs the nearest rows at any distance.
+        let mut shortlist = scan.shortlist().with_distance_max(f32::INFINITY);
         for (row, distance) in found {
             shortlist.offer(*row, from_ordered(*distance), probe.error(*row));
         }
@@ -117,13 +135,23 @@ impl Graph {
         nearest
     }
 
-    /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows`
-    /// rows.
+    fn scan_vertices(&self, scan: &CodeScan<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        let len = scan.query.rows.len().min(scan.codes.len());
+        match scan.query.filter {
+            filter @ RowFilter::Bits(bits) if scan.codes.scans_all_packed(bits.count()) => {
+                let duplicates = self.duplicates();
+                let accepts = |row| (row as usize) < len && is_accepted_vertex(duplicates, filter, row);
+                scan.packed_by_sketches(scan.codes.all_packed(), accepts, stats)
+            }
+            filter => scan.scan_rows(self.accepted_vertices(len, filter), stats),
+        }
+    }
+
+    /// Returns the accepted vertices among the first `rows` rows.
     fn accepted_vertices<'a>(&'a self, rows: usize, filter: RowFilter<'a>) -> impl Iterator<Item = u32> + 'a {
         let duplicates = self.duplicates();
         let len = rows.min(self.view().layer(0).len());
-        metered::each(2, 0..len as u32)
-            .filter(move |row| duplicates.is_first(*row) && duplicates.any(*row, |row| filter.contains(row)))
+        metered::each(2, 0..len as u32).filter(move |row| is_accepted_vertex(duplicates, filter, *row))
     }
 
     /// Returns the rows and distances of the `width` nearest candidates, nearest first. Returns none if a
@@ -154,13 +182,16 @@ impl Graph {
             }
             RowFilter::Bits(bits) => {
                 let is_accepted = |row| duplicates.any(row, |row| bits.contains(row));
-                let as_scan = if M::HAS_SKETCHES { bits.count() / SKETCHES_PER_VERTEX } else { usize::MAX };
-                let expanded_max = as_scan.max(VERTICES_PER_CANDIDATE_MIN * size.width) as u64;
-                search_filtered(&bottom, probe, size, expanded_max, is_accepted, &mut scratch)
+                let accepted = bits.count().max(1);
+                let vertices_max =
+                    probe.vertices_per_scan(accepted).max(VERTICES_PER_CANDIDATE_MIN * size.width);
+                let rows_per_accepted = rows as f32 / accepted as f32;
+                let budget = VertexBudget { vertices_max: vertices_max as f32, rows_per_accepted };
+                search_filtered(&bottom, probe, size, budget, is_accepted, &mut scratch)
             }
             RowFilter::Live { deleted_at, at } => {
                 let is_accepted = |row| duplicates.any(row, |row| is_live(deleted_at, at, row));
-                search_filtered(&bottom, probe, size, u64::MAX, is_accepted, &mut scratch)
+                search_filtered(&bottom, probe, size, VertexBudget::UNLIMITED, is_accepted, &mut scratch)
             }
         };
         self.pool().put_back(scratch);
@@ -185,13 +216,19 @@ impl Graph {
     }
 }
 
+/// Whether the row is the first of a group of equal rows that has an accepted one.
+#[inline]
+fn is_accepted_vertex(duplicates: Duplicates<'_>, filter: RowFilter<'_>, row: u32) -> bool {
+    duplicates.is_first(row) && duplicates.any(row, |row| filter.contains(row))
+}
+
 /// Searches layer 0 through all vertices and collects the `width` nearest accepted ones. Returns them and the
-/// number of expanded vertices. Beyond `expanded_max`, it returns no rows.
+/// number of expanded vertices. Beyond its budget, it returns no rows.
 fn search_filtered<M: QueryDistance>(
     layer: &FrozenLayer<'_>,
     probe: &mut M,
     size: BeamSize,
-    expanded_max: u64,
+    budget: VertexBudget,
     accepts: impl Fn(u32) -> bool,
     scratch: &mut Scratch,
 ) -> (Vec<(u32, u32)>, u64) {
@@ -211,6 +248,7 @@ fn search_filtered<M: QueryDistance>(
         add(*start, *distance, candidates, beam);
     }
     let mut expanded = 0;
+    let mut accepted = 0;
     loop {
         expanding.clear();
         let batch = if expanded < 2 * SINGLE_STEPS as u64 { 1 } else { M::EXPAND_BATCH };
@@ -223,12 +261,11 @@ fn search_filtered<M: QueryDistance>(
         if expanding.is_empty() {
             return (beam.found().collect(), expanded);
         }
-        let bounds = beam.bounds();
-        let vertex_cost = if bounds.beam == f32::INFINITY { UNBOUNDED_VERTEX_COST } else { 1 };
-        if expanded * vertex_cost > expanded_max {
+        if budget.is_exceeded(expanded, accepted, size.width) {
             return (Vec::new(), expanded);
         }
         expanded += expanding.len() as u64;
+        accepted += expanding.iter().filter(|vertex| accepts(**vertex)).count();
         beam.charge_step();
         if M::EXPAND_BATCH > 1 {
             expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
@@ -236,7 +273,7 @@ fn search_filtered<M: QueryDistance>(
         if let Some(Reverse(next)) = candidates.peek() {
             probe.prefetch(layer, parts(*next).0);
         }
-        probe.expand(layer, expanding, bounds, visited, fresh, |row, distance| {
+        probe.expand(layer, expanding, beam.bounds(), visited, fresh, |row, distance| {
             add(row, distance, candidates, beam);
         });
     }

@@ -164,6 +164,25 @@ fn filtered_search_has_high_recall() {
     }
 }
 
+#[test]
+fn graph_changes_to_a_scan_early_if_near_rows_fail_the_filter() {
+    const ROWS: u64 = 12_000;
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Scalar)));
+    // Two clusters, with 40 % and 60 % of the records.
+    let keys = (0..ROWS).map(|n| n * CLUSTERS + u64::from(n % 5 > 1));
+    fixture.write(keys.clone());
+    fixture.settle();
+    let far_keys = Filter::Keys(keys.filter(|key| key % CLUSTERS == 1).map(Key::Number).collect());
+    let filter = CompiledFilter::new(&far_keys, &fixture.spec).unwrap();
+    let request = PartitionSearch { ef: 24, ..new_search(&vector(ROWS * CLUSTERS), Some(&filter)) };
+    let result = fixture.search(&request);
+    assert_eq!(result.plan.step_names(), "filtered_graph");
+    assert!((ROWS..ROWS + 12).contains(&result.plan.visited), "few vertices, and a scan: {:?}", result.plan);
+    let exact = fixture.search_keys(&request.query, Some(&filter), true);
+    assert!(result.hits.iter().filter(|hit| exact.contains(&hit.key)).count() >= LIMIT - 1);
+}
+
 /// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2
 /// candidates per hit, the recall of binary and product codes is 0.2 to 0.3 lower than with 10.
 #[test]

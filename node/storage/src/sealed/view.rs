@@ -529,6 +529,10 @@ impl SegmentView for SealedView {
         })
     }
 
+    fn packs_all_codes(&self, vector: &str) -> bool {
+        self.index(vector).is_some_and(AnyIndex::packs_all_codes)
+    }
+
     fn has_codes(&self, vector: &str) -> bool {
         // With several vectors per record, the graph's codes do not represent whole records.
         let shapes = &self.sealed.files.header.shapes;
