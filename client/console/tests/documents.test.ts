@@ -83,6 +83,13 @@ consoleTest(
     await waitForText(page, "Imported 1 document.");
     assert.equal(await documents.count(), 2);
     assert.match(String((await documents.get(["a & b.md"]))[0]!.payload.text), /^Short\s*$/);
+
+    await documents.upsert([{ key: "kept.md", payload: { text: "Old", ingest: { path: "kept.md" } } }]);
+    await clickButton(page, "Import other files");
+    await chooseFile(page, "kept.md", "New");
+    await clickButton(page, "Import documents");
+    await waitForText(page, /maintains this file/);
+    assert.equal((await documents.get(["kept.md"]))[0]!.payload.text, "Old");
   },
 );
 

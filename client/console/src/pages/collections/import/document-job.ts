@@ -93,6 +93,18 @@ export class DocumentJob {
   async #store(file: File, checkpoint: () => void): Promise<void> {
     const { collection } = this;
     const parts = await convert(file);
+    // `flotilla ingest` would no longer update the record.
+    const stored = await client().call("records/get", {
+      collection,
+      keys: [file.name],
+      fields: ["ingest.path"],
+    });
+    if (stored.records.some(({ payload }) => payload["ingest"])) {
+      throw new FlotillaError(
+        "invalid_argument",
+        "`flotilla ingest` maintains this file; run that command again",
+      );
+    }
     // A write waits for the model, so it contains the text of only one part.
     for (const part of parts) {
       checkpoint();
