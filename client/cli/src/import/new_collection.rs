@@ -201,7 +201,12 @@ impl SchemaInference {
         for record in &batch.records {
             self.fields.add(&record.payload);
             for (name, vector) in &record.vectors {
-                self.declared.vectors.entry(name.clone()).or_insert_with(|| self.settings.of(vector));
+                let spec =
+                    self.declared.vectors.entry(name.clone()).or_insert_with(|| self.settings.of(vector));
+                // The earlier texts had one passage each.
+                if let (VectorForm::Dense(datatype), Vector::Passages(_)) = (spec.form, vector) {
+                    spec.form = VectorForm::Passages(datatype);
+                }
             }
         }
     }

@@ -222,11 +222,15 @@ impl ImportArgs {
         if self.embedding.is_set() {
             let name = &self.vector_name;
             ensure!(
-                vectors.insert(name.clone(), settings.dense(0)).is_none(),
+                vectors.insert(name.clone(), settings.dense(0)).is_none_or(|found| found.form.has_passages()),
                 "--embed: the input already contains the vector `{name}`; import it without --embed, then add a derived vector \
                  with `flotilla collections update`"
             );
         }
+        ensure!(
+            !vectors.values().any(|vector| vector.form.has_passages()),
+            "the input contains the vectors of passages: name their text and their model with --embed and --model"
+        );
         let embeddings = self.embedding.declare(&self.vector_name, &mut vectors);
         self.field_args.set_language(&mut fields)?;
         ensure!(
