@@ -22,12 +22,10 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::text_vectors::{COPIES, PassageCache, VectorRequest};
-use crate::records::read::get_for_step;
+use crate::records::read::{RECORDS_PER_READ, get_for_step};
 use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
-/// Number of records per read. They fit into one message even with the largest payloads.
-const RECORDS_PER_READ: usize = 50;
 /// Memory of the first node of a map, which has room for 11 entries.
 const MAP_BYTES: usize = 640;
 /// The work to compare two paths.
@@ -119,7 +117,7 @@ impl Derivation {
                 if let Some((text, Vector::Dense(_))) = text.as_ref().zip(vectors.get(name))
                     && Box::pin(request.splits(text)).await
                 {
-                    vectors.remove(name);
+                    self.warn_if_split(name, vectors.remove(name).as_ref(), key, stored.get(key));
                 }
                 if let Some(old) = stored.get(key) {
                     let old_text = text_of(embedding, &old.payload).await;
@@ -331,6 +329,18 @@ impl Derivation {
         if sent.is_some_and(|sent| stored.vectors.get(name).is_none_or(|old| !has_same_direction(sent, old)))
         {
             self.warnings.add(format!("vector `{name}` is derived from the text, so its value is ignored for these existing records"), &stored.key);
+        }
+    }
+
+    fn warn_if_split(&mut self, name: &str, sent: Option<&Vector>, key: &Key, stored: Option<&Record>) {
+        match stored {
+            Some(stored) => self.warn_if_ignored(name, sent, stored),
+            None => self.warnings.add(
+                format!(
+                    "these records have several passages, so their single value of vector `{name}` is ignored"
+                ),
+                key,
+            ),
         }
     }
 

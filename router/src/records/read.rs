@@ -31,6 +31,9 @@ use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
 use crate::request::unknown_fields::RequestFields;
 
+/// Number of records per read of texts. They fit into one message even with the largest payloads.
+pub(crate) const RECORDS_PER_READ: usize = 50;
+
 /// Returns how many records to request from a node at once, so that they fit into one message with their
 /// vectors.
 pub(crate) fn records_per_call(placement: &PinnedPlacement, with_vectors: bool) -> usize {

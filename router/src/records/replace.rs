@@ -359,7 +359,7 @@ impl Replacement {
     /// A model can need minutes for one message, so the partitions receive their signs of activity meanwhile.
     async fn add_derived_vectors(
         &self,
-        records: &mut [Bytes],
+        mut rest: &mut [Bytes],
         received: &mut ReceivedSet,
         buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
     ) -> Result<(), Status> {
@@ -367,8 +367,14 @@ impl Replacement {
         let warnings = std::mem::take(&mut received.derivation_warnings);
         let mut derivation = Derivation { warnings, ..Derivation::default() };
         let mut next_part_at = Instant::now() + PART_INTERVAL;
-        let longest = records.iter().map(Bytes::len).fold(1, usize::max);
-        for records in records.chunks_mut((EMBEDDED_BYTES_MAX / longest).clamp(1, EMBEDDED_RECORDS_MAX)) {
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(EMBEDDED_RECORDS_MAX).take_while(|record| {
+                bytes += record.len();
+                bytes <= EMBEDDED_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            let records = rest.split_off_mut(..count).unwrap_or_default();
             let deadline = router.admission.within(None);
             // A single text can need more time than a step has.
             derivation.embed_until = (records[0].len() > EMBEDDED_BYTES_MAX).then(|| deadline.at());

@@ -161,13 +161,14 @@ impl VectorSpec {
         }
     }
 
-    /// Returns the approximate maximum size of a vector in a message, in bytes. Only the passages of the
-    /// longest texts exceed it.
+    /// Returns the approximate maximum size of a vector in a message, in bytes.
     pub fn bytes_max(&self) -> usize {
         let numbers = match self.form {
             VectorForm::Dense(_) => self.dims as usize,
             VectorForm::Sparse => SPARSE_PAIRS_MAX * 2,
-            VectorForm::Multi(_) | VectorForm::Passages(_) => MULTI_VALUES_MAX,
+            VectorForm::Multi(_) => MULTI_VALUES_MAX,
+            // Each one also has a span and a header.
+            VectorForm::Passages(_) => self.passages_max() * (self.dims as usize + 4),
         };
         numbers * 4 + 64
     }
