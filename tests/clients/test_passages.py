@@ -31,9 +31,9 @@ class Documents(Tickets):
     def change_model(self, model):
         self.post("collections/update", name=self.name, add_vectors={"default": {"embedding": {"model": model, "replaces": "default"}}})
 
-    def copy_through(self, file):
+    def copy_through(self, file, *options):
         copy = Documents(self.http, f"copy-{self.name}")
-        for command in [["export", "--collection", self.name, "--file"], ["import", "--collection", copy.name, "--create", "--records"]]:
+        for command in [["export", "--collection", self.name, "--file"], ["import", "--collection", copy.name, "--create", *options, "--records"]]:
             subprocess.run([BINARY, *command, file, f"--to={self.http.base_url}"], check=True)
         return copy
 
@@ -137,10 +137,20 @@ def test_words_and_rerankers_select_passages(documents):
 
 
 def test_words_count_less_in_long_texts(documents):
-    for words, weight in [(10, 1), (1_600, 0.5), (8_000, 0.3)]:
+    for words, weight, bonus in [(10, 1, 0), (1_600, 0.5, 1), (8_000, 0.3, 1)]:
         documents.write({1: "disk " * words})
-        assert documents.search("disk", text={"query": "disk"})[0]["score"] == pytest.approx(1 + weight)
+        assert documents.search("disk", text={"query": "disk"})[0]["score"] == pytest.approx(1 + weight + bonus)
     assert documents.search("disk", text={"query": "disk"}, fusion={"text_weight": 1})[0]["score"] == 2
+
+
+def test_words_in_one_passage_count_more_on_all_pages(documents):
+    texts = paragraphs(random.Random(4), 150)
+    ends = {"apart": ["disk x", "full y"], "together": ["disk full", "x y"]}
+    documents.write({key: "\f".join([first, *texts, last]) for key, (first, last) in ends.items()})
+    hits = documents.search(texts[5], text={"query": "disk full"})
+    assert [hit["record"]["key"] for hit in hits] == ["together", "apart"]
+    assert documents.search(texts[5], text={"query": "disk full"}, limit=1, offset=1) == hits[1:]
+    assert documents.search(texts[5], text={"query": "disk full"}, passages={"limit": 0}) == [hit | {"passages": []} for hit in hits]
 
 
 def test_parts_are_one_hit_with_positions_in_the_document(documents):
@@ -152,11 +162,12 @@ def test_parts_are_one_hit_with_positions_in_the_document(documents):
     assert documents.search("disk full", limit=1, offset=1) == [second]
 
 
-@pytest.mark.parametrize("suffix", ["jsonl", "parquet"])
+@pytest.mark.parametrize("suffix", ["jsonl", "parquet", "csv"])
 def test_export_keeps_passages(documents, endpoint, tmp_path, suffix):
-    documents.write({1: "\n\n".join(paragraphs(random.Random(3), 5)), 2: "short"})
+    documents.write({1: "\n\n".join(paragraphs(random.Random(3), 5)), 2: "short", 0: "first"})
     embedded(endpoint)
-    copy = documents.copy_through(tmp_path / f"file.{suffix}")
+    schema = ["--key=key", "--vector-field=vector:default", "--embed=text", f"--model={MODELS[0]}"] if suffix == "csv" else []
+    copy = documents.copy_through(tmp_path / f"file.{suffix}", *schema)
     assert embedded(endpoint) == []
     assert [copy.vector(1), copy.vector(2)] == [documents.vector(1), documents.vector(2)]
     assert len(copy.vector(1)["spans"]) == 10
@@ -164,7 +175,13 @@ def test_export_keeps_passages(documents, endpoint, tmp_path, suffix):
     assert len(point["vector"]) == 64
     copy.http.put(f"/collections/{copy.name}/points?wait=true", json={"points": [point | {"id": 3}]}).raise_for_status()
     assert copy.vector(3) == copy.vector(1)
-    assert len(copy.post("search/search", collection=copy.name, recommend={"positive": [{"key": 1}]})["hits"]) == 2
+    assert len(copy.post("search/search", collection=copy.name, recommend={"positive": [{"key": 1}]})["hits"]) == 3
+
+
+def test_single_vector_of_a_long_text_is_reported(documents):
+    record = {"key": 1, "payload": {"text": "\n\n".join(paragraphs(random.Random(3), 5))}, "vectors": {"default": embed(MODELS[0], "x")}}
+    assert "several passages" in json.dumps(documents.records("upsert", records=[record]))
+    assert len(documents.vector(1)["spans"]) == 10
 
 
 def test_supplied_spans_are_checked(documents):

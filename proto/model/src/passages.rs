@@ -19,6 +19,8 @@ const WORD_BYTES_MAX: usize = 32;
 const FRAGMENT_WORDS: u64 = 8;
 /// A section that is shorter than the limit divided by this joins the next one.
 const SHORT_SECTION_DIVISOR: usize = 8;
+/// The weight of a word by the number of its occurrences, as in BM25 with `k1` 1.2.
+const REPETITION_WEIGHTS: [f32; 5] = [0.0, 1.0, 1.38, 1.57, 1.69];
 
 /// The kinds of boundaries, the weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,32 +203,64 @@ pub fn locate<'a>(
     })
 }
 
-/// Returns for each passage the share of the query that it contains, 0 to 1. Each element of `query` lists
-/// the lowercase stems of one word. Words that few of these passages contain count more.
+/// The occurrences of the words of a query in the passages of one text.
 ///
 /// It compares only the beginnings of words. An analysis of the whole text would cost more than the search.
-pub fn word_shares(passages: &[&str], query: &[Vec<&str>]) -> Vec<f32> {
-    let charged = passages.iter().inspect(|text| meter::charge(5 * text.len()));
-    let lowercase: Vec<String> = charged.map(|text| text.to_lowercase()).collect();
-    let mut sums = vec![0.0; passages.len()];
-    let mut total = f32::MIN_POSITIVE;
-    for stems in query {
-        let matching =
-            (0..passages.len()).filter(|n| stems.iter().any(|stem| has_stem(&lowercase[*n], stem)));
-        let matching: Vec<usize> = matching.collect();
-        let weight = ((passages.len() + 1) as f32 / matching.len().max(1) as f32).ln();
-        matching.into_iter().for_each(|n| sums[n] += weight);
-        total += weight;
-    }
-    sums.into_iter().map(|sum| sum / total).collect()
+#[derive(Debug, Default)]
+pub struct WordCounts {
+    passages: usize,
+    /// By word and passage.
+    counts: Vec<Vec<u8>>,
 }
 
-fn has_stem(text: &str, stem: &str) -> bool {
-    meter::charge(50 + text.len() / 4);
-    // The English stem of `query` is `queri`.
-    let stem = stem.strip_suffix('i').filter(|rest| rest.len() > 2).unwrap_or(stem);
-    memchr::memmem::find_iter(text.as_bytes(), stem)
-        .any(|start| !text.as_bytes()[..start].last().is_some_and(u8::is_ascii_alphabetic))
+impl WordCounts {
+    /// Each element of `query` lists the lowercase stems of one word.
+    pub fn new<'a>(passages: impl Iterator<Item = &'a str>, query: &[Vec<&str>]) -> WordCounts {
+        let is_ascii = query.iter().flatten().all(|stem| stem.is_ascii());
+        let to_lowercase = if is_ascii { str::to_ascii_lowercase } else { str::to_lowercase };
+        let texts: Vec<String> =
+            passages.inspect(|text| meter::charge(5 * text.len())).map(to_lowercase).collect();
+        WordCounts {
+            passages: texts.len(),
+            counts: query.iter().map(|stems| count_stems(&texts, stems)).collect(),
+        }
+    }
+
+    /// Returns for each passage the share of the query that it contains: 1 with each word once, and less than
+    /// 2 with repetitions. Words count more if few passages of the texts `among` contain them.
+    pub fn shares(&self, among: &[WordCounts]) -> Vec<f32> {
+        let passages: usize = among.iter().map(|text| text.passages).sum();
+        let mut sums = vec![0.0; self.passages];
+        let mut total = f32::MIN_POSITIVE;
+        for (word, counts) in self.counts.iter().enumerate() {
+            meter::charge(50 + passages);
+            let all_counts = among.iter().filter_map(|text| text.counts.get(word));
+            let absent: usize = all_counts.map(|counts| memchr::memchr_iter(0, counts).count()).sum();
+            let weight = ((passages + 1) as f32 / (passages - absent).max(1) as f32).ln();
+            for (sum, count) in sums.iter_mut().zip(counts) {
+                *sum += weight * REPETITION_WEIGHTS[usize::from(*count)];
+            }
+            total += weight;
+        }
+        sums.into_iter().map(|sum| sum / total).collect()
+    }
+}
+
+fn count_stems(texts: &[String], stems: &[&str]) -> Vec<u8> {
+    let mut counts = vec![0; texts.len()];
+    for stem in stems {
+        // The English stem of `query` is `queri`.
+        let stem = stem.strip_suffix('i').filter(|rest| rest.len() > 2).unwrap_or(stem);
+        let finder = memchr::memmem::Finder::new(stem);
+        for (count, text) in counts.iter_mut().zip(texts.iter().map(String::as_bytes)) {
+            meter::charge(50 + text.len() / 4);
+            let words = finder
+                .find_iter(text)
+                .filter(|start| !text[..*start].last().is_some_and(u8::is_ascii_alphabetic));
+            *count = (words.take(REPETITION_WEIGHTS.len() - 1).count() as u8).max(*count);
+        }
+    }
+    counts
 }
 
 #[cfg(test)]
@@ -265,7 +299,9 @@ mod tests {
 
     #[test]
     fn rare_words_count_more() {
-        let shares = word_shares(&["A Query on disk", "disks", "redisk"], &[vec!["queri"], vec!["disk"]]);
+        let passages = ["A Query on disk", "disks", "redisk"].into_iter();
+        let texts = [WordCounts::new(passages, &[vec!["queri"], vec!["disk"]])];
+        let shares = texts[0].shares(&texts);
         assert!(shares[0] > 0.99 && (0.1..0.5).contains(&shares[1]) && shares[2] == 0.0, "{shares:?}");
     }
 

@@ -17,10 +17,12 @@ use tonic::Status;
 use super::execution::Execution;
 use super::passages::{PassageQuery, part_delimiter, sort};
 use super::ranking::next_count;
-use super::records::{RECORDS_PER_READ, decode, read_hits};
+use super::records::{decode, read_hits};
 use super::stage::{self, Hits};
 use super::views::Interruption;
 use super::{check_response_size, page};
+use crate::nodes::task::run_repeatable;
+use crate::records::read::RECORDS_PER_READ;
 use crate::request::embedding::charge_pass;
 
 const LIMIT_DEFAULT: usize = 3;
@@ -164,10 +166,41 @@ impl<'a> PassageOutput<'a> {
         for hits in missing.chunks(RECORDS_PER_READ) {
             for (key, record) in read_hits(execution, &parts, hits).await? {
                 charge_pass(record.len() * query.fields.len()).await;
-                let passages = query.best(execution, &decode(&record)?, self.limit).await;
+                let (passages, _) = query.best(execution, &decode(&record)?, self.limit).await;
                 execution.add_passages(key, passages)?;
             }
         }
+        Ok(())
+    }
+
+    /// Adds up to `bonus` to the scores of few hits, for the words that one of their passages contains
+    /// together. Keeps their passages for the response.
+    pub async fn reward_close_words(
+        &self,
+        execution: &mut Execution<'_>,
+        hits: &mut [Candidate],
+        bonus: f64,
+    ) -> Result<(), Interruption> {
+        let Some(query) = PassageQuery::of(execution, &execution.query.root) else { return Ok(()) };
+        let records = read_hits(execution, &query.record_parts(&[]), &Vec::from_iter(&*hits)).await?;
+        let mut texts = Vec::with_capacity(hits.len());
+        for hit in &*hits {
+            // Its partition no longer responds.
+            let Some(record) = records.get(&hit.key) else { return Ok(()) };
+            charge_pass(record.len() * query.fields.len()).await;
+            let (passages, counts) = query.best(execution, &decode(record)?, self.limit).await;
+            execution.add_passages(hit.key.clone(), passages)?;
+            texts.push(counts);
+        }
+        let shares: Vec<f32> = run_repeatable(|| {
+            texts.iter().map(|text| text.shares(&texts).into_iter().fold(0.0, f32::max)).collect()
+        })
+        .await;
+        let highest = shares.iter().copied().fold(f32::MIN_POSITIVE, f32::max);
+        for (hit, share) in hits.iter_mut().zip(shares) {
+            hit.score += bonus * f64::from(share / highest);
+        }
+        hits.sort_by(Candidate::order);
         Ok(())
     }
 

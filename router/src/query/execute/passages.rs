@@ -9,7 +9,7 @@ use std::ops::Range;
 use flotilla_meter as meter;
 use flotilla_model::charged_sort;
 use flotilla_model::fulltext::Role;
-use flotilla_model::passages::{TextPosition, locate, word_shares};
+use flotilla_model::passages::{TextPosition, WordCounts, locate};
 use flotilla_model::query::similarity::normalize;
 use flotilla_model::query::{Source, Stage};
 use flotilla_model::record::{Payload, Record, Value};
@@ -35,7 +35,7 @@ pub(super) struct PassageQuery<'a> {
     pub fields: &'a [String],
     /// Empty if the query has only words.
     pub vector: Vec<f32>,
-    /// See [`word_shares`].
+    /// See [`WordCounts::new`].
     words: Vec<Vec<&'a str>>,
 }
 
@@ -88,12 +88,17 @@ impl<'a> PassageQuery<'a> {
         joined_text(&record.payload, self.fields).is_some_and(|all| all.len() < 2 * text.len())
     }
 
-    /// Returns the best passages of a record; none if it lacks the vector.
-    pub async fn best(&self, execution: &Execution<'_>, record: &Record, limit: usize) -> Vec<v1::Passage> {
+    /// Returns the best passages of a record, and the words in all of them; none if it lacks the vector.
+    pub async fn best(
+        &self,
+        execution: &Execution<'_>,
+        record: &Record,
+        limit: usize,
+    ) -> (Vec<v1::Passage>, WordCounts) {
         let Some((vector, text)) =
             record.vectors.get(self.name).zip(joined_text(&record.payload, self.fields))
         else {
-            return Vec::new();
+            return Default::default();
         };
         let scored = vector.clone().into_passages().into_iter();
         let scored = scored.map(|passage| (passage.bytes_in(&text), passage.values.iter().sum()));
@@ -108,12 +113,15 @@ impl<'a> PassageQuery<'a> {
         origin: TextPosition<'_>,
         mut scored: Vec<(Range<usize>, f32)>,
         limit: usize,
-    ) -> Vec<v1::Passage> {
-        if !self.words.is_empty() && scored.len() > 1 {
+    ) -> (Vec<v1::Passage>, WordCounts) {
+        let mut counts = WordCounts::default();
+        if !self.words.is_empty() {
+            counts = WordCounts::new(scored.iter().map(|(bytes, _)| &text[bytes.clone()]), &self.words);
+        }
+        if scored.len() > 1 {
             let scores = scored.iter().map(|(_, score)| *score);
             let range = scores.clone().fold(f32::MIN, f32::max) - scores.fold(f32::MAX, f32::min);
-            let texts: Vec<&str> = scored.iter().map(|(bytes, _)| &text[bytes.clone()]).collect();
-            for ((_, score), share) in scored.iter_mut().zip(word_shares(&texts, &self.words)) {
+            for ((_, score), share) in scored.iter_mut().zip(counts.shares(std::slice::from_ref(&counts))) {
                 *score += WORDS_WEIGHT * range.max(SCORE_RANGE_MIN) * share;
             }
         }
@@ -134,7 +142,7 @@ impl<'a> PassageQuery<'a> {
             passages.push(v1::Passage { text, score: *score, start, end, line, page, heading });
         }
         sort(&mut passages);
-        passages
+        (passages, counts)
     }
 }
 

@@ -20,8 +20,6 @@ use super::execution::Execution;
 use super::views::{Interruption, invalid_response};
 use crate::records::read::records_per_call;
 
-/// Number of records per read of texts. They fit into one message even with the largest payloads.
-pub(super) const RECORDS_PER_READ: usize = 50;
 /// Initial buffer capacity for a record without fields, in bytes.
 const KEY_RECORD_BYTES: usize = 32;
 /// Memory of a hit in a response, without its record, in bytes.

@@ -6,6 +6,9 @@
 //!
 //! **Missing scores.** A hit of one input may also match another one without being among its best hits.
 //! Weighted fusion needs all scores, so the router requests the missing ones for these records.
+//!
+//! **Long texts.** BM25 also adds up words that are far apart. So the default fusion lowers its weight, and
+//! orders the first hits by the words of their passages, which the response needs anyway.
 
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, long_text_weight, unscored};
@@ -13,8 +16,12 @@ use flotilla_model::query::{Candidate, Source, Stage};
 
 use crate::query::execute::execution::{Execution, candidate_bytes};
 use crate::query::execute::node_search::{self, NodeSearch, RecordScope};
+use crate::query::execute::passage_output::PassageOutput;
 use crate::query::execute::ranking::{Ranking, next_count};
 use crate::query::execute::views::Interruption;
+
+/// Number of hits with a bonus for the words of a passage. All pages must use the same ones.
+const REWARDED_HITS: usize = 10;
 
 /// The hits of a fusion, which consist of one or more parts.
 pub(super) struct FusedRanking<'a> {
@@ -58,10 +65,12 @@ impl<'a> FusedRanking<'a> {
             }
         }
         let mut fusion = self.fusion.clone();
+        let mut bonus = 0.0;
         for (input, weight) in self.stage.inputs.iter().zip(&mut fusion.weights) {
             if let Some(Source::Text(text)) = input.source().filter(|_| self.fusion.adapts_to_length) {
                 let terms = Box::pin(execution.word_weights(text)).await?;
                 *weight = long_text_weight(terms.fields.iter().map(|field| field.totals.mean_length()).sum());
+                bonus = (2.0 * (1.0 - *weight)).min(1.0);
             }
         }
         let mut hits = fusion.fuse(lists);
@@ -72,6 +81,9 @@ impl<'a> FusedRanking<'a> {
         }
         if self.first_part.is_empty() && self.ranking.len() == 0 {
             hits.truncate(len_max);
+            if let Some(first) = hits.chunks_mut(REWARDED_HITS).next().filter(|_| bonus > 0.0) {
+                Box::pin(PassageOutput::new(execution)?.reward_close_words(execution, first, bonus)).await?;
+            }
             self.first_part = hits;
         } else {
             self.ranking.append(std::mem::take(&mut self.first_part), usize::MAX);

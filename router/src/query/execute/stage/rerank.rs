@@ -13,8 +13,9 @@ use tonic::Status;
 
 use crate::query::execute::execution::Execution;
 use crate::query::execute::passages::{self, PassageQuery};
-use crate::query::execute::records::{RECORDS_PER_READ, decode, read_hits};
+use crate::query::execute::records::{decode, read_hits};
 use crate::query::execute::views::Interruption;
+use crate::records::read::RECORDS_PER_READ;
 use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
@@ -130,7 +131,7 @@ async fn read_texts(
             };
             let passages = match &query {
                 Some(query) if query.represents(&record, &text) => {
-                    query.best(execution, &record, PASSAGES_READ).await
+                    query.best(execution, &record, PASSAGES_READ).await.0
                 }
                 _ => Vec::new(),
             };
