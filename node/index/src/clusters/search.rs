@@ -21,6 +21,11 @@ use crate::{Distance, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorInd
 const EFFORT_UNIT: f64 = 16.0;
 /// For queries that are unlike the rows, the share of missing neighbours falls a little more slowly.
 const RECALL_MARGIN: f64 = 1.1;
+/// The nearest lists reject most of their rows if the query is far from the accepted ones. Those are then at
+/// the edges of their lists, where centroids predict less, so the search continues up to this much longer.
+const FAR_FILTER_MARGIN_MAX: f64 = 1.5;
+/// Usually at least this share of the slots of a list contains a row.
+const USED_SLOTS: f64 = 0.7;
 /// From this effort on, a search reads all lists, unless their number is higher than the effort.
 const EXHAUSTIVE_EFFORT: usize = 2_048;
 /// With more lists than this, one unit of effort usually reads more than one list.
@@ -176,13 +181,19 @@ fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> 
     let candidates = ListCandidates::new(largest.index, &IndexSearch { query: largest.query, k, effort });
     let mut search = JointSearch::new(parts, candidates.with_best_rows());
     let mut slots = FIRST_LISTS * largest.index.slots_per_list() as f64 * (parts.len() as f64).sqrt();
+    let acceptance_rate = match largest.query.filter {
+        RowFilter::Bits(bits) => bits.count() as f64 / bits.len().max(1) as f64,
+        _ => 0.0,
+    };
     while search.read_round(slots) {
-        let end = search.mean_position() * effort.width as f64 / EFFORT_UNIT;
+        let read: u64 = search.scans.iter().map(|scan| scan.stats.visited).sum();
+        let expected = USED_SLOTS * acceptance_rate * read as f64;
+        let margin = (expected / search.accepted.max(1) as f64).clamp(1.0, FAR_FILTER_MARGIN_MAX);
+        let end = margin * search.mean_position() * effort.width as f64 / EFFORT_UNIT;
         if search.accepted as f64 >= end {
             break;
         }
         let growth = (end / search.accepted as f64 - 1.0).max(GROWTH_MIN);
-        let read: u64 = search.scans.iter().map(|scan| scan.stats.visited).sum();
         slots = growth.min(GROWTH_MAX) * read.max(SLOTS as u64) as f64;
     }
     search.finish()
