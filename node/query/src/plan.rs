@@ -179,7 +179,9 @@ impl PlanInput {
         }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
         let reads = if self.has_codes {
-            vertices.min(self.rows * self.passages).saturating_mul(CODED_VERTEX) + CODED_GRAPH_BASE
+            // The fixed cost was fitted only against packed scans.
+            let base = if self.packed_rows.is_some() { CODED_GRAPH_BASE } else { 0 };
+            vertices.min(self.rows * self.passages).saturating_mul(CODED_VERTEX) + base
         } else {
             vertices
                 .saturating_mul(DISTANCES_PER_CANDIDATE)
@@ -372,7 +374,7 @@ mod tests {
     #[test]
     fn cost_is_that_of_chosen_method() {
         let all = coded(100_000, 100_000, false);
-        assert_eq!(all.cost(), 99_000, "100 vertices");
+        assert_eq!(all.cost(), 80_000, "100 vertices");
         assert_eq!(
             PlanInput { accepted: 1_800, packed_rows: Some(1_800), ..all }.cost(),
             15_000,
