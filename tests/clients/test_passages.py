@@ -149,6 +149,7 @@ def test_words_in_one_passage_count_more_on_all_pages(documents):
     documents.write({key: "\f".join([first, *texts, last]) for key, (first, last) in ends.items()})
     hits = documents.search(texts[5], text={"query": "disk full"})
     assert [hit["record"]["key"] for hit in hits] == ["together", "apart"]
+    assert [hit["score"] for hit in documents.search(texts[5], text={"query": "dis"})] == [1, 1], "no word matches"
     assert documents.search(texts[5], text={"query": "disk full"}, limit=1, offset=1) == hits[1:]
     assert documents.search(texts[5], text={"query": "disk full"}, passages={"limit": 0}) == [hit | {"passages": []} for hit in hits]
 

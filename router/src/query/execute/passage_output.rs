@@ -178,13 +178,14 @@ impl<'a> PassageOutput<'a> {
     pub async fn reward_close_words(
         &self,
         execution: &mut Execution<'_>,
-        hits: &mut [Candidate],
+        hits: Vec<&mut Candidate>,
         bonus: f64,
     ) -> Result<(), Interruption> {
         let Some(query) = PassageQuery::of(execution, &execution.query.root) else { return Ok(()) };
-        let records = read_hits(execution, &query.record_parts(&[]), &Vec::from_iter(&*hits)).await?;
+        let read: Vec<&Candidate> = hits.iter().map(|hit| &**hit).collect();
+        let records = read_hits(execution, &query.record_parts(&[]), &read).await?;
         let mut texts = Vec::with_capacity(hits.len());
-        for hit in &*hits {
+        for hit in read {
             // Its partition no longer responds.
             let Some(record) = records.get(&hit.key) else { return Ok(()) };
             charge_pass(record.len() * query.fields.len()).await;
@@ -197,10 +198,9 @@ impl<'a> PassageOutput<'a> {
         })
         .await;
         let highest = shares.iter().copied().fold(f32::MIN_POSITIVE, f32::max);
-        for (hit, share) in hits.iter_mut().zip(shares) {
+        for (hit, share) in hits.into_iter().zip(shares) {
             hit.score += bonus * f64::from(share / highest);
         }
-        hits.sort_by(Candidate::order);
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, long_text_weight, unscored};
 use flotilla_model::query::{Candidate, Source, Stage};
+use flotilla_model::record::Key;
 
 use crate::query::execute::execution::{Execution, candidate_bytes};
 use crate::query::execute::node_search::{self, NodeSearch, RecordScope};
@@ -73,6 +74,9 @@ impl<'a> FusedRanking<'a> {
                 bonus = (2.0 * (1.0 - *weight)).min(1.0);
             }
         }
+        // Passages compare only the beginnings of words, which must not reward a record without a match.
+        let by_words = lists.iter().filter(|list| list.is_text && bonus > 0.0).flat_map(|list| &list.hits);
+        let matching: Vec<Key> = by_words.map(|hit| hit.key.clone()).collect();
         let mut hits = fusion.fuse(lists);
         // Behind the length of one list, the order depends on hits that the inputs have not returned yet.
         let len_max = if can_grow { longest } else { usize::MAX };
@@ -81,8 +85,11 @@ impl<'a> FusedRanking<'a> {
         }
         if self.first_part.is_empty() && self.ranking.len() == 0 {
             hits.truncate(len_max);
-            if let Some(first) = hits.chunks_mut(REWARDED_HITS).next().filter(|_| bonus > 0.0) {
-                Box::pin(PassageOutput::new(execution)?.reward_close_words(execution, first, bonus)).await?;
+            if let Some(first) = hits.chunks_mut(REWARDED_HITS).next().filter(|_| !matching.is_empty()) {
+                let rewarded = first.iter_mut().filter(|hit| matching.contains(&hit.key)).collect();
+                Box::pin(PassageOutput::new(execution)?.reward_close_words(execution, rewarded, bonus))
+                    .await?;
+                first.sort_by(Candidate::order);
             }
             self.first_part = hits;
         } else {
