@@ -65,7 +65,8 @@ def loaded_server(binary, partitions, vectors, fields):
         assert server.stdout.readline(), "the server did not start"
         # The result of `clock_getcpuclockid`.
         cpu_s = lambda: time.clock_gettime(~server.pid << 3 | 2)
-        schema = [f"--vector=default:{vectors.shape[1]}:cosine", f"--partitions={partitions}", *(f"--field={name}:integer" for name in fields)]
+        schema = [f"--vector=default:{vectors.shape[1]}:cosine", f"--partitions={partitions}"]
+        schema += [f"--field={name}:{'keyword' if values.dtype.kind == 'U' else 'integer'}" for name, values in fields.items()]
         subprocess.run([binary, "collections", "create", "c", f"--to={url}", *schema], check=True, capture_output=True)
         collection = flotilla_db.connect(url, timeout=300)["c"]
         columns = fields | {"key": np.arange(len(vectors)), "vector": vectors}

@@ -47,6 +47,9 @@ const SAMPLE_ROWS_MIN: usize = 128;
 const SAMPLE_ROWS_MAX: usize = 512;
 /// A larger sample would take as long as the build of coarse clusters.
 const COARSE_SAMPLE_ROWS: usize = 32;
+/// Without structure in the vectors, each search of clusters reads thousands of them. Above this number in a
+/// short search, the sample is a single group, because it would take longer than the build.
+const COSTLY_SEARCH_DISTANCES: u64 = 2_000;
 const STANDARD_ERRORS: f32 = 2.0;
 /// Size of the rows that an exact scan compares with all queries at a time, in words. They stay in the
 /// processor's cache.
@@ -180,6 +183,7 @@ impl Measurement<'_> {
         let len = self.rows.len();
         let count = len.min(match self.index {
             AnyIndex::Clusters(clusters) if clusters.is_coarse() => COARSE_SAMPLE_ROWS,
+            AnyIndex::Clusters(_) if self.has_costly_searches() => GROUP_QUERIES,
             _ => (len / ROWS_PER_SAMPLE).clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX),
         });
         let step = len.checked_div(count).unwrap_or(0);
@@ -194,6 +198,16 @@ impl Measurement<'_> {
             SampleQuery { row, excluded: duplicates.rows(row).collect(), k }
         });
         queries.collect()
+    }
+
+    fn has_costly_searches(&self) -> bool {
+        const SEARCHES: usize = 8;
+        let mut stats = Stats::default();
+        for row in (0..self.rows.len()).step_by(self.rows.len() / SEARCHES + 1) {
+            let query = VectorQuery::new(self.rows, self.distance, self.rows.row(row as u32));
+            self.index.search(&query, K, EFFORTS[1], &mut stats);
+        }
+        stats.distances / SEARCHES as u64 > COSTLY_SEARCH_DISTANCES
     }
 
     fn query<'q>(&'q self, query: &'q SampleQuery) -> VectorQuery<'q> {
