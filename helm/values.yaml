@@ -282,6 +282,9 @@ networkPolicy:
     - ports: [{port: 443, protocol: TCP}]
     - to: [{ipBlock: {cidr: 169.254.0.0/16}}]
       ports: [{port: 80, protocol: TCP}, {port: 988, protocol: TCP}]
+  # Destinations that pods with config.security.oidc may call for the keys of the issuers.
+  oidcEgress:
+    - ports: [{port: 443, protocol: TCP}]
   # Destinations that routers and shard nodes with config.models may call: the model hub and the endpoints.
   modelEgress:
     - ports: [{port: 443, protocol: TCP}]

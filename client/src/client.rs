@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flotilla_model::placement::PlacementMap;
-use flotilla_proto::convert::map_from_wire;
+use flotilla_proto::convert::MapReceiver;
 use flotilla_proto::v1;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
@@ -369,11 +369,22 @@ impl Client {
 
     /// Returns the placement map and the server version.
     pub async fn describe(&self) -> Result<(PlacementMap, String)> {
-        let message = v1::DescribeRequest {};
+        let message = v1::DescribeRequest { accepts_parts: true, ..Default::default() };
         let response = self.call(message, rpc!(services::cluster, describe)).await?;
         let map =
             response.placement.ok_or_else(|| Error::invalid_response("the placement map is missing"))?;
-        Ok((map_from_wire(map).map_err(Error::invalid_response)?, response.version))
+        let before = map.epoch.saturating_sub(1);
+        if let Some(map) = MapReceiver::default().receive(map).map_err(Error::invalid_response)? {
+            return Ok((map, response.version));
+        }
+        // The map needs several messages.
+        let mut maps = Box::pin(self.watch(before).await?);
+        match tokio::time::timeout(self.options.timeout, maps.next()).await {
+            Ok(Some(map)) => Ok((map?, response.version)),
+            Ok(None) | Err(_) => {
+                Err(Error::new(ErrorKind::Retry, "the placement map did not arrive completely"))
+            }
+        }
     }
 
     /// Streams the placement map if it is newer than `after_epoch` (0: always), then every newer one.
@@ -381,11 +392,13 @@ impl Client {
         &self,
         after_epoch: u64,
     ) -> Result<impl Stream<Item = Result<PlacementMap>> + Send + 'static + use<>> {
-        let message = v1::WatchRequest { after_epoch };
+        let message = v1::WatchRequest { after_epoch, accepts_parts: true, ..Default::default() };
         let maps = self
             .call_first_reachable(message, ReadPreference::Master, None, rpc!(services::cluster, watch))
             .await?;
-        Ok(maps.map(|map| map_from_wire(map?).map_err(Error::invalid_response)))
+        let mut receiver = MapReceiver::default();
+        let maps = maps.map(move |part| receiver.receive(part?).map_err(Error::invalid_response));
+        Ok(maps.filter_map(|map| std::future::ready(map.transpose())))
     }
 
     /// Returns whether the server is ready to serve.

@@ -29,13 +29,19 @@ pub struct Collection {
     pub warnings: Vec<String>,
 }
 
+const LIST_PAGE_SIZE: u32 = 1_000;
+
 /// The result of [`Client::find_collections`].
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CollectionPage {
     /// Ordered by name.
     pub collections: Vec<Collection>,
-    /// Number of matching collections on all pages.
+    /// Number of matching collections on all pages; 0 with `page_size`.
     pub total: u32,
+    /// `after` for the next page; empty if this is the last one.
+    pub next_after: String,
+    /// The aliases of these collections, each with the name of its collection.
+    pub aliases: BTreeMap<String, String>,
     /// By the name of the collection. Empty unless requested, and from servers of version 0.1.0.
     pub sizes: BTreeMap<String, v1::CollectionSize>,
 }
@@ -66,23 +72,52 @@ impl Client {
         Ok((Collection::from_wire(response.collection)?, response.status.unwrap_or_default()))
     }
 
+    /// Like [`Client::get_collection`], but first creates a missing collection if its name has a template.
+    pub async fn get_or_create_collection(&self, name: &str) -> Result<(Collection, v1::CollectionStatus)> {
+        match self.get_collection(name).await {
+            Err(error) if *error.kind() == crate::ErrorKind::NotFound => {
+                self.upsert(name, Vec::new()).await?;
+                self.get_collection(name).await
+            }
+            result => result,
+        }
+    }
+
     /// Returns all collections, ordered by name.
     pub async fn list_collections(&self) -> Result<Vec<Collection>> {
         Ok(self.find_collections(v1::ListCollectionsRequest::default()).await?.collections)
     }
 
-    /// Returns a page of the collections with a text in their names, optionally with their sizes.
-    pub async fn find_collections(&self, message: v1::ListCollectionsRequest) -> Result<CollectionPage> {
-        let v1::ListCollectionsResponse { collections, total, sizes, .. } =
-            self.call(message, rpc!(services::collections, list)).await?;
-        let collections = collections.into_iter().map(|c| Collection::from_wire(Some(c)));
-        Ok(CollectionPage { collections: collections.collect::<Result<_>>()?, total, sizes })
+    /// Returns the collections with a prefix or a text in their names, optionally with their sizes. Without
+    /// `limit` and `page_size`, it reads all pages.
+    pub async fn find_collections(&self, mut message: v1::ListCollectionsRequest) -> Result<CollectionPage> {
+        let reads_all = message.limit == 0 && message.page_size == 0 && message.offset == 0;
+        if reads_all {
+            message.page_size = LIST_PAGE_SIZE;
+        }
+        let mut all = CollectionPage::default();
+        loop {
+            let page = self.call(message.clone(), rpc!(services::collections, list)).await?;
+            for collection in page.collections {
+                let collection = Collection::from_wire(Some(collection))?;
+                // Older servers ignore the prefix.
+                if collection.spec.name.starts_with(&message.prefix) {
+                    all.collections.push(collection);
+                }
+            }
+            all.sizes.extend(page.sizes);
+            all.aliases.extend(page.aliases);
+            if !reads_all || page.next_after.is_empty() {
+                let total = if reads_all { all.collections.len() as u32 } else { page.total };
+                return Ok(CollectionPage { total, next_after: page.next_after, ..all });
+            }
+            message.after = page.next_after;
+        }
     }
 
     /// Returns the name of the collection of each alias.
     pub async fn list_aliases(&self) -> Result<BTreeMap<String, String>> {
-        let message = v1::ListCollectionsRequest::default();
-        Ok(self.call(message, rpc!(services::collections, list)).await?.aliases)
+        Ok(self.find_collections(v1::ListCollectionsRequest::default()).await?.aliases)
     }
 
     /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an
@@ -137,9 +172,16 @@ impl Client {
         Ok(self.call(v1::ListModelsRequest {}, rpc!(services::collections, list_models)).await?.models)
     }
 
+    /// Deletes all collections and stored keys of a tenant, and returns descriptions of the remaining work.
+    /// Repeat the call until there are none: then no node has the tenant's records.
+    pub async fn delete_tenant(&self, tenant: &str) -> Result<Vec<String>> {
+        let message = v1::DeleteCollectionRequest { name: String::new(), tenant: tenant.to_owned() };
+        Ok(self.call_once(message, rpc!(services::collections, delete)).await?.pending)
+    }
+
     /// Deletes a collection and all its records.
     pub async fn delete_collection(&self, name: &str) -> Result<()> {
-        let message = v1::DeleteCollectionRequest { name: name.to_owned() };
+        let message = v1::DeleteCollectionRequest { name: name.to_owned(), ..Default::default() };
         self.call_once(message, rpc!(services::collections, delete)).await.map(drop)
     }
 }

@@ -52,6 +52,7 @@ mod collections;
 mod credentials;
 mod error;
 mod hosts;
+mod keys;
 mod pipeline;
 mod query;
 mod read_options;
@@ -79,10 +80,11 @@ pub use flotilla_model::schema::{
     StopWordChoice, Strategy, TargetRecall, TextSettings, VectorSpec, WordList,
 };
 pub use flotilla_proto::v1::{
-    AnalyzeResponse, CollectionStatus, CompactCollectionResponse, Coverage, ModelInfo, PartitionPlan,
-    Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
+    AnalyzeResponse, ApiKey, ApiKeySpec, CollectionStatus, CompactCollectionResponse, Coverage, ModelInfo,
+    PartitionPlan, Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
+pub use flotilla_security::derived_token::TokenScope;
 pub use hosts::Hosts;
 pub use query::{Query, Source, Stage};
 pub use read_options::{Consistency, ReadOptions, ReadPreference, Tokens};

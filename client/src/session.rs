@@ -61,7 +61,7 @@ mod tests {
             session.record_write("b", &tokens(partition, 1));
             assert!(session.tokens("b").iter().count() <= TOKENS_MAX);
         }
-        for collection in 0..2 * COLLECTIONS_MAX {
+        for collection in 0..=COLLECTIONS_MAX {
             session.record_write(&collection.to_string(), &tokens(1, 1));
         }
         assert!(session.tokens_by_collection.lock().unwrap().len() <= COLLECTIONS_MAX);

@@ -98,7 +98,7 @@ capabilities: {drop: [ALL]}
 {{- $tls := $security.tls | default dict }}
 {{- if has .component (list "shard" "replica") }}
 {{- dig "peer_tls" "cert_file" "" $security }}
-{{- else if and $tls.cert_file (or $security.api_keys_file $security.jwt $tls.client_ca_file) }}
+{{- else if and $tls.cert_file (or $security.api_keys_file $security.jwt $security.oidc $tls.client_ca_file) }}
 {{- $tls.cert_file }}
 {{- end }}
 {{- end -}}

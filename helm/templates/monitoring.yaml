@@ -2,7 +2,7 @@
 {{- with .Values.monitoring.serviceMonitor }}
 {{- if .enabled }}
 {{- $security := $.Values.config.security | default dict }}
-{{- $hasKeys := or $security.api_keys_file $security.jwt }}
+{{- $hasKeys := or $security.api_keys_file $security.jwt $security.oidc }}
 {{- $hasMembers := and (eq $.Values.tier "cluster") (or $security.cluster_key_file $security.peer_tls) }}
 {{- if and (or $hasKeys $hasMembers) (not $security.metrics_open) (not (and $hasKeys .tokenSecret.name)) }}
 {{- fail "monitoring.serviceMonitor: config.security protects the metrics. Set config.security.api_keys_file, and tokenSecret.name to a secret with an API key of the role monitor. Or set config.security.metrics_open to true" }}

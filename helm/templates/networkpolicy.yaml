@@ -100,6 +100,10 @@ spec:
 {{- define "flotilla.egress" -}}
 # DNS.
 - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+{{- if and ((.Values.config).security).oidc .Values.networkPolicy.oidcEgress }}
+# The issuers of tokens.
+{{ toYaml .Values.networkPolicy.oidcEgress }}
+{{- end }}
 {{- if eq .Values.tier "cluster" }}
 - to: {{- include "flotilla.members" . | nindent 4 }}
   ports: [{port: 15002, protocol: TCP}, {port: 15003, protocol: TCP}]

@@ -12,6 +12,7 @@
 mod admit;
 mod aggregate;
 pub mod backup_runner;
+pub mod closing;
 mod compute;
 pub mod cuts;
 pub mod divergence;
@@ -70,6 +71,7 @@ use flotilla_storage::store::{self, Store, StoreStatus};
 use flotilla_storage::{Fault, Quarantine, SegmentView};
 use parking_lot::Mutex;
 
+use self::closing::{ClosingState, OpenLimits};
 use self::lag::ReplicaLag;
 pub use self::ownership::Ownership;
 use self::ownership::OwnershipState;
@@ -138,6 +140,8 @@ pub struct ReplicaContext {
     pub quotas: Arc<StorageQuotas>,
     /// Lets the partitions of a large patch wait for each other.
     pub patch_memory: evaluate::PatchMemory,
+    /// When replicas close.
+    pub open_limits: OpenLimits,
 }
 
 /// The copy of a partition that this node stores.
@@ -172,6 +176,9 @@ pub struct Replica {
     was_used: AtomicBool,
     /// Number of requests since the replica was opened.
     requests: AtomicU64,
+    closing: Arc<ClosingState>,
+    /// Empty from the opening of a closed replica until the end of its first search for a leader.
+    leader_search: tokio::sync::OnceCell<()>,
 }
 
 impl Replica {
@@ -190,10 +197,11 @@ impl Replica {
             reason: e.to_string(),
             is_full: false,
         })?;
+        flotilla_raft::closing::remove_note(&log);
         let options = shared.store;
         let path = folder.clone();
         let opened = task::spawn_cpu(move || {
-            snapshot_receiver::recover(&path).map_err(|e| Fault::io(&path, &e))?;
+            snapshot_receiver::finish_installation(&path).map_err(|e| Fault::io(&path, &e))?;
             let quarantine = Quarantine::of(&path)?;
             let (store, restored) = Store::open(&path, spec, options)?;
             Ok::<_, Fault>((store, restored, quarantine))
@@ -249,6 +257,8 @@ impl Replica {
             maintenance,
             was_used: AtomicBool::new(true),
             requests: AtomicU64::new(0),
+            closing: Arc::default(),
+            leader_search: ().into(),
         })
     }
 

@@ -182,6 +182,7 @@ impl Node {
             resources,
             quotas: Arc::default(),
             patch_memory: Default::default(),
+            open_limits: options.open_limits,
         };
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
@@ -203,7 +204,6 @@ impl Node {
                 .map_err(|e| join::join_fault(format!("the meta group did not start: {e}")))?;
             registry.mark_map_current();
             registry.reconcile(&meta.map(), true).await;
-            tasks.push(registry.start_on_use_task(meta.watch(), options.idle_interval).await);
         } else {
             if is_restart {
                 peers.update_addresses(&meta.map());
@@ -218,6 +218,7 @@ impl Node {
             let announce = join::announce(handles.clone(), member, membership, seeds, join_rejection.clone());
             tasks.push(task::spawn(announce));
         }
+        tasks.push(registry.start_upkeep().await);
         let pressure = PressureController::new(registry.clone(), threads);
         tasks.push(task::spawn(pressure.run()));
         let disk = DiskController::new(registry.clone(), folder.path(), reserve_file);
@@ -236,6 +237,9 @@ impl Node {
         let help = "Duration of successful reads and writes on the node, by partition";
         let timings =
             LatencyHistograms::new("flotilla_partition_duration_seconds", help, &["partition", "class"]).ok();
+        tasks.extend(
+            timings.clone().map(|timings| task::spawn(metrics::prune_timings(registry.clone(), timings))),
+        );
         Ok(Node {
             reporter: Arc::new(NodeReporter::new(registry.clone(), folder.path())),
             folder,
@@ -375,9 +379,9 @@ impl Node {
         self.registry.serving().iter().filter(|replica| replica.group().is_hibernating()).count() as u64
     }
 
-    /// Number of partitions without records that are not open.
-    pub fn unused_replicas(&self) -> usize {
-        self.registry.unused().len()
+    /// The replicas on this node that are not open.
+    pub fn closed_replicas(&self) -> Vec<PartitionId> {
+        self.registry.closed_ids()
     }
 
     /// The durable state of each open group's log on this node (for the invariant `synced-stays`).
@@ -424,7 +428,7 @@ impl Node {
         let logs = self.lanes.groups().into_iter().map(PartitionId);
         let logs = logs.filter(|id| *id != META_GROUP && !assigned.contains(id));
         missing
-            .filter(|id| !self.registry.is_unused(**id))
+            .filter(|id| self.registry.closed(**id).is_none())
             .map(|id| format!("partition {id} is not serving"))
             .chain(extra.map(|replica| format!("partition {} is not assigned to this node", replica.id())))
             .chain(moving.map(|replica| format!("slots of partition {} are moving", replica.id())))

@@ -35,7 +35,7 @@ pub(crate) mod expiry;
 mod file_check;
 mod reclaim;
 pub mod slot_moves;
-mod write_pause;
+pub(crate) mod write_pause;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -175,6 +175,8 @@ struct WorkerState {
     /// Result of the last attempt to merge segments at rest.
     rest: Mutex<RestOutcome>,
     reclaim: ReclaimState,
+    /// Each job holds a clone while it runs.
+    running: Arc<()>,
     is_stopping: AtomicBool,
 }
 
@@ -221,6 +223,7 @@ impl Worker {
             last_search: Mutex::new(None),
             rest: Mutex::new(RestOutcome::NotNeeded),
             reclaim: ReclaimState::new(reclaiming),
+            running: Arc::default(),
             is_stopping: AtomicBool::new(false),
         });
         let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];
@@ -569,6 +572,7 @@ impl WorkerState {
         }
         self.update_conditions();
         let state = self.clone();
+        let _running = self.running.clone();
         let started = clock::now();
         let result = task::spawn_cpu(move || {
             let _permits = permits;

@@ -87,6 +87,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Meta/Status", Read),
     ("flotilla.shard.v1.Meta/Update", Admin),
     ("flotilla.shard.v1.Meta/UpdateAliases", Admin),
+    ("flotilla.shard.v1.Meta/UpdateKey", Admin),
     ("flotilla.shard.v1.Meta/Watch", Read),
     ("flotilla.shard.v1.Shard/Aggregate", Read),
     ("flotilla.shard.v1.Shard/Count", Read),
@@ -114,14 +115,17 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Cluster/Apply", Admin),
     ("flotilla.v1.Cluster/CancelRequest", Admin),
     ("flotilla.v1.Cluster/Control", Admin),
+    ("flotilla.v1.Cluster/CreateKey", Admin),
     ("flotilla.v1.Cluster/Describe", Read),
     ("flotilla.v1.Cluster/Identify", Monitor),
+    ("flotilla.v1.Cluster/ListKeys", Admin),
     ("flotilla.v1.Cluster/ListRequests", Read),
     ("flotilla.v1.Cluster/Moves", Read),
     ("flotilla.v1.Cluster/Nodes", Read),
     ("flotilla.v1.Cluster/Operate", Admin),
     ("flotilla.v1.Cluster/Partitions", Read),
     ("flotilla.v1.Cluster/Plan", Admin),
+    ("flotilla.v1.Cluster/RevokeKey", Admin),
     ("flotilla.v1.Cluster/Scale", Admin),
     ("flotilla.v1.Cluster/Status", Read),
     ("flotilla.v1.Cluster/Summary", Read),
@@ -156,6 +160,29 @@ pub const RULES: &[(&str, Right)] = &[
     ("grpc.health.v1.Health/Watch", Open),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Open),
+];
+
+/// The only methods for a caller with a row filter or hidden fields. Each one needs cases in
+/// `tests/clients/test_row_filters.py`.
+const RESTRICTED_METHODS: &[&str] = &[
+    "flotilla.v1.Cluster/Identify",
+    "flotilla.v1.Collections/Analyze",
+    "flotilla.v1.Collections/Get",
+    "flotilla.v1.Collections/List",
+    "flotilla.v1.Collections/ListModels",
+    "flotilla.v1.Records/Aggregate",
+    "flotilla.v1.Records/Count",
+    "flotilla.v1.Records/Delete",
+    "flotilla.v1.Records/Get",
+    "flotilla.v1.Records/Patch",
+    "flotilla.v1.Records/Pipeline",
+    "flotilla.v1.Records/Scan",
+    "flotilla.v1.Records/ScanStream",
+    "flotilla.v1.Records/Upsert",
+    "flotilla.v1.Records/UpsertStream",
+    "flotilla.v1.Search/Query",
+    "flotilla.v1.Search/Search",
+    "flotilla.v1.Search/SearchBatch",
 ];
 
 /// The rights of a role or a port.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::placement::PlacementMap;
+use flotilla_model::placement::SharedCollection;
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::CollectionSpec;
 
@@ -21,9 +21,7 @@ pub struct CheckedRecords(Arc<CheckedBatch>);
 
 #[derive(Debug)]
 struct CheckedBatch {
-    map: Arc<PlacementMap>,
-    /// Index of the collection in the map.
-    collection_index: usize,
+    collection: SharedCollection,
     /// The encoded and the decoded records, in the order of the request. A decoded record is `None` after it
     /// was taken, and if it exceeded the [`PayloadAllowance`].
     records: Mutex<Vec<(Bytes, Option<Record>)>>,
@@ -96,18 +94,17 @@ pub fn record_work(record: &[u8]) -> usize {
 }
 
 impl CheckedRecords {
-    /// Decodes all records of a request and checks them against the collection at index `collection_index` of
-    /// the map. Calls `visit` with each record.
+    /// Decodes all records of a request and checks them against the collection. Calls `visit` with each
+    /// record.
     ///
     /// # Errors
     /// The error of [`decode_checked`] for the first invalid record.
     pub fn new(
-        map: Arc<PlacementMap>,
-        collection_index: usize,
+        collection: SharedCollection,
         records: &[Bytes],
         mut visit: impl FnMut(&Record),
     ) -> Result<CheckedRecords, Violation> {
-        let spec = &map.collections[collection_index].spec;
+        let spec = &collection.spec;
         let mut allowance = PayloadAllowance::new(records);
         let mut decoded = Vec::with_capacity(records.len());
         for (n, bytes) in records.iter().enumerate() {
@@ -115,12 +112,12 @@ impl CheckedRecords {
             visit(&record);
             decoded.push((bytes.clone(), allowance.take(&record.payload).then_some(record)));
         }
-        Ok(CheckedRecords(Arc::new(CheckedBatch { map, collection_index, records: Mutex::new(decoded) })))
+        Ok(CheckedRecords(Arc::new(CheckedBatch { collection, records: Mutex::new(decoded) })))
     }
 
     /// Returns the description of the collection that the records were checked against.
     pub fn spec(&self) -> &CollectionSpec {
-        &self.0.map.collections[self.0.collection_index].spec
+        &self.0.collection.spec
     }
 
     /// Takes the decoded records for `encoded`, a subsequence of the request's records. Returns `None` if one
@@ -144,18 +141,18 @@ mod tests {
     use super::*;
     use crate::convert::record_to_encoded;
 
-    fn map() -> Arc<PlacementMap> {
+    fn collection() -> SharedCollection {
         let collection = CollectionPlacement {
             spec: CollectionSpec { name: "c".to_owned(), ..Default::default() },
             id: CollectionId::from_u128(5),
             epoch: Epoch(1),
             partitions: Vec::new(),
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
-        Arc::new(PlacementMap { collections: vec![collection.into()], ..Default::default() })
+        collection.into()
     }
 
     #[test]
@@ -163,7 +160,8 @@ mod tests {
         let records: Vec<Record> = (0..5_u64).map(|n| Record::new(n).field("n", n as i64)).collect();
         let encoded: Vec<Bytes> = records.iter().map(|record| record_to_encoded(record).into()).collect();
         let checked =
-            CheckedRecords::new(map(), 0, &encoded, |record| assert_eq!(record.expires_at_ms, None)).unwrap();
+            CheckedRecords::new(collection(), &encoded, |record| assert_eq!(record.expires_at_ms, None))
+                .unwrap();
         assert_eq!(checked.spec().name, "c");
         let part = [encoded[1].clone(), encoded[4].clone()];
         assert_eq!(checked.take(&part), Some(vec![records[1].clone(), records[4].clone()]));
@@ -180,7 +178,7 @@ mod tests {
     #[test]
     fn first_invalid_record_is_reported() {
         let records = [Record::new(1), Record::new("")].map(|record| record_to_encoded(&record).into());
-        let error = CheckedRecords::new(map(), 0, &records, |_| ()).unwrap_err();
+        let error = CheckedRecords::new(collection(), &records, |_| ()).unwrap_err();
         assert_eq!(error.field, "records[1].key");
     }
 }

@@ -15,6 +15,7 @@ mod fields;
 mod filter;
 mod fulltext;
 mod group_selection;
+mod map_transfer;
 mod order;
 mod patch;
 mod placement;
@@ -44,14 +45,13 @@ pub use filter::{
     check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire, restricted_filter_to_wire,
 };
 pub use fulltext::text_query_from_wire;
+pub use map_transfer::{MapParts, MapReceiver, map_from_wire};
 pub use order::{scan_order_from_wire, scan_to_wire};
 pub use patch::{
     borrowed_patch_to_wire, change_from_wire, change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire,
     patch_options_from_wire, patch_to_wire,
 };
-pub use placement::{
-    map_from_wire, map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire,
-};
+pub use placement::{map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire};
 pub use query::{QueryDraft, StageDraft, check_model_query, check_search_effort, in_statistics_filter};
 pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,

@@ -319,7 +319,7 @@ mod tests {
             spec,
             epoch: flotilla_model::ids::Epoch(3),
             partitions: (1..=4).map(one).collect(),
-            slots: vec![0, 1, 2, 3],
+            slots: vec![0, 1, 2, 3].into(),
             slot_move: Some(flotilla_model::placement::SlotMove {
                 id: 9,
                 from: flotilla_model::ids::PartitionId(1),
@@ -337,9 +337,10 @@ mod tests {
         );
         let map = flotilla_model::placement::PlacementMap {
             aliases: Default::default(),
+            entries: Default::default(),
             epoch: flotilla_model::ids::Epoch(4),
             nodes: vec![node.clone()],
-            collections: vec![ranges.into()],
+            collections: [ranges].into(),
             meta: vec![flotilla_model::ids::NodeId(1)],
         };
         seed("map", 4, &|| map_to_wire(&map).encode_to_vec());

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod collections;
 pub(crate) mod compaction;
 pub(crate) mod identity;
+pub(crate) mod keys;
 mod model_change;
 pub(crate) mod partitions;
 pub(crate) mod requests;

@@ -4,11 +4,13 @@
 pub mod admission;
 pub(crate) mod datetime_warning;
 pub(crate) mod embedding;
+mod first_write;
 pub(crate) mod model_budget;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
 pub(crate) mod record_request;
 pub(crate) mod request_ids;
+pub(crate) mod restriction;
 pub(crate) mod router;
 pub(crate) mod scope;
 pub(crate) mod server_files;

@@ -263,6 +263,12 @@ cases:
       - connect: {api_key: reader}
       - {call: collections/list, returns: []}
       - {<<: *insert, fails: {kind: denied}}
+    keys of the cluster:
+      - {call: cluster/create_key, with: {spec: {name: app, grants: [read]}}, returns: {id: $key_id}}
+      - {call: cluster/revoke_key, with: {id: $key_id}}
+      - connect: {api_key: tenant}
+      - {call: cluster/list_keys, returns: {keys: []}}
+      - {call: cluster/revoke_key, with: {id: $key_id}, fails: {kind: not_found}}
     tenant limits:
       - connect: {api_key: tenant}
       - *create

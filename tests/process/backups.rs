@@ -4,6 +4,7 @@
 mod compatibility;
 mod crashes;
 pub(crate) mod damaged_files;
+mod pages;
 mod resumed_markers;
 
 use std::path::{Path, PathBuf};

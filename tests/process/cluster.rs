@@ -9,6 +9,7 @@
 //! no call fails.
 
 mod backups;
+mod closed;
 mod crash;
 mod damage;
 mod factors;

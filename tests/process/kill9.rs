@@ -120,7 +120,7 @@ async fn adding_partitions_survives_kills() {
             writer.step(&client).await.unwrap_or_else(|error| panic!("while slots move: {error}"));
         }
     }
-    let map = client.describe(v1::DescribeRequest {}).await.unwrap().placement.unwrap();
+    let map = client.describe(v1::DescribeRequest::default()).await.unwrap().placement.unwrap();
     let placement = &map.collections[0];
     assert_eq!(placement.partitions.len(), partitions as usize);
     assert!((0..partitions).all(|ordinal| placement.slots.contains(&ordinal)), "a partition owns no slot");

@@ -222,7 +222,7 @@ async fn placement_map_can_be_watched() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let client = server.client().await.unwrap();
     let mut cluster = v1::cluster_client::ClusterClient::new(client.channel());
-    let mut maps = cluster.watch(v1::WatchRequest { after_epoch: 0 }).await.unwrap().into_inner();
+    let mut maps = cluster.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     let mut epoch = maps.message().await.unwrap().unwrap().epoch;
     call_everything(&client).await;
     while let Some(map) = maps.message().await.unwrap() {
@@ -232,7 +232,7 @@ async fn placement_map_can_be_watched() {
             break;
         }
     }
-    let placement = || async { client.describe(v1::DescribeRequest {}).await.unwrap().placement };
+    let placement = || async { client.describe(v1::DescribeRequest::default()).await.unwrap().placement };
     let map = eventually("the map contains the collection", Duration::from_secs(10), || async {
         placement().await.filter(|map| map.collections.len() == 1)
     });

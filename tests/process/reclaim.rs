@@ -73,7 +73,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-fn files_containing(folder: &Path, text: &str) -> Vec<PathBuf> {
+pub fn files_containing(folder: &Path, text: &str) -> Vec<PathBuf> {
     let contains = |path: &PathBuf| {
         std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
     };

@@ -8,12 +8,14 @@ mod backups;
 mod browsers;
 mod certificates;
 mod cluster;
+mod cluster_keys;
 mod connections;
 mod keys;
 mod metrics;
 mod reload;
 mod rest;
 mod summary;
+mod templates;
 mod tenants;
 
 use std::net::SocketAddr;

@@ -106,8 +106,12 @@ async fn status_explains_the_folder_and_counts_only_requests_for_records() {
 async fn list_has_pages_and_sizes_and_opens_no_partition() {
     let dir = crate::folder();
     let (server, client) = start(dir.path()).await;
-    let request =
-        v1::ListCollectionsRequest { name_contains: "DOC".into(), offset: 0, limit: 1, with_sizes: true };
+    let request = v1::ListCollectionsRequest {
+        name_contains: "DOC".into(),
+        limit: 1,
+        with_sizes: true,
+        ..Default::default()
+    };
     for (offset, name, records) in [(0, "docs", 1_000), (1, "old-Docs", 0)] {
         let page = client.list(v1::ListCollectionsRequest { offset, ..request.clone() }).await.unwrap();
         assert_eq!((page.total, page.collections.len(), page.sizes.len()), (2, 1, 1));

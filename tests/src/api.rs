@@ -176,7 +176,7 @@ impl Api {
     /// # Errors
     /// Returns the server's error status, or a connection error.
     pub async fn placement(&self) -> Result<v1::PlacementMap, Status> {
-        let response = self.describe(v1::DescribeRequest {}).await?;
+        let response = self.describe(v1::DescribeRequest::default()).await?;
         response.placement.ok_or_else(|| Status::internal("the response contains no placement map"))
     }
 

@@ -374,7 +374,7 @@ fn ignored_tests_are_slow_or_manual() {
 }
 
 /// Maximum number of external crates in the default build. Each crate increases the build time.
-const EXTERNAL_CRATES_MAX: usize = 361;
+const EXTERNAL_CRATES_MAX: usize = 367;
 
 /// Runs `cargo tree`. Each line of the result starts with the name and the version of a crate.
 fn dependencies(selection: &[&str]) -> String {
@@ -422,7 +422,8 @@ fn no_markers_of_unfinished_work() {
     ];
     let mut findings = Vec::new();
     for file in tree().texts() {
-        for (number, line) in file.text.lines().enumerate() {
+        // The checksum of an npm package can contain any letters.
+        for (number, line) in file.text.lines().enumerate().filter(|(_, line)| !line.contains("\"sha512-")) {
             let found = words.iter().filter(|word| line.contains(**word));
             findings.extend(found.map(|word| format!("{}:{}: {word}", file.path, number + 1)));
         }

@@ -525,6 +525,14 @@ def running_requests(g):
 
 
 @attack()
+def api_keys(g):
+    yield from native("Cluster/CreateKey", {"spec": {"name": "k", "grants": ["read:a,b*"] * g.size(100_000, 1)}}, allowed=("invalid",))
+    yield from native("Cluster/CreateKey", {"spec": {"name": "k", "grants": ["read"], "row_filter": " or ".join(["a = 1"] * 150)}})
+    yield from native("Cluster/ListKeys", {})
+    yield from native("Cluster/RevokeKey", {"id": "0"}, allowed=("not_found",))
+
+
+@attack()
 def open_pages(g):
     for path in ["/", "/livez", "/readyz", "/healthz", "/openapi.json", "/v1/openapi.json", "/dashboard/"]:
         yield rest(f"GET {path}")

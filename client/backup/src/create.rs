@@ -1,6 +1,6 @@
 //! Creates backups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_proto::v1;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -29,6 +29,7 @@ impl CreateOptions {
             with_server_files: true,
             allows_omissions: self.collections.is_empty(),
             omitted_before: Vec::new(),
+            page_after: Some(String::new()),
         }
     }
 }
@@ -72,8 +73,9 @@ pub(crate) async fn write_backup(
     lock.hold(async {
         let mut manifest =
             Manifest { is_partial: !options.collections.is_empty(), ..cut.describe(None).await? };
-        let missing = missing_uploads(cut, repository, &manifest, options).await?;
-        manifest.sent_bytes = upload(cut, repository, missing, Some(progress)).await?;
+        let stored = StoredObjects::list(repository, options).await?;
+        manifest.sent_bytes = upload(cut, repository, stored.missing(cut, &manifest), Some(progress)).await?;
+        add_further_pages(cut, &stored, &mut manifest, progress).await?;
         manifest.carry_over_from_backups(repository).await?;
         manifest.duration_ms = cut.taken_at.elapsed().as_millis() as u64;
         let summary = manifest.summary();
@@ -84,18 +86,60 @@ pub(crate) async fn write_backup(
     .await
 }
 
-/// Returns the objects of a backup that the repository needs.
-pub(crate) async fn missing_uploads(
-    cut: &HeldCut,
-    repository: &Repository,
-    manifest: &Manifest,
-    options: &CreateOptions,
-) -> anyhow::Result<Vec<(v1::DescribeCutRequest, Chunk)>> {
-    let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
-    let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
-    let mut missing = uploads(cut, repository, manifest, None);
-    missing.retain(|(_, chunk)| sizes.get(&chunk.name) != Some(&repository.envelope.stored_len(chunk.bytes)));
-    Ok(missing)
+/// Adds the collections that did not fit into the `first` cut. Each page has a cut of its own.
+async fn add_further_pages(
+    first: &HeldCut,
+    stored: &StoredObjects<'_>,
+    manifest: &mut Manifest,
+    progress: &TransferProgress,
+) -> anyhow::Result<()> {
+    if manifest.cut.next_page_after.is_empty() {
+        return Ok(());
+    }
+    first.release().await;
+    while !manifest.cut.next_page_after.is_empty() {
+        let page_after = Some(manifest.cut.next_page_after.clone());
+        let request = v1::CutRequest { page_after, allows_omissions: true, ..Default::default() };
+        let cut = HeldCut::take(&first.server, request).await?;
+        let page = cut.describe(None).await?;
+        manifest.sent_bytes +=
+            upload(&cut, stored.repository, stored.missing(&cut, &page), Some(progress)).await?;
+        cut.release().await;
+        manifest.cut.collections.extend(page.cut.collections);
+        manifest.cut.omitted.extend(page.cut.omitted);
+        manifest.cut.next_page_after = page.cut.next_page_after;
+    }
+    // An alias can move between two cuts. The later one counts.
+    let mut aliases = BTreeSet::new();
+    for schema in manifest.cut.collections.iter_mut().rev().flat_map(|collection| &mut collection.schema) {
+        schema.aliases.retain(|alias| aliases.insert(alias.clone()));
+    }
+    Ok(())
+}
+
+/// The objects that a backup need not send.
+pub(crate) struct StoredObjects<'a> {
+    repository: &'a Repository,
+    sizes: BTreeMap<String, u64>,
+}
+
+impl<'a> StoredObjects<'a> {
+    pub async fn list(
+        repository: &'a Repository,
+        options: &CreateOptions,
+    ) -> anyhow::Result<StoredObjects<'a>> {
+        let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
+        let sizes = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
+        Ok(StoredObjects { repository, sizes })
+    }
+
+    /// Returns the objects of a manifest that the repository needs.
+    pub fn missing(&self, cut: &HeldCut, manifest: &Manifest) -> Vec<(v1::DescribeCutRequest, Chunk)> {
+        let envelope = &self.repository.envelope;
+        let mut missing = uploads(cut, self.repository, manifest, None);
+        missing.retain(|(_, chunk)| self.sizes.get(&chunk.name) != Some(&envelope.stored_len(chunk.bytes)));
+        missing
+    }
 }
 
 /// Returns each object of a manifest, with the request for its partition.

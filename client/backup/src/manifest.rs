@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use flotilla_model::key_set::KeySet;
 use flotilla_proto::convert::schema_from_wire;
-use flotilla_proto::server_files::API_KEYS_FILE;
+use flotilla_proto::server_files::key_files;
 use flotilla_proto::v1;
 use flotilla_storage::backup::ContentDigest;
 use futures::{Stream, StreamExt as _};
@@ -141,7 +141,7 @@ impl Manifest {
             collections: self.cut.collections.iter().map(name_of).map(str::to_owned).collect(),
             is_partial: self.is_partial,
             omitted: Omissions::of(&self.cut),
-            has_api_keys: self.cut.server_files.contains_key(API_KEYS_FILE),
+            has_api_keys: !key_files(&self.cut.server_files).is_empty(),
             records: contents.clone().map(|content| content.records).sum(),
             bytes: contents.flat_map(|content| &content.blobs).map(|blob| blob.bytes).sum(),
             sent_bytes: self.sent_bytes,

@@ -37,7 +37,11 @@ pub struct MarkerChain {
 
 /// Returns the request for a cut after one with these omissions.
 pub(crate) fn whole_server(before: &Omissions) -> v1::CutRequest {
-    v1::CutRequest { omitted_before: before.ids(), ..CreateOptions::default().cut_request() }
+    v1::CutRequest {
+        omitted_before: before.ids(),
+        page_after: None,
+        ..CreateOptions::default().cut_request()
+    }
 }
 
 impl MarkerChain {

@@ -198,13 +198,13 @@ fn plan(
     spec.partitions = partitions.unwrap_or(spec.partitions);
     spec.check()?;
     if partitions.is_some() {
-        slots = initial_slots(&spec);
+        slots = initial_slots(&spec).to_vec();
     }
     let identity = format!("{} {} {} {}", cut.id, source.id, spec.name, spec.partitions);
     // The restored records have the keys of the source, so the collection needs its rule.
     let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
     let id = key_rule.collection_id(uuid::Uuid::from_u128(xxh3_128(identity.as_bytes())));
-    let existing = map.resolve(&spec.name).map(|index| map.collections[index].id);
+    let existing = map.resolve(&spec.name).map(|collection| collection.id);
     ensure!(existing.is_none_or(|other| other == id), NameInUse(spec.name));
     let available: Vec<u64> = shard_nodes.into_iter().filter(|node| responding.contains(node)).collect();
     ensure!(!available.is_empty(), "no shard node responds");
@@ -348,9 +348,9 @@ impl RestoreRun<'_> {
 }
 
 /// Returns the parts of a schema that determine the partition of a key.
-fn layout(schema: &v1::CollectionSchema) -> (Vec<u32>, u32, Vec<v1::Key>) {
+fn layout(schema: &v1::CollectionSchema) -> (Option<Vec<u16>>, u32, Vec<v1::Key>) {
     let spec = schema.spec.clone().unwrap_or_default();
-    (schema.slots.clone(), spec.partitions, spec.split_points)
+    (schema_from_wire(schema).ok().map(|(_, slots)| slots), spec.partitions, spec.split_points)
 }
 
 fn failure_context(target: &RestoreTarget) -> String {
@@ -358,7 +358,10 @@ fn failure_context(target: &RestoreTarget) -> String {
 }
 
 fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v1::CutCollection> {
-    manifest.cut.collections.iter().find(|collection| is_same_collection(collection, &target.source))
+    // The collections are sorted by name, unless a restore has renamed one.
+    let all = &manifest.cut.collections;
+    let (before, rest) = all.split_at(all.partition_point(|other| name_of(other) < name_of(&target.source)));
+    rest.iter().chain(before).find(|collection| is_same_collection(collection, &target.source))
 }
 
 /// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for.

@@ -23,7 +23,7 @@ use futures::future::{BoxFuture, Fuse, FusedFuture as _};
 
 use self::lag::MarkerLag;
 pub use self::metrics::ScheduleMetrics;
-use crate::connection::HeldCut;
+use crate::connection::{HeldCut, is_transient};
 use crate::manifest::id_prefix;
 use crate::marker_chain::whole_server;
 use crate::repository::BadObject;
@@ -323,8 +323,9 @@ impl Leader<'_> {
                     let backup = self.write_backup(&chain, has_backup);
                     return Ok((chain, backup));
                 }
-                // The markers must continue the earlier states that the backup contains.
-                Err(error) if error.is::<Omissions>() => {
+                // The markers must continue the earlier states that the backup contains. A server with too
+                // many collections for markers also needs its backups.
+                Err(error) if error.is::<Omissions>() || !is_transient(&error) => {
                     self.repository.backup(&self.create_backup().await?.id).await?
                 }
                 Err(error) => return Err(error),
@@ -392,8 +393,10 @@ pub(crate) async fn check_same_cluster(
     timeline: &Timeline,
 ) -> anyhow::Result<()> {
     if let Some(newest) = newest_complete(timeline).or(timeline.backups.last()) {
+        let mut request = whole_server(&newest.omitted);
+        request.page_after = Some(String::new());
         anyhow::ensure!(
-            HeldCut::take(server, whole_server(&newest.omitted)).await?.cut.cluster == newest.cluster,
+            HeldCut::take(server, request).await?.cut.cluster == newest.cluster,
             "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
              with this cluster; or set another backup.to",
             repository.url()

@@ -56,6 +56,9 @@ enum CollectionsCommand {
         after_help = "Examples:\n  flotilla collections list\n  flotilla collections list --to http://db:15002"
     )]
     List {
+        /// List only the names that start with this text
+        #[arg(long, value_name = "TEXT")]
+        prefix: Option<String>,
         #[command(flatten)]
         target: Target,
         /// Output format
@@ -237,7 +240,9 @@ impl CollectionsArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
         match self.action {
-            CollectionsCommand::List { target, output } => list(&target.client().await?, output).await,
+            CollectionsCommand::List { prefix, target, output } => {
+                list(&target.client().await?, prefix.unwrap_or_default(), output).await
+            }
             CollectionsCommand::Create(args) => args.create().await,
             CollectionsCommand::Update(args) => args.update().await,
             CollectionsCommand::Compact(args) => args.compact().await,

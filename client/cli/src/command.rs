@@ -50,7 +50,7 @@ pub enum Command {
     Verify(verify::VerifyArgs),
     /// Estimates the memory, CPUs, disk space and nodes for a given number of vectors and records
     Plan(plan::PlanArgs),
-    /// Shows the usage and limits of tenants
+    /// Shows the usage and limits of tenants, and deletes them
     Tenants(tenants::TenantsArgs),
     /// Creates, lists and revokes API keys
     Keys(keys::KeysArgs),
@@ -82,7 +82,7 @@ impl Command {
             Command::Verify(args) => target::run(0, args.run()),
             Command::Plan(args) => args.run(),
             Command::Tenants(args) => target::run(0, args.run()),
-            Command::Keys(args) => args.run(),
+            Command::Keys(args) => target::run(1, args.run()),
         }
     }
 }

@@ -397,7 +397,13 @@ impl ImportArgs {
         let name = &self.collection;
         // Number of rows that an earlier run wrote to the new collection.
         let rows = resume.filter(|resume| resume.has_existed).map(|resume| resume.rows);
-        match client.get_collection(name).await {
+        // A new collection would lack the rows that a resumed import skips.
+        let found = if self.create || self.run.dry_run || resume.is_some_and(|resume| resume.rows > 0) {
+            client.get_collection(name).await
+        } else {
+            client.get_or_create_collection(name).await
+        };
+        match found {
             Ok((collection, _)) if !self.create || rows.is_some() => Ok(Some(collection.spec)),
             Ok(_) => bail!("collection `{name}` {ALREADY_EXISTS}"),
             Err(error) if error.kind() != &ErrorKind::NotFound => Err(error.into()),

@@ -1,12 +1,23 @@
-//! `flotilla tenants`: shows the usage and limits of tenants.
+//! `flotilla tenants`: shows the usage and limits of tenants, and deletes them.
 
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
 use clap::{Args, Subcommand};
+use flotilla_client::{ErrorKind, Options};
+use flotilla_model::tenant::check_tenant;
 use flotilla_proto::v1::TenantUsage;
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
 use crate::table::ItemTable;
 use crate::target::Target;
+
+/// The pause between two calls is a tenth of the elapsed time, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Timeout of one call. In the last one, the nodes rewrite their logs.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `flotilla tenants`.
 #[derive(Args, Debug)]
@@ -33,14 +44,71 @@ enum TenantsCommand {
         #[arg(long, value_enum, default_value = "table")]
         output: OutputFormat,
     },
+    /// Deletes all collections and stored keys of a tenant, and waits until no node has its records
+    #[command(after_help = "Examples:
+  flotilla tenants delete acme --yes")]
+    Delete(DeleteTenantArgs),
+}
+
+#[derive(Args, Debug)]
+struct DeleteTenantArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Name of the tenant
+    #[arg(value_name = "TENANT")]
+    tenant: String,
+    /// Confirm the deletion, which cannot be undone
+    #[arg(long)]
+    yes: bool,
+    /// Maximum time to wait for the nodes
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    timeout_s: u64,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    output: OutputFormat,
+}
+
+impl DeleteTenantArgs {
+    async fn run(self) -> anyhow::Result<()> {
+        let DeleteTenantArgs { target, tenant, yes, timeout_s, output } = self;
+        check_tenant("TENANT", &tenant)?;
+        ensure!(yes, "this would delete all collections of tenant `{tenant}`; use --yes to confirm");
+        let client = target.client().await?;
+        let client = client.with_options(Options { timeout: CALL_TIMEOUT, ..Options::default() });
+        let started = Instant::now();
+        let mut reported = String::new();
+        loop {
+            let pending = match client.delete_tenant(&tenant).await {
+                Ok(pending) if pending.is_empty() => break,
+                Ok(pending) => pending.join("; "),
+                Err(error) if *error.kind() == ErrorKind::Retry => error.to_string(),
+                Err(error) => return Err(error.into()),
+            };
+            ensure!(
+                started.elapsed().as_secs() < timeout_s,
+                "the deletion is not complete after {timeout_s} s (--timeout-s); repeat the command: {pending}"
+            );
+            if pending != reported {
+                eprintln!("waiting: {pending}");
+                reported = pending;
+            }
+            tokio::time::sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+        let text = format!("no node has records of tenant `{tenant}` any more");
+        output::print(output, &text, &json!({"tenant": tenant, "complete": true}))
+    }
 }
 
 impl TenantsArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
-        let TenantsCommand::Usage { target, tenant, output } = self.action;
-        let tenants = target.client().await?.usage(tenant.as_deref()).await?;
-        output::print_lines(output, &table(&tenants), &document(&tenants))
+        match self.action {
+            TenantsCommand::Usage { target, tenant, output } => {
+                let tenants = target.client().await?.usage(tenant.as_deref()).await?;
+                output::print_lines(output, &table(&tenants), &document(&tenants))
+            }
+            TenantsCommand::Delete(args) => args.run().await,
+        }
     }
 }
 
@@ -48,7 +116,7 @@ fn table(tenants: &[TenantUsage]) -> String {
     let rows: Vec<_> = tenants.iter().map(|usage| (usage, usage.limits.unwrap_or_default())).collect();
     ItemTable::new(&rows)
         .left("tenant", 63, |(usage, _)| &usage.tenant)
-        .left("class", 12, |(usage, _)| &usage.class)
+        .left("class", 32, |(usage, _)| &usage.class)
         .right("collections", 16, |(usage, limits)| {
             format!("{}/{}", usage.collections, limits.max_collections)
         })

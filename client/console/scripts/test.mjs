@@ -40,7 +40,7 @@ await build({
   platform: "node",
   format: "esm",
   sourcemap: "inline",
-  external: ["axe-core", "papaparse", "playwright-core"],
+  external: ["axe-core", "oidc-provider", "papaparse", "playwright-core"],
   nodePaths: [join(root, "node_modules")],
   loader: { ".css": "empty" },
 });

@@ -3,10 +3,11 @@ import "./ui";
 
 import { render } from "preact";
 
+import { resumeLogin } from "./app/login";
 import { watchSession } from "./app/session";
 import { Shell } from "./shell/shell";
 
-watchSession();
+void resumeLogin().then(watchSession);
 const root = document.getElementById("console")!;
 root.replaceChildren();
 render(<Shell />, root);

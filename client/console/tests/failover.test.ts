@@ -55,6 +55,7 @@ tourTest("each page works while a leader's node is killed", async ({ page, open,
   await visit(page, "#/operations", `No response from node ${node.id}`);
   await page.getByRole("row", { name: `Node ${node.id} Down` }).waitFor();
   await checkPage(page, "tour-operations");
+  await visit(page, "#/keys", "API keys");
   await visit(page, `#/partitions/${partition.id}?node=${node.id}`, "This replica is unavailable.");
   await checkPage(page, "tour-partition");
   await visit(page, "#/ring?collection=articles", "Down");

@@ -26,6 +26,8 @@ import { expandSpec } from "./short-forms.js";
 import type { Transport } from "./transport.js";
 import type { CreateOptions, Payload } from "./types.js";
 
+const LIST_PAGE_SIZE = 1_000;
+
 declare global {
   // For projects without the library `esnext.disposable`.
   interface SymbolConstructor {
@@ -128,9 +130,26 @@ export class Client {
     return collection;
   }
 
-  /** Returns all collections that the caller may read, ordered by name. */
-  async collections(options?: CallOptions): Promise<v1.Collection[]> {
-    return (await this.call("collections/list", {}, options)).collections;
+  /** Returns all collections with this prefix that the caller may read, ordered by name. */
+  async collections(options: CallOptions & { prefix?: string } = {}): Promise<v1.Collection[]> {
+    checkObject("options", options);
+    const { prefix, ...rest } = options;
+    return (await this.#listPages(prefix ? { prefix } : {}, rest)).flatMap((page) => page.collections);
+  }
+
+  async #listPages(filter: { prefix?: string }, options?: CallOptions) {
+    let page = await this.call("collections/list", { ...filter, limit: LIST_PAGE_SIZE }, options);
+    if (!page.next_after && page.total > LIST_PAGE_SIZE) {
+      // An older server has no cursor, and all its collections fit into one response.
+      page = await this.call("collections/list", filter, options);
+    }
+    const pages = [page];
+    while (page.next_after) {
+      const after: string = page.next_after;
+      page = await this.call("collections/list", { ...filter, after, page_size: LIST_PAGE_SIZE }, options);
+      pages.push(page);
+    }
+    return pages;
   }
 
   /** Returns the models that the server allows for embeddings and reranking, ordered by name. */
@@ -145,7 +164,8 @@ export class Client {
 
   /** Returns the name of the collection of each alias. */
   async aliases(options?: CallOptions): Promise<Record<string, string>> {
-    return (await this.call("collections/list", {}, options)).aliases;
+    const pages = await this.#listPages({}, options);
+    return Object.fromEntries(pages.flatMap((page) => Object.entries(page.aliases)));
   }
 
   /** Sets the collection of each of these aliases atomically. `null` removes an alias. */

@@ -30,4 +30,5 @@ export type {
   ReadPreference,
   TlsOptions,
 } from "./options.js";
+export { deriveToken, type TokenOptions } from "./token.js";
 export type * from "./types.js";

@@ -2,7 +2,7 @@
 
 import type { PartitionIndex } from "./generated/messages.js";
 
-const COLLECTIONS_MAX = 10_000;
+const COLLECTIONS_MAX = 1_000_000;
 const TOKENS_MAX = 1_024;
 
 /** Returns the newest token of each partition. */

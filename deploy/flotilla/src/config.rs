@@ -9,6 +9,7 @@ mod file;
 pub mod fuzz;
 pub mod keys;
 pub mod member;
+mod named_entries;
 mod problem_list;
 pub mod reload;
 mod restored;

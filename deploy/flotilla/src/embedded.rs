@@ -117,6 +117,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
         quantization: config.quantization(),
         target_recall: (config.index.target_recall as f32).try_into().ok(),
     };
+    node.open_limits.replicas = config.memory.open_replicas;
     node.resources.memory_bytes = config.memory.max_heap_mb << 20;
     node.resources.reserve_bytes = config.storage.reserve_bytes;
     node.query_cache = query_cache::Options {
@@ -266,6 +267,9 @@ impl Embedded {
         let node_channel = private_router.node_channel();
         let router_options = flotilla_router::Options { memory_bytes, ..options.router };
         let router = Router::start(router_options, Some(node_channel), page)?;
+        if let Some(security) = &options.security {
+            security.accept_keys_of(&router);
+        }
         let weak_router = Arc::downgrade(&router);
         let (stopping, _) = watch::channel(false);
         let stop_signal = wait_for_stop(stopping.subscribe());

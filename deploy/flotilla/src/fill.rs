@@ -1,7 +1,7 @@
 //! Connects the background fill of derived vectors to the node of this process. The fill uses a router of its
 //! own, which has no port.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use flotilla_model::ids::{CollectionId, PartitionId};
 use flotilla_node::partition::Replica;
@@ -22,7 +22,7 @@ pub fn start(host: PrivateRouter) -> JoinHandle<()> {
 impl FillHost for PrivateRouter {
     fn led_replicas(&self) -> Vec<Arc<dyn FillReplica>> {
         let replicas = self.node.replicas_to_fill().into_iter();
-        replicas.map(|replica| Arc::new(LedReplica(replica)) as Arc<dyn FillReplica>).collect()
+        replicas.map(|replica| Arc::new(LedReplica::new(&replica)) as Arc<dyn FillReplica>).collect()
     }
 
     fn start_router(&self) -> Result<Arc<Router>, Status> {
@@ -30,20 +30,35 @@ impl FillHost for PrivateRouter {
     }
 }
 
-struct LedReplica(Arc<Replica>);
+struct LedReplica {
+    collection: CollectionId,
+    partition: PartitionId,
+    /// A strong reference would keep the replica open.
+    replica: Weak<Replica>,
+}
+
+impl LedReplica {
+    fn new(replica: &Arc<Replica>) -> LedReplica {
+        LedReplica {
+            collection: replica.collection(),
+            partition: replica.id(),
+            replica: Arc::downgrade(replica),
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl FillReplica for LedReplica {
     fn collection(&self) -> CollectionId {
-        self.0.collection()
+        self.collection
     }
 
     fn partition(&self) -> PartitionId {
-        self.0.id()
+        self.partition
     }
 
     fn serial(&self) -> u64 {
-        self.0.view_serial()
+        self.replica.upgrade().map_or(0, |replica| replica.view_serial())
     }
 
     async fn pending(
@@ -52,15 +67,18 @@ impl FillReplica for LedReplica {
         limit: usize,
         skipped: RecordVersions,
     ) -> Result<PendingTexts, Status> {
-        let found = self.0.pending_records(column, limit, skipped).await?;
+        let replica = self.replica.upgrade().ok_or_else(|| Status::unavailable("the replica has closed"))?;
+        let found = replica.pending_records(column, limit, skipped).await?;
         // Without a quorum, another node may already lead and embed the same texts. The fill retries later.
-        if !self.0.group().is_active_leader() {
+        if !replica.group().is_active_leader() {
             return Ok(PendingTexts { texts: Vec::new(), has_more: false, total: found.pending });
         }
         Ok(PendingTexts { texts: found.texts, has_more: found.has_more, total: found.pending })
     }
 
     fn set_error(&self, vector: &str, error: String) {
-        self.0.set_fill_error(vector, error);
+        if let Some(replica) = self.replica.upgrade() {
+            replica.set_fill_error(vector, error);
+        }
     }
 }

@@ -51,6 +51,7 @@ mod fill;
 mod folder_models;
 mod gpu;
 mod lifecycle;
+mod login;
 mod mcp;
 mod memory_monitor;
 mod models;

@@ -113,6 +113,7 @@ impl RouterArgs {
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
+        security.accept_keys_of(&router);
         let lame_duck = Duration::from_secs(self.lame_duck);
         let mut server_options = server::Options { lame_duck, ..server_options(&config, None) };
         security.guard(&mut server_options);

@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use flotilla_proto::access::Authenticator;
-use flotilla_router::server as front;
+use flotilla_router::{Router, server as front};
 use flotilla_security::audit::{AuditLog, AuditRecorder};
+use flotilla_security::cluster_keys::ClusterKeys;
 use flotilla_security::credentials::Keys;
 use flotilla_security::jwt::TokenValidator;
 use flotilla_security::reload::{Reload, ReloadTask, ReloadTrigger, start_reloading};
@@ -25,7 +26,8 @@ use prometheus::Registry;
 
 use crate::config::ProblemList;
 pub use crate::config::security::MemberIdentity;
-use crate::config::security::{Jwt, Options, TlsFiles};
+use crate::config::security::{Jwt, Options, TlsFiles, parse_issuers};
+use crate::login::Login;
 
 /// Returns an error for a non-loopback address without credentials and TLS, unless `is_allowed`.
 pub fn check_bind_address(bind: IpAddr, is_protected: bool, is_allowed: bool) -> anyhow::Result<()> {
@@ -54,6 +56,8 @@ pub struct Security {
     /// Whether `/metrics` is served without credentials.
     pub metrics_open: bool,
     metrics: SecurityMetrics,
+    login: Option<Arc<Login>>,
+    cluster_keys: ClusterKeys,
     reload_task: ReloadTask,
 }
 
@@ -72,7 +76,13 @@ impl Security {
         let audit = problems.record(audit.context("security.audit_file")).flatten().map(Arc::new);
         let watched = Vec::from_iter(audit.clone().map(|audit| audit as Arc<dyn Reload>));
         let recorder = AuditRecorder::new(audit, metrics.clone());
-        let mut loader = CredentialLoader { recorder, metrics: metrics.clone(), watched };
+        let mut loader = CredentialLoader {
+            cluster_keys: ClusterKeys::default(),
+            login: None,
+            recorder,
+            metrics: metrics.clone(),
+            watched,
+        };
         let is_public = member.is_none_or(|member| member.role != CertificateRole::Node);
         let callers = if is_public { loader.callers(options) } else { loader.metrics_readers(options) };
         let callers = problems.record(callers).flatten();
@@ -85,7 +95,17 @@ impl Security {
         problems.into_result()?;
         let metrics_open = options.metrics_open;
         let reload_task = start_reloading(loader.watched, metrics.clone());
-        Ok(Security { callers, public_tls, trust, member_tls, metrics_open, metrics, reload_task })
+        Ok(Security {
+            cluster_keys: loader.cluster_keys,
+            login: loader.login,
+            callers,
+            public_tls,
+            trust,
+            member_tls,
+            metrics_open,
+            metrics,
+            reload_task,
+        })
     }
 
     /// Returns the trigger that reloads all keys and certificates, and opens the audit log again.
@@ -101,11 +121,21 @@ impl Security {
         registry.register(Box::new(self.metrics.clone()))
     }
 
+    /// Also accepts the API keys in the placement map of `router`.
+    pub fn accept_keys_of(&self, router: &Arc<Router>) {
+        let router = Arc::downgrade(router);
+        self.cluster_keys.follow(move || router.upgrade()?.placement().map());
+    }
+
     /// Protects the public API: copies authentication and TLS into the server options.
     pub fn guard(&self, options: &mut front::Options) {
         options.authenticator = self.callers.clone();
         options.tls = self.public_tls.clone();
         options.metrics_open = self.metrics_open;
+        if let Some(login) = &self.login {
+            login.issuers.iter().for_each(|issuer| issuer.request_download());
+            options.login = Some(login.clone());
+        }
     }
 }
 
@@ -129,6 +159,8 @@ pub fn scheme(tls: Option<&TlsServer>) -> &'static str {
 
 /// Opens the files with keys and certificates, and collects them for later reloads.
 struct CredentialLoader {
+    cluster_keys: ClusterKeys,
+    login: Option<Arc<Login>>,
     recorder: AuditRecorder,
     metrics: SecurityMetrics,
     watched: Vec<Arc<dyn Reload>>,
@@ -146,9 +178,7 @@ impl CredentialLoader {
         let mut problems = ProblemList::default();
         let keys = problems.record(keys.transpose().context("security.api_keys_file")).flatten();
         self.watched.extend(keys.clone().map(|keys| keys as Arc<dyn Reload>));
-        let jwt = options.jwt();
-        let tokens = jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose();
-        let tokens = problems.record(tokens.context("security.jwt")).flatten();
+        let tokens = problems.record(self.tokens(options)).flatten();
         problems.into_result()?;
         self.watched.extend(tokens.as_ref().map(TokenValidator::watched));
         let needs_certificate = options.tls.client_ca_file.is_some();
@@ -156,7 +186,24 @@ impl CredentialLoader {
             return Ok(None);
         }
         let recorder = self.recorder.clone();
-        Ok(Some(Arc::new(ClientAuthenticator { keys, tokens, needs_certificate, recorder })))
+        let cluster_keys = self.cluster_keys.clone();
+        Ok(Some(Arc::new(ClientAuthenticator { keys, cluster_keys, tokens, needs_certificate, recorder })))
+    }
+
+    /// Returns `None` if neither keys for tokens nor issuers are configured.
+    fn tokens(&mut self, options: &Options) -> anyhow::Result<Option<TokenValidator>> {
+        let jwt = options.jwt();
+        if !jwt.is_configured() && options.oidc.is_none() {
+            return Ok(None);
+        }
+        let validator = TokenValidator::open(&jwt).context("security.jwt")?;
+        let Some(text) = &options.oidc else { return Ok(Some(validator)) };
+        let issuers = parse_issuers(text).map_err(anyhow::Error::msg).context("security.oidc")?;
+        let has_tls = options.tls.cert_file.is_some();
+        let login = Login::open(issuers, has_tls, &self.metrics).context("security.oidc")?;
+        let validator = validator.with_issuers(login.issuers.clone());
+        self.login = Some(Arc::new(login));
+        Ok(Some(validator))
     }
 
     /// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API.

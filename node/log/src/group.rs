@@ -193,6 +193,21 @@ impl Group {
         positions.map(|position| HEADER_BYTES as u64 + u64::from(position.body_len)).sum()
     }
 
+    /// Returns the size of the newest marks on disk, in bytes.
+    pub fn mark_bytes(&self) -> u64 {
+        let marks = self.vote.iter().chain(&self.committed).chain(self.purged.iter().map(|(_, id)| id));
+        marks.map(|mark| (HEADER_BYTES + mark.len()) as u64).sum()
+    }
+
+    /// Frees unused capacity, and the cache unless an entry is pending. Returns the freed cache memory.
+    pub fn release_memory(&mut self) -> usize {
+        self.slots.shrink_to_fit();
+        if self.last().is_some_and(|last| !self.is_durable(last)) {
+            return 0;
+        }
+        std::mem::take(&mut self.cached).iter().map(|cached| cached_bytes(&cached.body)).sum()
+    }
+
     /// Returns the cache memory of all bodies of this group, in bytes.
     pub fn cached_bytes_total(&self) -> usize {
         self.cached.iter().map(|cached| cached_bytes(&cached.body)).sum()

@@ -98,7 +98,7 @@ pub struct LaneState {
     pub disk_full_reason: Option<String>,
     queue: Vec<QueuedChange>,
     /// Committed marks to write together with the next batch.
-    committed_marks: BTreeMap<GroupId, Bytes>,
+    pub committed_marks: BTreeMap<GroupId, Bytes>,
     queued_records: usize,
     pub queued_bytes: usize,
     /// Cached bodies, oldest first. `cached_bytes` is their total size.
@@ -326,9 +326,9 @@ impl LaneState {
         self.segments.values().map(|segment| segment.header.file_len).sum()
     }
 
-    /// Returns the size of the live entries of all groups, in bytes.
+    /// Returns the size of the live entries and marks of all groups, in bytes.
     pub fn live_bytes(&self) -> u64 {
-        self.groups.values().map(Group::disk_bytes).sum()
+        self.groups.values().map(|group| group.disk_bytes() + group.mark_bytes()).sum()
     }
 
     /// Queues a committed mark for the next batch.

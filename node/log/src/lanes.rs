@@ -335,6 +335,22 @@ impl GroupLog {
         Ok(())
     }
 
+    /// Like [`GroupLog::save_committed`], for a group that stops. Frees its cache. On return, the mark and
+    /// all earlier writes of the group are durable.
+    pub async fn save_last_committed(&self, committed: Bytes) -> Result<(), Error> {
+        check_size(&committed, MARK_BYTES_MAX)?;
+        submit(&self.lane, self.id, HEADER_BYTES + committed.len(), |shared| {
+            let group = shared.group(self.id, self.generation)?;
+            group.committed = Some(committed.clone());
+            let freed = group.release_memory();
+            shared.cached_bytes -= freed;
+            // The writer would put this earlier mark at the end of the batch.
+            shared.committed_marks.remove(&self.id);
+            Ok(Some(LogChange::Committed(committed)))
+        })
+        .await
+    }
+
     /// Returns the last committed mark.
     pub fn committed(&self) -> Result<Option<Bytes>, Error> {
         Ok(self.lane.lock().group(self.id, self.generation)?.committed.clone())

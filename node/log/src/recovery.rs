@@ -317,6 +317,7 @@ impl<'a> LaneReplay<'a> {
         let quarantined = &mut self.out.quarantine.by_group;
         for (id, group) in &mut self.out.groups {
             group.check_complete();
+            group.release_memory();
             if let Some(inconsistency) = &group.inconsistency {
                 let damage = self.damaged_entries.get(id).or(self.lane_damage.as_ref()).cloned();
                 quarantined.entry(*id).or_insert(damage.unwrap_or_else(|| Damage {

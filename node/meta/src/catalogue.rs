@@ -10,8 +10,10 @@
 //! nodes).
 
 mod aliases;
+pub mod bulk_change;
 mod collections;
 pub(super) mod encoding;
+mod keys;
 pub mod lost_nodes;
 pub mod moves;
 mod nodes;
@@ -31,12 +33,15 @@ use flotilla_model::placement::{
     AliasChange, CollectionPlacement, CommittedReplacement, Node, NodeKind, PlacementMap, ReplacementId,
 };
 use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::template::is_template;
 use flotilla_model::tenant::{ClassLimits, Isolation, Tenancy, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 use uuid::Uuid;
 
+use self::bulk_change::BulkChange;
+pub use self::collections::LARGE_MAP_COMMAND_SET;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
@@ -183,6 +188,37 @@ pub enum Change {
         /// The nodes that have reported their lock.
         locked: Vec<NodeId>,
     },
+    /// Like [`Change::Create`], with the schema of the name's template. Accepts an existing name.
+    CreateFromTemplate {
+        /// Unique id.
+        id: CollectionId,
+        /// Full name of the collection.
+        name: String,
+        /// Only these nodes receive replicas.
+        alive: Vec<NodeId>,
+        /// The tenant that owns it, if any.
+        owner: Option<Owner>,
+    },
+    /// Starts to delete all collections of this tenant, and revokes its stored keys.
+    DeleteTenant(String),
+    /// Applies the next step of the unfinished [`BulkChange`], if there is one.
+    ContinueBulkChange,
+    /// Adds an API key.
+    AddKey {
+        /// Public part of the key.
+        id: String,
+        /// Empty for a key without a tenant.
+        tenant: String,
+        /// The hash and the grants, which only routers interpret.
+        definition: String,
+    },
+    /// Revokes an API key, if it exists.
+    RevokeKey {
+        /// Public part of the key.
+        id: String,
+        /// The tenant that the key must have; empty: any.
+        tenant: String,
+    },
 }
 
 /// The tenant that owns a new collection.
@@ -288,6 +324,9 @@ pub struct Catalogue {
     /// The active command set; 0 before the first [`Change::RaiseCommandSet`].
     #[serde(skip)]
     pub command_set: u32,
+    /// The unfinished change of many collections.
+    #[serde(skip)]
+    pub bulk_change: Option<BulkChange>,
     #[default(1)]
     next_partition: u64,
     #[default(1)]
@@ -300,6 +339,14 @@ impl Change {
     /// Encodes the change for the log: a version byte, then postcard.
     pub fn encode(&self) -> Result<Bytes, postcard::Error> {
         encoding::encode(self, vec![VERSION]).map(Bytes::from)
+    }
+
+    /// Returns the name of the template, if the change also applies to its collections.
+    pub(crate) fn changed_template(&self) -> Option<&str> {
+        let (Change::Update { name, .. } | Change::SetReplicationFactor { name, .. }) = self else {
+            return None;
+        };
+        is_template(name).then_some(name.as_str())
     }
 
     /// Decodes a command of the log.
@@ -329,8 +376,16 @@ impl Catalogue {
     }
 
     fn apply_change(&mut self, change: Change) -> Result<Outcome, ChangeError> {
+        if let Some(name) = change.changed_template() {
+            return self.update_template(name, &change);
+        }
         match change {
             Change::AddNode(node) => self.add_node(node),
+            Change::CreateFromTemplate { id, name, alive, owner } => {
+                self.create_from_template(id, name, &alive, owner)
+            }
+            Change::DeleteTenant(tenant) => self.delete_tenant(tenant),
+            Change::ContinueBulkChange => self.continue_bulk_change(),
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
             Change::Restore(restored) => self.restore(restored),
             Change::RestoreOver(restored, replaced) => self.restore_over(restored, replaced),
@@ -354,6 +409,8 @@ impl Catalogue {
                 }
                 Ok(Outcome::Epoch(self.map.epoch))
             }
+            Change::AddKey { id, tenant, definition } => self.add_key(&id, &tenant, &definition),
+            Change::RevokeKey { id, tenant } => Ok(self.revoke_key(&id, &tenant)),
             Change::ReadEpoch => Ok(Outcome::Epoch(self.map.epoch)),
             Change::Grow { name, partitions, alive, splits } => self.grow(&name, partitions, &alive, splits),
             Change::Replace { collection, id, turn } => self.replace(collection, id, turn),
@@ -377,8 +434,8 @@ impl Catalogue {
         self.map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id).collect()
     }
 
-    fn position(&self, name: &str) -> Result<usize, ChangeError> {
-        self.map.position(name).ok_or_else(|| ChangeError::NoCollection(name.to_owned()))
+    fn collection(&self, name: &str) -> Result<&CollectionPlacement, ChangeError> {
+        self.map.collection(name).ok_or_else(|| ChangeError::NoCollection(name.to_owned()))
     }
 }
 

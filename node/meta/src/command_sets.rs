@@ -14,12 +14,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
+use flotilla_model::template::is_template;
+use flotilla_model::tenant::TenantClass;
 
 use crate::catalogue::encoding::Extended as _;
 use crate::catalogue::{Change, restore};
 
 /// The newest set of commands that this version can apply. Replicas report it to their leaders.
-pub const COMMAND_SET: u32 = 9;
+pub const COMMAND_SET: u32 = 10;
 /// The first command set that nodes lock.
 const LOCKED_COMMAND_SET_MIN: u32 = 9;
 /// The first command set with the current text rules, and with text settings.
@@ -28,10 +30,12 @@ const ANNOTATIONS_COMMAND_SET: u32 = 6;
 const EMBEDDINGS_COMMAND_SET: u32 = 7;
 /// The first command set with passages, and with changes of a model that keep the name of the vector.
 const PASSAGES_COMMAND_SET: u32 = 9;
+/// The first command set with templates, further tenant classes, stored keys, and many collections.
+pub(crate) const TENANTS_COMMAND_SET: u32 = 10;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
-pub(crate) const FORMAT: u32 = 12;
+pub(crate) const FORMAT: u32 = 13;
 
 /// Protects the changes of a command set from older versions, which would skip them or apply only a part.
 pub(crate) struct SetGuard {
@@ -43,11 +47,12 @@ pub(crate) struct SetGuard {
     format: u32,
 }
 
-const GUARDS: [SetGuard; 4] = [
+const GUARDS: [SetGuard; 5] = [
     SetGuard { command_set: TEXT_COMMAND_SET, prefix: 0xff, format: 9 },
     SetGuard { command_set: ANNOTATIONS_COMMAND_SET, prefix: 0xfe, format: 10 },
     SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: 11 },
-    SetGuard { command_set: LOCKED_COMMAND_SET_MIN, prefix: 0xfc, format: FORMAT },
+    SetGuard { command_set: LOCKED_COMMAND_SET_MIN, prefix: 0xfc, format: 12 },
+    SetGuard { command_set: TENANTS_COMMAND_SET, prefix: 0xfb, format: FORMAT },
 ];
 
 /// Returns the format of the file `CATALOGUE` that only programs with this command set open; 0 for none.
@@ -68,6 +73,8 @@ impl Change {
         let (target_recalls, text_settings, annotations, embeddings) = self.extension();
         match self {
             Change::RaiseCommandSet { command_set, .. } => *command_set,
+            _ if self.needs_tenants_set() => TENANTS_COMMAND_SET,
+            Change::AddKey { .. } | Change::RevokeKey { .. } => TENANTS_COMMAND_SET,
             Change::Create { spec, .. }
             | Change::Restore(restore::RestoredCollection { spec, .. })
             | Change::RestoreOver(restore::RestoredCollection { spec, .. }, ..)
@@ -99,6 +106,20 @@ impl Change {
         }
     }
 
+    fn needs_tenants_set(&self) -> bool {
+        match self {
+            Change::Create { spec, owner, .. }
+            | Change::Restore(restore::RestoredCollection { spec, owner, .. })
+            | Change::RestoreOver(restore::RestoredCollection { spec, owner, .. }, ..) => {
+                is_template(&spec.name) || owner.as_ref().is_some_and(|owner| owner.class.is_custom())
+            }
+            Change::SetTenantClasses(classes) => classes.0.keys().any(TenantClass::is_custom),
+            Change::SetTenantClass { class, .. } => class.is_custom(),
+            Change::CreateFromTemplate { .. } | Change::DeleteTenant(_) | Change::ContinueBulkChange => true,
+            _ => self.changed_template().is_some(),
+        }
+    }
+
     pub(crate) fn guard(&self) -> Option<SetGuard> {
         let command_set = self.command_set();
         GUARDS.into_iter().rfind(|guard| command_set >= guard.command_set)
@@ -113,7 +134,8 @@ pub(crate) fn without_prefix(command: &Bytes) -> Bytes {
 /// Whether the collection proves that all nodes had the command set when it was created or changed.
 pub(crate) fn is_proven_by(spec: &CollectionSpec, command_set: u32) -> bool {
     let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
-    (needs_passages_set(spec) && command_set <= PASSAGES_COMMAND_SET)
+    (is_template(&spec.name) && command_set <= TENANTS_COMMAND_SET)
+        || (needs_passages_set(spec) && command_set <= PASSAGES_COMMAND_SET)
         || (!spec.embeddings.is_empty() && command_set <= EMBEDDINGS_COMMAND_SET)
         || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
         || (has_text_options && command_set <= TEXT_COMMAND_SET)

@@ -52,10 +52,14 @@ pub fn recommend(
 ) -> GrowthAdvice {
     let is_alone = map.nodes.len() == 1;
     let mut advice = GrowthAdvice::default();
-    let mut total = 0_u64;
-    for collection in &map.collections {
+    let total = bytes.values().copied().fold(0, u64::saturating_add);
+    // A collection above the threshold has at least one partition of this size.
+    let large =
+        bytes.iter().filter(|(_, bytes)| **bytes >= thresholds.grow_bytes / u64::from(PARTITIONS_MAX));
+    let candidates: BTreeMap<_, _> =
+        large.filter_map(|(id, _)| map.collections.by_partition(*id)).map(|c| (&c.spec.name, c)).collect();
+    for collection in candidates.into_values() {
         let stored: u64 = collection.partitions.iter().filter_map(|p| bytes.get(&p.id)).sum();
-        total = total.saturating_add(stored);
         let clustered: u64 = collection.partitions.iter().filter_map(|p| clustered_bytes.get(&p.id)).sum();
         let present = u32::try_from(collection.partitions.len()).unwrap_or(u32::MAX);
         let (counted, partitions) = if is_alone {
@@ -87,14 +91,14 @@ mod tests {
             spec: CollectionSpec { name: "c".into(), ..Default::default() },
             epoch: Epoch(1),
             partitions: (1..=partitions).map(|id| Partition::new(PartitionId(id), vec![NodeId(1)])).collect(),
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
         let node = |id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "inproc");
         let nodes = (1..=nodes).map(node).collect();
-        PlacementMap { nodes, collections: vec![collection.into()], ..Default::default() }
+        PlacementMap { nodes, collections: [collection].into(), ..Default::default() }
     }
 
     #[test]
@@ -121,13 +125,13 @@ mod tests {
         assert_eq!(in_cluster(99), GrowthAdvice::default());
         assert_eq!(in_cluster(1_000), GrowthAdvice { grow: vec![("c".to_owned(), 8)], cluster: None });
         let mut by_shard_key = map(1, 4);
-        by_shard_key.collections[0].spec.strategy = Strategy::ShardKey { delimiter: b'/' };
+        by_shard_key.collections.first_mut().unwrap().spec.strategy = Strategy::ShardKey { delimiter: b'/' };
         assert_eq!(
             recommend(&by_shard_key, &bytes(25), &BTreeMap::new(), &thresholds).grow,
             [("c".to_owned(), 10)]
         );
         let mut by_ranges = map(1, 4);
-        by_ranges.collections[0].spec.strategy = Strategy::Range { splits: Vec::new() };
+        by_ranges.collections.first_mut().unwrap().spec.strategy = Strategy::Range { splits: Vec::new() };
         assert_eq!(recommend(&by_ranges, &bytes(25), &BTreeMap::new(), &thresholds).grow, []);
         let disabled = GrowthThresholds { grow_bytes: 0, advise_bytes: 0, ..thresholds };
         assert_eq!(

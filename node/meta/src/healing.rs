@@ -125,14 +125,14 @@ mod tests {
             spec: Default::default(),
             epoch: Epoch(1),
             partitions: vec![Partition::new(PartitionId(1), (1..=holders).map(NodeId).collect())],
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
         PlacementMap {
             nodes: (1..=nodes).map(node).collect(),
-            collections: vec![collection.into()],
+            collections: [collection].into(),
             ..Default::default()
         }
     }

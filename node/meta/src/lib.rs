@@ -10,6 +10,7 @@
 //! them to the leader.
 
 pub mod autoscale;
+mod bulk_changes;
 pub mod catalogue;
 mod command_sets;
 mod derived;
@@ -53,6 +54,8 @@ use self::machine::{MetaMachine, PublishedCatalogue};
 
 /// Number of applied entries after which the node writes a checkpoint and purges the log behind it.
 const CHECKPOINT_EVERY: u64 = 1_000;
+/// A large catalogue has fewer checkpoints, so that they write at most this many collections for each entry.
+const CHECKPOINT_COLLECTIONS_PER_ENTRY: u64 = 16;
 /// How long [`MetaGroup::create`] waits until the leader hears from enough nodes.
 const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a change with text options or annotations waits for the first response of a node, which contains
@@ -87,7 +90,7 @@ impl MetaGroup {
         let published =
             PublishedCatalogue { version: node_context.peers.version().clone(), ..Default::default() };
         let group = open_group(folder, &lanes, start, &node_context, published.clone()).await?;
-        let checkpointed = AtomicU64::new(group.applied());
+        let checkpointed = AtomicU64::new(group.purged_index());
         Ok(MetaGroup {
             group: ArcSwap::from_pointee(group),
             folder: folder.to_owned(),
@@ -184,6 +187,11 @@ impl MetaGroup {
     /// Returns the newest placement map that this node has applied.
     pub fn map(&self) -> Arc<PlacementMap> {
         self.published.map.borrow().clone()
+    }
+
+    /// Returns the map of this epoch, if it is one of the latest.
+    pub fn recent_map(&self, epoch: Epoch) -> Option<Arc<PlacementMap>> {
+        self.published.recent_maps.lock().get(&epoch).cloned()
     }
 
     /// Runs `read` on the whole catalogue, under a read lock.
@@ -316,7 +324,11 @@ impl MetaGroup {
         let peers = &self.node_context.peers;
         let mut nodes = self.group().replica_nodes().into_iter();
         let node = nodes.find(|node| *node != peers.node() && peers.command_set(*node).is_none())?;
-        let is_upgraded = self.map().collections.iter().any(|c| is_proven_by(&c.spec, command_set));
+        let active = peers.version().active.load(Ordering::SeqCst);
+        let is_upgraded = (command_sets::TENANTS_COMMAND_SET..=active).contains(&command_set)
+            // A lost node must not prevent the revocation of a key.
+            || (command_set <= command_sets::TENANTS_COMMAND_SET && !self.map().entries.is_empty())
+            || self.map().collections.iter().any(|c| is_proven_by(&c.spec, command_set));
         (!is_upgraded).then_some(node)
     }
 
@@ -335,8 +347,8 @@ impl MetaGroup {
     ) -> Result<(LeaseGrant, Limits), ApiError> {
         self.check_leader()?;
         let (limits, has_other_class) = self.read_catalogue(|catalogue| {
-            let mut owners = catalogue.map.collections.iter().filter_map(|c| c.tenancy.as_ref());
-            let has_other_class = owners.any(|owner| owner.tenant == tenant && owner.class != class);
+            let has_other_class =
+                catalogue.map.collections.tenancies(tenant).any(|(owner, _)| owner.class != class);
             (catalogue.classes.limits(class), has_other_class && wanted > 0)
         });
         if has_other_class && self.leases.may_change_class(tenant) {
@@ -388,6 +400,9 @@ impl MetaGroup {
 
     /// Makes a change that returns a collection.
     pub async fn change_collection(&self, change: Change) -> Result<CollectionPlacement, ApiError> {
+        if let Some(name) = change.changed_template().map(str::to_owned) {
+            return Box::pin(self.change_template(name, change)).await;
+        }
         match self.change(change).await? {
             Outcome::Placement(placement) => Ok(placement),
             other => Err(ApiError::Internal(format!("unexpected outcome instead of a placement: {other:?}"))),
@@ -456,11 +471,14 @@ impl MetaGroup {
         Ok(response.into_inner().body.to_vec())
     }
 
-    async fn maybe_checkpoint(&self) {
+    /// Writes a checkpoint and purges the log, if that is due. This limits the replay at the next start.
+    pub async fn maybe_checkpoint(&self) {
+        let interval =
+            CHECKPOINT_EVERY.max(self.map().collections.len() as u64 / CHECKPOINT_COLLECTIONS_PER_ENTRY);
         let group = self.group();
         let applied = group.applied();
         let last = self.checkpointed.load(Ordering::Relaxed);
-        if applied >= last + CHECKPOINT_EVERY
+        if applied >= last + interval
             && self.checkpointed.compare_exchange(last, applied, Ordering::Relaxed, Ordering::Relaxed).is_ok()
             && let Err(error) = group.purge(applied).await
         {

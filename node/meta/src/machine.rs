@@ -6,17 +6,18 @@
 //! of the two stored copies and replays the log from there. It ignores a derived store that is ahead of the
 //! log. Deleting the derived store loses no data.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::{Fault, fs, task};
-use flotilla_model::ids::LogIndex;
+use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::placement::PlacementMap;
 use flotilla_raft::machine::{Machine, Reply};
 use flotilla_raft::peers::ClusterVersion;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -30,7 +31,12 @@ const CATALOGUE: &str = "CATALOGUE";
 /// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues
 /// are written less often, and the next boot replays the changes since then.
 const DERIVED_BYTES_PER_CHANGE: usize = 64 << 10;
-/// The work of a change that parses no word list: mostly a copy of the placement map.
+/// A catalogue with more collections is only stored by checkpoints. The derived store would keep a second
+/// copy in memory.
+const DERIVED_COLLECTIONS_MAX: usize = 1_000;
+/// Number of epochs for which a router can request the changes instead of the whole map.
+const RECENT_EPOCHS: u64 = 256;
+/// The work of a change that parses no word list.
 const CHANGE_WORK: usize = 100_000;
 /// A longer command is not decoded on a thread of the runtime.
 const INLINE_COMMAND_BYTES_MAX: usize = 4 << 10;
@@ -63,10 +69,17 @@ impl Extended for CatalogueState {
 pub struct PublishedCatalogue {
     pub map: watch::Sender<Arc<PlacementMap>>,
     pub catalogue: Arc<RwLock<Catalogue>>,
+    pub recent_maps: Arc<Mutex<BTreeMap<Epoch, Arc<PlacementMap>>>>,
     pub version: Arc<ClusterVersion>,
 }
 
 impl PublishedCatalogue {
+    fn add_recent_map(&self, map: Arc<PlacementMap>) {
+        let mut maps = self.recent_maps.lock();
+        *maps = maps.split_off(&Epoch(map.epoch.0.saturating_sub(RECENT_EPOCHS)));
+        maps.insert(map.epoch, map);
+    }
+
     fn publish(&self, CatalogueState { catalogue, format, .. }: &CatalogueState) {
         self.version.locked.fetch_max(locked_by(*format), Ordering::SeqCst);
         self.version.active.fetch_max(catalogue.command_set, Ordering::SeqCst);
@@ -123,6 +136,7 @@ impl MetaMachine {
             (Some(derived), None) => derived,
             (None, None) => CatalogueState::default(),
         };
+        published.add_recent_map(state.catalogue.map.share());
         published.publish(&state);
         let mut machine =
             MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published };
@@ -220,6 +234,8 @@ impl Machine for MetaMachine {
             tracing::warn!(%fault, "could not lock the data folder against older versions: retrying");
         }
         let reply = self.state.catalogue.apply(command).map_err(|e| open_fault("catalogue", e))?;
+        // Each node publishes other epochs, and a router can continue with any node.
+        self.published.add_recent_map(self.state.catalogue.map.share());
         Ok(Reply::Catalogue(reply))
     }
 
@@ -230,9 +246,17 @@ impl Machine for MetaMachine {
         work: &mut usize,
     ) -> Option<Result<Reply, Fault>> {
         *work = work.saturating_add(CHANGE_WORK);
-        // These two changes check the whole collection, which can parse all its word lists.
+        // These changes check whole collections, which can parse all their word lists, or change many.
         let is_long = command.len() > INLINE_COMMAND_BYTES_MAX
-            || matches!(Change::decode(command), Ok(Change::Update { .. } | Change::Grow { .. }));
+            || matches!(
+                Change::decode(command),
+                Ok(Change::Update { .. }
+                    | Change::Grow { .. }
+                    | Change::SetReplicationFactor { .. }
+                    | Change::CreateFromTemplate { .. }
+                    | Change::DeleteTenant(_)
+                    | Change::ContinueBulkChange)
+            );
         (!is_long).then(|| self.apply(index, command))
     }
 
@@ -240,7 +264,9 @@ impl Machine for MetaMachine {
         self.state.applied = index;
         self.state.mark = mark;
         self.derived_age += 1;
-        if self.derived_age * DERIVED_BYTES_PER_CHANGE >= self.derived_bytes {
+        if self.derived_age * DERIVED_BYTES_PER_CHANGE >= self.derived_bytes
+            && self.state.catalogue.map.collections.len() <= DERIVED_COLLECTIONS_MAX
+        {
             if self.derived_bytes > DERIVED_BYTES_PER_CHANGE {
                 task::block_in_place(|| self.write_derived())?;
             } else {
@@ -402,10 +428,10 @@ mod tests {
         for n in 1..3 {
             let placement = CollectionPlacement {
                 id: flotilla_model::ids::CollectionId::from_u128(n),
-                spec: CollectionSpec::default(),
+                spec: CollectionSpec { name: n.to_string(), ..Default::default() },
                 epoch: flotilla_model::ids::Epoch(1),
                 partitions: Vec::new(),
-                slots: Vec::new(),
+                slots: Vec::new().into(),
                 slot_move: None,
                 replacements: Replacements { generation: n as u64 - 1, ..Replacements::default() },
                 tenancy: (n == 2).then(|| Tenancy {
@@ -416,7 +442,7 @@ mod tests {
                     is_full: true,
                 }),
             };
-            catalogue.map.collections.push(placement.into());
+            catalogue.map.collections.insert(placement);
         }
         let limits = Limits { max_collections: 3, ..TenantClass::Default.limits() };
         catalogue.classes.0.insert(TenantClass::Default, limits);

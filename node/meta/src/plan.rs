@@ -66,7 +66,7 @@ impl PlanInput {
 
     /// Returns the partitions in which at most half of the replicas respond.
     pub fn partitions_without_quorum(&self, map: &PlacementMap) -> BTreeSet<PartitionId> {
-        let without_quorum = map.partitions().filter(|(_, partition)| !self.has_quorum(partition));
+        let without_quorum = map.partitions_where(|partition, _| !self.has_quorum(partition));
         without_quorum.map(|(_, partition)| partition.id).collect()
     }
 }
@@ -292,11 +292,15 @@ impl<'a> Planner<'a> {
     fn drain_node(&mut self, node: NodeId, successor: Option<NodeId>, reason: &str) {
         let mut candidates = self.input.available_nodes(self.map);
         candidates.retain(|candidate| candidate.id != node);
-        for (collection, partition) in self.map.partitions() {
-            let replicas = partition.target_replicas();
-            if !replicas.contains(&node) {
-                continue;
+        for (collection, partition) in self.map.partitions_where(|p, _| p.target_replicas().contains(&node)) {
+            if self.planned.moves.len() >= MOVES_MAX {
+                self.planned.warnings.push(format!(
+                    "a plan has at most {MOVES_MAX} moves: the other replicas of node {node} need another one after these"
+                ));
+                return;
             }
+            self.planned.warnings.truncate(MOVES_MAX);
+            let replicas = partition.target_replicas();
             if self.without_quorum.contains(&partition.id) {
                 self.planned.without_quorum += 1;
                 self.planned.warnings.push(format!(
@@ -344,7 +348,7 @@ impl<'a> Planner<'a> {
         for node in leaving {
             self.drain_node(node, None, "rebalance: the node is draining");
         }
-        self.balance_replicas(MOVES_MAX);
+        self.balance_replicas(balance::transfers_max(self.map));
     }
 
     /// Whether the replica stays in its zone, or moves to a zone without another replica of its partition.

@@ -40,10 +40,9 @@ pub fn surplus_replicas(
     input: &PlanInput,
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
-    let with_surplus = map.partitions().filter(|(collection, partition)| {
-        (1..partition.replicas.len()).contains(&(collection.spec.replication_factor as usize))
-            && can_change(partition, input, moving)
-    });
+    let with_surplus = map
+        .partitions_where(|partition, factor| (1..partition.replicas.len()).contains(&(factor as usize)))
+        .filter(|(_, partition)| can_change(partition, input, moving));
     let mut loads = None;
     let mut moves = Vec::new();
     for (collection, partition) in with_surplus.take(ADDITIONS_MAX) {
@@ -74,18 +73,18 @@ pub fn missing_replicas(
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
     let nodes = input.available_nodes(map);
-    let growing = map.partitions().filter(|(collection, partition)| {
-        let wanted = replica_placement::full_replica_count(collection.spec.replication_factor);
-        partition.replicas.len() < wanted && wanted <= nodes.len() && can_change(partition, input, moving)
+    let growing = map.partitions_where(|partition, factor| {
+        let wanted = replica_placement::full_replica_count(factor);
+        partition.replicas.len() < wanted && wanted <= nodes.len()
     });
-    let mut growing = growing.peekable();
+    let mut growing = growing.filter(|(_, partition)| can_change(partition, input, moving)).peekable();
     if growing.peek().is_none() {
         return Vec::new();
     }
     let additions_max = ADDITIONS_MAX.saturating_sub(moving.len());
     let mut moves = Vec::new();
     let mut loads = replica_placement::loads(map);
-    for (collection, partition) in growing {
+    for (collection, partition) in growing.take(additions_max) {
         let mut replicas = partition.replicas.clone();
         while replicas.len() < replica_placement::full_replica_count(collection.spec.replication_factor)
             && moves.len() < additions_max
@@ -173,7 +172,7 @@ mod tests {
             spec: CollectionSpec { replication_factor, ..CollectionSpec::default() },
             epoch: Epoch(1),
             partitions: [1, 2].map(|id| Partition::new(PartitionId(id), vec![NodeId(1)])).into(),
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
@@ -181,7 +180,7 @@ mod tests {
         let node = |id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "h:1");
         PlacementMap {
             nodes: (1..=nodes).map(node).collect(),
-            collections: vec![collection.into()],
+            collections: [collection].into(),
             ..PlacementMap::default()
         }
     }
@@ -205,7 +204,7 @@ mod tests {
         assert_eq!(additions(&map(3, 0), &[]), [(1, 2), (1, 3), (2, 2), (2, 3)]);
         assert_eq!(additions(&map(3, 0), &[1]), [(2, 2), (2, 3)], "partition 1 has an open move");
         let mut lost = map(4, 0);
-        lost.collections[0].partitions[0].replicas = vec![NodeId(9)];
+        lost.collections.first_mut().unwrap().partitions[0].replicas = vec![NodeId(9)];
         assert_eq!(additions(&lost, &[]), [(2, 2), (2, 3)], "no replica of partition 1 answers");
         assert_eq!(additions(&map(3, 1), &[]), [], "the user chose one replica");
         assert_eq!(additions(&map(3, 3), &[]), [(1, 2), (1, 3), (2, 2), (2, 3)], "two replicas were lost");
@@ -215,7 +214,7 @@ mod tests {
         draining.nodes[2].state = NodeState::Draining;
         assert_eq!(additions(&draining, &[]), []);
         let mut complete = map(4, 0);
-        for partition in &mut complete.collections[0].partitions {
+        for partition in &mut complete.collections.first_mut().unwrap().partitions {
             partition.replicas = [1, 2, 3].map(NodeId).into();
         }
         assert_eq!(additions(&complete, &[]), []);
@@ -224,7 +223,7 @@ mod tests {
     #[test]
     fn silent_replica_is_the_first_to_be_removed() {
         let mut map = map(3, 1);
-        for partition in &mut map.collections[0].partitions {
+        for partition in &mut map.collections.first_mut().unwrap().partitions {
             partition.replicas = [1, 2, 3].map(NodeId).into();
         }
         let removed = |map: &PlacementMap, alive: &[u64]| {
@@ -239,7 +238,7 @@ mod tests {
         assert_eq!(removed(&map, &[1, 2, 3]), [3, 2], "the fullest node");
         assert_eq!(removed(&map, &[2, 3]), [1, 1]);
         assert!(removed(&map, &[2]).is_empty(), "no quorum");
-        map.collections[0].spec.replication_factor = 0;
+        map.collections.first_mut().unwrap().spec.replication_factor = 0;
         assert!(removed(&map, &[1, 2, 3]).is_empty());
     }
 

@@ -106,7 +106,7 @@ impl RaftHandler for Group {
         if !request.leadership_transfer {
             let reject =
                 |reason: &str| Err(ApiError::Unavailable(format!("partition {}: {reason}", self.id)));
-            if clock::now() < self.gate.votes_from {
+            if clock::now() < *self.gate.votes_from.lock() {
                 return reject("the node grants no votes right after its start");
             }
             if self.has_hibernating_leader() {

@@ -175,6 +175,20 @@ impl Group {
         self.timer.lock().leader_heard_at.map(Instant::elapsed)
     }
 
+    /// Whether this replica does not lead, and no leader has reached it for about an election timeout.
+    pub fn lacks_leader(&self) -> bool {
+        let silence = {
+            let timer = self.timer.lock();
+            timer.leader_heard_at.unwrap_or(timer.opened_at).elapsed()
+        };
+        silence >= self.heartbeat * ANNOUNCEMENT_INTERVALS_MAX && !self.is_active_leader()
+    }
+
+    /// Returns the time since the replica was opened.
+    pub fn time_since_opening(&self) -> Duration {
+        self.timer.lock().opened_at.elapsed()
+    }
+
     /// Starts the timer if it is stopped. Call it after an append, which restarts the election timeout.
     pub(crate) fn end_hibernation(&self, is_from_leader: bool) {
         let mut timer = self.timer.lock();
@@ -286,7 +300,9 @@ impl Group {
         }
         let is_idle = timer.is_stopped || clock::now() >= timer.runs_until;
         let is_hibernating = timer.is_stopped;
-        is_idle.then_some((peer::IdleGroup { partition: self.id.0, term, log_index, is_hibernating }, others))
+        let group =
+            peer::IdleGroup { partition: self.id.0, term, log_index, is_hibernating, closing_digest: None };
+        is_idle.then_some((group, others))
     }
 
     /// Returns the term, the last log index and the other members. Returns `None` if this node is not the

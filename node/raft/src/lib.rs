@@ -21,7 +21,7 @@
 //! acknowledgement, so it grants no vote for the duration of one lease.
 //!
 //! **Hibernation.** An idle group has no heartbeats and no election timeouts. One message per pair of nodes
-//! replaces the heartbeats of all idle groups (`hibernation`).
+//! replaces the heartbeats of all idle groups (`hibernation`). Its replicas can then close ([`closing`]).
 //!
 //! **Old copies of a data folder.** A node that has lost acknowledged entries in this way must not decide
 //! elections ([`rollback`]).
@@ -33,6 +33,7 @@
 //! rejection leaves open whether it is applied. Callers retry with the same request id.
 
 mod boot_gate;
+pub mod closing;
 mod failure;
 pub mod forced_membership;
 #[cfg(any(test, feature = "fuzz"))]
@@ -324,6 +325,8 @@ impl Group {
             stopped,
             applying,
         };
+        // The core publishes the members before its first answer. Later calls report its errors.
+        let _ = tokio::time::timeout(heartbeat, group.raft.with_raft_state(|_| ())).await;
         group.follow_guard();
         // No other node can be or become the leader, so the election need not wait for a timeout.
         if (starts_election || group.members().is_only_voter(node)) && group.has_reached_floor() {

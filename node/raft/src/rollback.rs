@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
-use flotilla_log::GroupLog;
+use flotilla_log::{GroupLog, Lanes};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, FolderMark};
@@ -184,6 +184,15 @@ impl RollbackGuard {
             FolderState::OldCopy => "has started from an old copy of its data folder",
         };
         Err(ApiError::Unavailable(format!("node {} {reason}: retry", self.node)))
+    }
+
+    /// Whether the log of a group that is not open contains all entries up to its floor.
+    pub fn is_floor_in_log(&self, group: PartitionId, lanes: &Lanes) -> bool {
+        let Ok(LogEnd { last: floor, .. }) = self.floor(group) else { return false };
+        floor.is_none()
+            || lanes
+                .group(group.0)
+                .is_ok_and(|log| LogStore::new(log).end().is_ok_and(|end| end.last >= floor))
     }
 
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {

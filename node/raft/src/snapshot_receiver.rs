@@ -238,6 +238,12 @@ pub fn install(folder: &Path) -> io::Result<()> {
 
 /// Completes a replacement that a crash interrupted, and deletes the links of unfinished outgoing snapshots.
 pub fn recover(folder: &Path) -> io::Result<()> {
+    finish_installation(folder)?;
+    remove_links(folder)
+}
+
+/// Like [`recover`], without [`remove_links`], which lists all folders next to `folder`.
+pub fn finish_installation(folder: &Path) -> io::Result<()> {
     let staging = staging_folder(folder);
     let old = with_suffix(folder, ".old");
     if fs::exists(&staging.join(COMPLETE))? {
@@ -246,21 +252,24 @@ pub fn recover(folder: &Path) -> io::Result<()> {
     if fs::exists(&folder.join(COMPLETE))? {
         fs::remove_file(&folder.join(COMPLETE))?;
     }
-    fs::remove_dir_if_exists(&old)?;
-    remove_links(folder)
+    fs::remove_dir_if_exists(&old)
 }
 
 /// Deletes all auxiliary folders of `folder`.
 pub fn remove_auxiliary_folders(folder: &Path) -> io::Result<()> {
-    for auxiliary in [staging_folder(folder), with_suffix(folder, ".old")] {
-        fs::remove_dir_if_exists(&auxiliary)?;
-    }
+    remove_installation(folder)?;
     remove_links(folder)
+}
+
+/// Like [`remove_auxiliary_folders`], without [`remove_links`].
+pub fn remove_installation(folder: &Path) -> io::Result<()> {
+    fs::remove_dir_if_exists(&staging_folder(folder))?;
+    fs::remove_dir_if_exists(&with_suffix(folder, ".old"))
 }
 
 /// Deletes folders with hard links to `folder` that an earlier process created for sending
 /// ([`SnapshotLinks`](super::snapshot_sender::SnapshotLinks)).
-fn remove_links(folder: &Path) -> io::Result<()> {
+pub fn remove_links(folder: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else { return Ok(()) };
     if !fs::exists(parent)? {
         return Ok(());

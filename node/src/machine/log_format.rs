@@ -21,6 +21,7 @@
 //! | 7 | empty sparse vectors, derived vectors | derived vectors, restores over a collection |
 //! | 8 | writes that keep versions, replacements of any size, JSON paths | |
 //! | 9 | one layout for each operation, evaluations of the leader | the version of the cluster |
+//! | 10 | | templates, further tenant classes, stored keys |
 
 mod long_words;
 

@@ -196,6 +196,11 @@ impl Cuts {
         Ok(pinned.rows.view.at == log_index && replica.is_still_at(log_index, read_terms).await?)
     }
 
+    /// Whether any cut contains the partition.
+    pub fn has_pinned(&self, partition: PartitionId) -> bool {
+        self.cuts.lock().values().any(|cut| cut.partitions.contains_key(&partition))
+    }
+
     /// Keeps a cut for another [`IDLE_MAX`].
     pub fn renew(&self, cut: u64) -> Result<(), ApiError> {
         self.cuts.lock().get_mut(&cut).ok_or_else(missing_cut)?.renewed_at = clock::now();

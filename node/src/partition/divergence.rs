@@ -329,13 +329,17 @@ impl DivergenceChecker {
             return;
         }
         loop {
-            let replicas = self.registry.serving();
+            // A strong reference would keep a replica open.
+            let replicas: BTreeMap<_, _> =
+                self.registry.serving().iter().map(|replica| (replica.id, Arc::downgrade(replica))).collect();
+            self.equal.lock().retain(|id, _| replicas.contains_key(id));
             let share = self.options.every / u32::try_from(replicas.len().max(1)).unwrap_or(u32::MAX);
             if replicas.is_empty() {
                 clock::sleep(share).await;
             }
-            for replica in replicas {
+            for replica in replicas.into_values() {
                 clock::sleep(share.max(PAUSE_MIN)).await;
+                let Some(replica) = replica.upgrade() else { continue };
                 // With a silent node, no comparison would be complete, and each one would wake the partition
                 // again.
                 let mut nodes = replica.group.replica_nodes();

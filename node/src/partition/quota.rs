@@ -11,7 +11,7 @@
 //! That message can grant almost nothing, because the other nodes must first confirm their smaller parts. A
 //! write then also waits for the second one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ const SETTLED_MESSAGES: u32 = 2;
 pub struct StorageQuotas {
     boot: u64,
     tenants: Mutex<HashMap<String, TenantQuota>>,
+    /// The tenants with a recent write or a recent change of their quota. Locked after `tenants`.
+    active: Mutex<BTreeSet<String>>,
     messages: watch::Sender<LeaderMessages>,
 }
 
@@ -60,7 +62,12 @@ impl Default for StorageQuotas {
     fn default() -> StorageQuotas {
         // A leader sends 0 until it has received this process's number.
         let boot = random::u64().max(1);
-        StorageQuotas { boot, tenants: Mutex::default(), messages: watch::Sender::default() }
+        StorageQuotas {
+            boot,
+            tenants: Mutex::default(),
+            active: Mutex::default(),
+            messages: watch::Sender::default(),
+        }
     }
 }
 
@@ -138,6 +145,7 @@ impl StorageQuotas {
             };
             return Err(ApiError::QuotaExceeded { tenant, limit, max, advice });
         }
+        self.active.lock().insert(tenancy.tenant.clone());
         quota.accepted += bytes;
         quota.equal_messages = 0;
         quota.in_flight = quota.in_flight.saturating_add(bytes);
@@ -153,15 +161,23 @@ impl StorageQuotas {
         let limits: BTreeMap<&str, u64> =
             request.quotas.iter().map(|limit| (limit.tenant.as_str(), limit.accepted_max)).collect();
         let mut tenants = self.tenants.lock();
-        // Remove tenants that the leader no longer lists: they have no collection any more.
-        tenants.retain(|tenant, quota| {
-            quota.accepted_max.is_none() || quota.in_flight > 0 || limits.contains_key(tenant.as_str())
-        });
+        if !request.is_partial {
+            // Remove tenants that the leader no longer lists: they have no collection any more.
+            tenants.retain(|tenant, quota| {
+                quota.accepted_max.is_none() || quota.in_flight > 0 || limits.contains_key(tenant.as_str())
+            });
+        }
         for (tenant, accepted_max) in limits {
             let quota = tenants.entry(tenant.to_owned()).or_default();
             let is_unchanged = quota.accepted_max.replace(accepted_max) == Some(accepted_max);
             quota.equal_messages = if is_unchanged { quota.equal_messages.saturating_add(1) } else { 0 };
+            if quota.equal_messages >= SETTLED_MESSAGES && quota.in_flight == 0 {
+                self.active.lock().remove(tenant);
+            } else {
+                self.active.lock().insert(tenant.to_owned());
+            }
         }
+        self.active.lock().retain(|tenant| tenants.contains_key(tenant));
         drop(tenants);
         self.messages.send_modify(|messages| {
             messages.count += 1;
@@ -170,10 +186,16 @@ impl StorageQuotas {
     }
 
     /// Returns this process's number, and the bytes accepted for each tenant. Call this before measuring the
-    /// stores: the stores then contain all bytes that are not in flight.
-    pub fn accepted_writes(&self) -> (u64, Vec<peer::TenantWrites>) {
+    /// stores: the stores then contain all bytes that are not in flight. `is_partial` omits the tenants
+    /// without a recent change.
+    pub fn accepted_writes(&self, is_partial: bool) -> (u64, Vec<peer::TenantWrites>) {
         let tenants = self.tenants.lock();
-        let writes = tenants.iter().map(|(tenant, quota)| peer::TenantWrites {
+        let listed: Vec<_> = if is_partial {
+            self.active.lock().iter().filter_map(|tenant| tenants.get_key_value(tenant)).collect()
+        } else {
+            tenants.iter().collect()
+        };
+        let writes = listed.into_iter().map(|(tenant, quota)| peer::TenantWrites {
             tenant: tenant.clone(),
             accepted: quota.accepted,
             in_flight: quota.in_flight,
@@ -205,7 +227,12 @@ mod tests {
             tenant: (*tenant).to_owned(),
             accepted_max: *accepted_max,
         };
-        peer::StatusRequest { boot: quotas.boot, nodes, quotas: limits.iter().map(to_wire).collect() }
+        peer::StatusRequest {
+            boot: quotas.boot,
+            nodes,
+            quotas: limits.iter().map(to_wire).collect(),
+            ..Default::default()
+        }
     }
 
     #[tokio::test]
@@ -213,16 +240,16 @@ mod tests {
         let quotas = Arc::new(StorageQuotas::default());
         assert!(quotas.reserve(&tenancy(100), 1).now_or_never().is_none(), "it waits");
         // A message for another process of this node.
-        quotas.apply_limits(&peer::StatusRequest { boot: quotas.boot + 1, nodes: 1, quotas: vec![] });
+        quotas.apply_limits(&peer::StatusRequest { boot: quotas.boot + 1, nodes: 1, ..Default::default() });
         assert!(quotas.reserve(&tenancy(100), 1).now_or_never().is_none());
         quotas.apply_limits(&limits_request(&quotas, 2, &[]));
         // A new tenant can use half of its limit on each of two nodes.
         let reservation = quotas.reserve(&tenancy(100), 50).await.unwrap();
         assert!(matches!(quotas.reserve(&tenancy(100), 1).await, Err(ApiError::TenantLimitReached { .. })));
-        assert_eq!(quotas.accepted_writes().1[0].in_flight, 50);
+        assert_eq!(quotas.accepted_writes(false).1[0].in_flight, 50);
         drop(reservation);
         assert_eq!(
-            (quotas.accepted_writes().1[0].in_flight, quotas.accepted_writes().1[0].accepted),
+            (quotas.accepted_writes(false).1[0].in_flight, quotas.accepted_writes(false).1[0].accepted),
             (0, 50)
         );
     }
@@ -249,7 +276,7 @@ mod tests {
         quotas.reserve(&tenancy(1_000), 10).await.unwrap();
         // The tenant deletes its last collection and creates a new one.
         quotas.apply_limits(&limits_request(&quotas, 1, &[]));
-        assert!(quotas.accepted_writes().1.is_empty());
+        assert!(quotas.accepted_writes(false).1.is_empty());
         quotas.reserve(&tenancy(1_000), 1_000).await.unwrap();
     }
 

@@ -4,18 +4,22 @@
 //! others once their Raft groups do not contain this node any more ([`removal`]). [`folders`] selects the
 //! folder of each replica; tenants can have separate ones.
 //!
-//! A node that runs alone opens its replicas on first use ([`opening`]).
+//! Replicas open on use ([`opening`]) and close when they are idle ([`upkeep`]). The work for a new map
+//! depends only on the collections that have changed.
 //!
 //! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other
 //! replicas serve.
 
+mod closed;
 mod erasure;
 pub(super) mod folders;
 mod log_ends;
 mod opening;
 mod removal;
+mod table;
+mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -24,12 +28,11 @@ use flotilla_env::{clock, fs, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
 use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::schedule::{self, FairQueue};
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::GroupStart;
-use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::snapshot_receiver::SnapshotReceiver;
 use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_storage::Fault;
@@ -39,7 +42,8 @@ use tokio::sync::watch;
 
 pub use self::erasure::ErasureProgress;
 use self::folders::ReplicaFolders;
-use self::opening::{ClosedReplica, has_single_node};
+pub(crate) use self::table::ClosedContent;
+use self::table::{ClosedReplica, ReplicaTable};
 use super::backup_runner::BackupRunner;
 use super::cuts::Cuts;
 use super::query_cache::QueryCache;
@@ -50,7 +54,7 @@ use crate::resources::ResourceLimits;
 use crate::resources::replica_capacity::ReplicaCapacity;
 
 const CONCURRENT_OPENS_MAX: usize = 4;
-/// Maximum number of replicas that requests create at the same time.
+/// Maximum number of replicas that requests open at the same time.
 const FIRST_USES_MAX: usize = 16;
 /// Interval between the checks whether replicas that belong to other nodes can be removed.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,12 +65,21 @@ const STAGING_CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
 #[derive(Clone)]
 enum ReplicaEntry {
     /// Not open. The next request opens it.
-    Closed(ClosedReplica),
+    Closed(Arc<ClosedReplica>),
     /// Being opened on use, or closed after a time without use. The channel closes at the end.
     InTransition(watch::Receiver<()>),
     Opening,
     Serving(Arc<Replica>),
     Quarantined(String),
+}
+
+/// The properties of the applied map that decide which replicas are open.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct OpenMode {
+    /// The map is at least as new as this process.
+    is_fresh: bool,
+    is_alone: bool,
+    has_many: bool,
 }
 
 /// The replicas of this node.
@@ -75,7 +88,14 @@ pub struct Registry {
     folders: ReplicaFolders,
     pub(crate) lanes: Arc<Lanes>,
     shared: ReplicaContext,
-    replicas: Arc<RwLock<BTreeMap<PartitionId, ReplicaEntry>>>,
+    replicas: Arc<RwLock<ReplicaTable>>,
+    /// Locked before `replicas`.
+    applied_map: RwLock<Arc<PlacementMap>>,
+    mode: RwLock<OpenMode>,
+    /// The partitions that may have files here, although the map does not assign them to this node.
+    strays: Mutex<BTreeSet<PartitionId>>,
+    /// The log index of the last complete erasure of each replica, on a node with many replicas.
+    erased: Mutex<BTreeMap<PartitionId, LogIndex>>,
     specs: Mutex<BTreeMap<CollectionId, Weak<CollectionSpec>>>,
     applied_epoch: watch::Sender<Epoch>,
     /// Whether the placement map is at least as new as this process. Until then, the registry creates no
@@ -84,7 +104,7 @@ pub struct Registry {
     /// Serializes changes to the set of replicas.
     change_lock: tokio::sync::Mutex<()>,
     pub(crate) capacity: ReplicaCapacity,
-    /// The turns of the requests that open replicas without records.
+    /// The turns of the requests that open replicas.
     first_uses: FairQueue,
     pub(crate) cuts: Arc<Cuts>,
     pub(crate) staging: Arc<Staging>,
@@ -100,12 +120,17 @@ impl Registry {
 
         let staging = Arc::new(Staging::new(node, folder.with_file_name("restores"), shared.store));
         let folders = ReplicaFolders::new(folder);
+        folders.remove_abandoned_links();
         Registry {
             node,
+            strays: Mutex::new(folders.on_disk()),
             folders,
             lanes,
             shared,
             replicas: Arc::default(),
+            applied_map: RwLock::default(),
+            mode: RwLock::default(),
+            erased: Mutex::default(),
             specs: Mutex::default(),
             applied_epoch: watch::Sender::new(Epoch(0)),
             is_map_current: watch::Sender::new(false),
@@ -239,38 +264,65 @@ impl Registry {
     /// neither creates nor removes replicas: the map may lack newer partitions that already contain
     /// acknowledged writes.
     pub async fn reconcile(&self, map: &PlacementMap, is_fresh: bool) {
-        let mut assigned: BTreeMap<PartitionId, &CollectionPlacement> = map
-            .collections
-            .iter()
-            .flat_map(|c| c.partitions.iter().map(move |p| (p, &**c)))
-            .filter(|(p, _)| p.replica_nodes().any(|node| node == self.node))
-            .map(|(p, c)| (p.id, c))
-            .collect();
         let _guard = self.change_lock.lock().await;
-        self.shared.resources.set_replica_count(assigned.len());
+        let previous = std::mem::replace(&mut *self.applied_map.write(), Arc::new(map.clone()));
+        let layouts = map.collections.layouts().filter(|(layout, _)| self.is_member(&layout.partition));
+        let count: usize = layouts.map(|(_, count)| count).sum();
+        // A node that runs alone has no address for other nodes.
+        let is_alone = is_fresh && matches!(map.nodes.as_slice(), [node] if node.peer_address.is_empty());
+        let mode = OpenMode { is_fresh, is_alone, has_many: count > self.kept_open() };
+        self.shared.resources.set_replica_count(count.min(self.open_capacity()));
         self.shared.home.peers.update_addresses(map);
+        let mut assigned = BTreeMap::new();
+        let mut former = Vec::new();
+        for (old, new) in map.collections.changes_since(&previous.collections) {
+            former.extend(old.into_iter().flat_map(|c| self.own_partitions(c)));
+            assigned.extend(new.into_iter().flat_map(|c| self.own_partitions(c).map(|id| (id, c.share()))));
+        }
+        if std::mem::replace(&mut *self.mode.write(), mode) != mode {
+            assigned.extend(
+                map.collections.iter().flat_map(|c| self.own_partitions(c).map(|id| (id, c.share()))),
+            );
+        }
+        former.retain(|id| !assigned.contains_key(id));
+        self.add_strays(former).await;
         if is_fresh {
             // Removes only partitions that no longer exist. For those on other nodes, `remove_departed` asks
             // the leader first.
-            self.remove_unknown(&map.partitions().map(|(_, partition)| partition.id).collect()).await;
-        }
-        if is_fresh && has_single_node(map) {
-            self.add_closed(map);
-            let replicas = self.replicas.read();
-            assigned.retain(|id, _| !matches!(replicas.get(id), Some(ReplicaEntry::Closed(_))));
-        } else {
-            self.open_all_closed();
+            self.remove_unknown(map).await;
         }
         futures::stream::iter(assigned)
-            .for_each_concurrent(CONCURRENT_OPENS_MAX, |(id, collection)| {
-                self.open_or_update(id, collection, is_fresh)
+            .for_each_concurrent(CONCURRENT_OPENS_MAX, |(id, collection)| async move {
+                tokio::task::coop::consume_budget().await;
+                while !self.keep_closed(id, &collection, mode)
+                    && !Box::pin(self.open_or_update(id, &collection, is_fresh)).await
+                {}
             })
             .await;
         self.applied_epoch.send_replace(map.epoch);
     }
 
-    async fn open_or_update(&self, id: PartitionId, collection: &CollectionPlacement, is_fresh: bool) {
+    fn is_member(&self, partition: &Partition) -> bool {
+        partition.replica_nodes().any(|node| node == self.node)
+    }
+
+    fn own_partitions(&self, collection: &CollectionPlacement) -> impl Iterator<Item = PartitionId> {
+        collection
+            .partitions
+            .iter()
+            .filter(|partition| self.is_member(partition))
+            .map(|partition| partition.id)
+    }
+
+    /// Returns false if the replica has just closed, with its former placement.
+    async fn open_or_update(
+        &self,
+        id: PartitionId,
+        collection: &CollectionPlacement,
+        is_fresh: bool,
+    ) -> bool {
         match self.opened_entry(id).await {
+            Some(ReplicaEntry::Closed(_)) => return false,
             Some(ReplicaEntry::Serving(replica)) => {
                 if *replica.spec() != collection.spec {
                     replica.set_spec(self.shared_spec(collection));
@@ -286,7 +338,7 @@ impl Registry {
                 if is_fresh && let Err(fault) = self.adopt(collection, id, &folder).await {
                     // Otherwise the replica would start without its records.
                     self.replicas.write().insert(id, ReplicaEntry::of(id, Err(fault)));
-                    return;
+                    return true;
                 }
                 // A stale map may contain a replica that has moved to another node since.
                 let folder_exists = fs::exists(&folder).unwrap_or(true);
@@ -299,6 +351,7 @@ impl Registry {
                 }
             }
         }
+        true
     }
 
     /// Returns the specification that another replica already uses, or a copy. It can have megabytes.
@@ -316,10 +369,14 @@ impl Registry {
     }
 
     /// The first replicas of a partition create its group together. Later replicas join it and receive its
-    /// data.
+    /// data. A move can be the first use of a group. The replica that it removes may already have deleted its
+    /// log, so it creates the group only if no other can.
     fn start_mode(&self, collection: &CollectionPlacement, id: PartitionId) -> GroupStart {
+        let is_moved = |p: &Partition| {
+            p.change.is_some_and(|change| [change.add, change.remove].contains(&Some(self.node)))
+        };
         match collection.partition(id) {
-            Some(p) if p.replicas.contains(&self.node) && p.change.is_none() => {
+            Some(p) if p.replicas == [self.node] || p.replicas.contains(&self.node) && !is_moved(p) => {
                 GroupStart::Create(p.replicas.clone())
             }
             _ => GroupStart::Join,
@@ -354,6 +411,7 @@ impl Registry {
             return Err(ApiError::Unavailable(format!("this node has no replica of partition {id}")));
         };
         self.replicas.write().insert(id, ReplicaEntry::Opening);
+        self.erased.lock().remove(&id);
         replica.stop().await;
         let folder = self.folder_of(id);
         let applied = replica.group().applied();
@@ -371,15 +429,6 @@ impl Registry {
         installed.map(drop).map_err(|error| ApiError::Unavailable(format!("{failure}: {error}")))
     }
 
-    /// Returns the handler for Raft calls from the partition's other replicas.
-    pub fn raft_handler(&self, id: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
-        let entry = self.replicas.read().get(&id).cloned();
-        match entry {
-            Some(entry) => entry.serving(id).map(|replica| replica.group.clone() as _),
-            None => Err(ApiError::Unavailable(format!("this node has no replica of partition {id}"))),
-        }
-    }
-
     /// Returns the folder of a partition's replica.
     pub fn folder_of(&self, id: PartitionId) -> PathBuf {
         self.folders.of(id)
@@ -393,25 +442,25 @@ impl Registry {
         epoch: Epoch,
         timeout: Duration,
     ) -> Result<Option<Arc<Replica>>, ApiError> {
-        let entry = {
-            let replicas = self.replicas.read();
-            let entry = replicas.get(&id);
-            if let Some(ReplicaEntry::Serving(replica)) = entry {
-                // Under the lock, so that the replica is not closed in the meantime.
-                replica.mark_used();
+        let entry = self.replicas.read().get(&id).cloned();
+        let entry = match entry {
+            Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_)) | None => {
+                // Boxed, because each call copies the size of its largest future.
+                if entry.is_none() {
+                    Box::pin(self.wait_for_epoch(epoch, timeout)).await?;
+                }
+                let opened = tokio::time::timeout(timeout, Box::pin(self.open_on_use(id))).await;
+                opened.map_err(|_| opening_error(id))??
             }
-            entry.cloned()
+            entry => entry,
         };
-        match entry {
-            Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_)) => {}
-            Some(entry) => return entry.serving(id).map(Some),
-            None => Box::pin(self.wait_for_epoch(epoch, timeout)).await?,
+        let Some(replica) = entry.map(|entry| entry.serving(id)).transpose()? else { return Ok(None) };
+        replica.mark_used();
+        if !replica.leader_search.initialized() {
+            // Without a leader, the request fails with the reason.
+            let _ = tokio::time::timeout(timeout, Box::pin(replica.find_leader())).await;
         }
-        // Boxed, because each call copies the size of its largest future.
-        match tokio::time::timeout(timeout, Box::pin(self.open_on_use(id))).await {
-            Ok(entry) => entry.map(|entry| entry.serving(id)).transpose(),
-            Err(_) => Err(opening_error(id)),
-        }
+        Ok(Some(replica))
     }
 
     /// Whether the replicas follow the map of `epoch` or a later one, and that map is at least as new as this
@@ -435,7 +484,7 @@ impl Registry {
     /// Returns all replicas that serve requests.
     pub fn serving(&self) -> Vec<Arc<Replica>> {
         let entries = self.replicas.read();
-        let replicas = entries.values().filter_map(|entry| match entry {
+        let replicas = entries.open.values().filter_map(|entry| match entry {
             ReplicaEntry::Serving(replica) if replica.quarantine_reason().is_none() => Some(replica.clone()),
             _ => None,
         });
@@ -449,7 +498,7 @@ impl Registry {
 
     /// Returns the number of bytes that this node stores for each tenant.
     pub fn stored_by_tenant(&self) -> BTreeMap<String, u64> {
-        let mut stored: BTreeMap<String, u64> = BTreeMap::new();
+        let mut stored = self.replicas.read().stored_by_tenant.clone();
         for replica in self.serving() {
             if let Some(tenancy) = &replica.ownership().tenancy {
                 let status = replica.status();
@@ -463,7 +512,7 @@ impl Registry {
     /// Returns the partitions that are quarantined here, with the reasons.
     pub fn quarantined(&self) -> Vec<(PartitionId, String)> {
         let entries = self.replicas.read();
-        let reasons = entries.iter().filter_map(|(id, entry)| match entry {
+        let reasons = entries.open.iter().filter_map(|(id, entry)| match entry {
             ReplicaEntry::Quarantined(reason) => Some((*id, reason.clone())),
             ReplicaEntry::Serving(replica) => {
                 replica.quarantine_reason().map(|reason| (*id, reason.to_owned()))
@@ -476,8 +525,8 @@ impl Registry {
     /// Stops all replicas.
     pub async fn stop(&self) {
         // From now on, requests open no replicas. Those that are being opened must be stopped, too.
-        self.replicas.write().retain(|_, entry| !matches!(entry, ReplicaEntry::Closed(_)));
-        let ids: Vec<PartitionId> = self.replicas.read().keys().copied().collect();
+        self.replicas.write().remove_all_closed();
+        let ids: Vec<PartitionId> = self.replicas.read().open.keys().copied().collect();
         let mut serving = Vec::with_capacity(ids.len());
         for id in ids {
             if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {

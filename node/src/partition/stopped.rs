@@ -47,7 +47,7 @@ impl<'a> StoppedReplicas<'a> {
 
 /// Returns the mark of the durable state in `folder`; empty if it has no state.
 fn read_mark(folder: &Path) -> Result<Vec<u8>, Fault> {
-    snapshot_receiver::recover(folder).map_err(|error| Fault::io(folder, &error))?;
+    snapshot_receiver::finish_installation(folder).map_err(|error| Fault::io(folder, &error))?;
     // Fails for a quarantined replica.
     Quarantine::of(folder)?;
     let state = flotilla_storage::read_machine_state(folder)?;

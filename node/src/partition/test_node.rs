@@ -65,12 +65,12 @@ pub fn placement(partitions: u64) -> PlacementMap {
         id: COLLECTION,
         epoch: Epoch(1),
         partitions,
-        slots: vec![0; 1024],
+        slots: vec![0; 1024].into(),
         slot_move: None,
         replacements: Default::default(),
         tenancy: None,
     };
-    PlacementMap { epoch: Epoch(1), collections: vec![collection.into()], ..Default::default() }
+    PlacementMap { epoch: Epoch(1), collections: [collection].into(), ..Default::default() }
 }
 
 fn log_options() -> flotilla_log::Options {
@@ -97,6 +97,10 @@ impl ReplicaTestNode {
 
     /// Opens only the log, without a placement map.
     pub fn empty(dir: &Path, worker: worker::Options) -> ReplicaTestNode {
+        ReplicaTestNode::with_limits(dir, worker, OpenLimits::default())
+    }
+
+    pub fn with_limits(dir: &Path, worker: worker::Options, open_limits: OpenLimits) -> ReplicaTestNode {
         let lanes = Lanes::open(&dir.join("log"), log_options()).unwrap().0;
         let resources = Arc::<ResourceLimits>::default();
         let permits = worker::WorkPermits::new(resources.clone());
@@ -122,6 +126,7 @@ impl ReplicaTestNode {
             resources: resources.clone(),
             quotas: Arc::default(),
             patch_memory: Default::default(),
+            open_limits,
         };
         shared
             .home

@@ -67,13 +67,4 @@ impl Replica {
     pub(super) fn take_was_used(&self) -> bool {
         self.was_used.swap(false, Ordering::Relaxed)
     }
-
-    /// Whether the replica has neither records nor work that continues without requests.
-    pub(super) fn is_empty_and_quiet(&self) -> bool {
-        self.group.is_hibernating()
-            && self.status().records == 0
-            && self.worker.has_reclaimed_all()
-            && self.published_state.moves().is_settled()
-            && self.published_state.replaces.borrow().staged.is_empty()
-    }
 }

@@ -93,7 +93,7 @@ impl MembershipReconciler {
             let led_ids: HashSet<PartitionId> = led.iter().map(|replica| replica.id()).collect();
             self.history.lock().retain(|id, _| led_ids.contains(id));
             self.replaces.retain(|id| led_ids.contains(&id));
-            self.slots.reconcile(&led).await;
+            let is_moving = self.slots.reconcile(&led).await;
             if situation != settled_for {
                 settled_for = situation;
                 settled.clear();
@@ -101,17 +101,13 @@ impl MembershipReconciler {
             settled.retain(|id| led_ids.contains(id));
             // A pause skips ticks.
             let checks_settled = is_asleep || tick.is_multiple_of(SETTLED_TICKS);
-            let due =
-                led.iter().filter(|r| !settled.contains(&r.id()) || self.needs_check(r, checks_settled));
-            let due: Vec<&Arc<Replica>> = due.collect();
-            if is_asleep
-                && due.is_empty()
-                && self.node.meta.map().collections.iter().all(|c| c.slot_move.is_none())
-            {
+            // The others must be able to close meanwhile.
+            led.retain(|r| !settled.contains(&r.id()) || self.needs_check(r, checks_settled));
+            if is_asleep && led.is_empty() && !is_moving {
                 pause.begin(state);
             }
             let newly_settled = Mutex::new(Vec::new());
-            futures::stream::iter(due)
+            futures::stream::iter(&led)
                 .for_each_concurrent(CONCURRENT_GROUPS_MAX, |replica| async {
                     let has_no_replacement = self.replaces.reconcile(replica).await;
                     if self.reconcile(replica).await && has_no_replacement {

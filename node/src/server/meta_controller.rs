@@ -1,6 +1,7 @@
 //! Tasks of the leader of the meta group: the membership of that group, moves, rebuilds, healing, balancing,
 //! quotas and scaling.
 
+mod sizes;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_meta::autoscale::{Autoscaler, ClusterObservation, LoadReport};
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind};
-use flotilla_meta::catalogue::{Change, scaling};
+use flotilla_meta::catalogue::{Change, LARGE_MAP_COMMAND_SET, scaling};
 use flotilla_meta::plan::PlanInput;
 use flotilla_meta::{LeaderReport, growth, replication};
 use flotilla_model::ids::{NodeId, PartitionId};
@@ -18,14 +19,17 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
 
+use self::sizes::ClusterSizes;
 use self::upkeep::RequestRates;
 use super::membership_step::MembershipStep;
 use super::options::Options;
-use super::tenant_quotas::{TenantQuotas, storage_by_tenant};
-use crate::service::node_status::{self, CollectedStatus};
+use super::tenant_quotas::TenantQuotas;
+use crate::service::node_status::{self, CLOSED_PAGE, CollectedStatus};
 use crate::service::{MovePlanner, NodeHandles};
 
 const TICK: Duration = Duration::from_millis(250);
+/// The pace of a bulk change whose request has ended.
+const BULK_STEPS_PER_TICK: usize = 8;
 /// Interval between two status requests to all nodes.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// An unreachable voter of the meta group is replaced after this time, if another node is available.
@@ -51,6 +55,7 @@ struct LeaderState {
     /// Whether the log already contains the recommendation of a cluster.
     is_cluster_recommended: bool,
     disk_free_bytes: BTreeMap<NodeId, u64>,
+    sizes: ClusterSizes,
     tenant_quotas: TenantQuotas,
     leader_since: clock::Instant,
     autoscaler: Autoscaler,
@@ -84,6 +89,7 @@ impl MetaController {
                 if state.take().is_some() {
                     *self.node.meta.report() = LeaderReport::default();
                 }
+                self.node.meta.maybe_checkpoint().await;
                 continue;
             }
             let state = state.get_or_insert_with(|| LeaderState {
@@ -92,6 +98,7 @@ impl MetaController {
                 members: 0,
                 is_cluster_recommended: false,
                 disk_free_bytes: Default::default(),
+                sizes: ClusterSizes::default(),
                 tenant_quotas: TenantQuotas::default(),
                 leader_since: clock::now(),
                 autoscaler: Autoscaler::new(self.options.autoscale),
@@ -104,10 +111,11 @@ impl MetaController {
                 self.reconcile_meta_group(state).await,
                 self.node.meta.raise_command_set().await,
                 self.update_tenant_classes().await,
+                self.node.meta.continue_bulk_change(BULK_STEPS_PER_TICK).await,
                 self.abort_impossible_moves(state).await,
                 self.start_moves(state).await,
                 self.survey(state).await,
-                // Only due if the first one has found a node whose tenants wait for their quotas.
+                // Only due if the first one has found a node that waits for the quotas of tenants.
                 self.survey(state).await,
             ] {
                 log_failure(result);
@@ -238,17 +246,23 @@ impl MetaController {
         }
     }
 
-    /// Updates the set of tenants that have reached their storage limit.
-    async fn update_full_tenants(&self, bytes: &BTreeMap<PartitionId, u64>) -> Result<(), ApiError> {
-        let map = self.node.meta.map();
-        let tenancies = map.collections.iter().filter_map(|collection| collection.tenancy.as_ref());
-        let current: BTreeSet<String> = tenancies.filter(|t| t.is_full).map(|t| t.tenant.clone()).collect();
-        let stored = storage_by_tenant(&map, bytes).into_iter();
-        let full = stored.filter(|(_, (sum, max))| sum >= max).map(|(tenant, _)| tenant.to_owned()).collect();
-        if current == full {
-            Ok(())
-        } else {
-            self.node.meta.change(Change::SetFullTenants(full)).await.map(drop)
+    /// Sends the quotas to the nodes, and updates the sizes from their answers.
+    async fn collect_status(&self, state: &mut LeaderState) -> CollectedStatus {
+        let mut messages = state.tenant_quotas.next_messages();
+        let mut first = None;
+        let mut pages = self.node.meta.map().collections.partition_count() / CLOSED_PAGE;
+        loop {
+            for (node, cursor) in &state.sizes.cursors {
+                messages.entry(*node).or_default().closed_cursor = *cursor;
+            }
+            let status = node_status::collect(&self.node, &std::mem::take(&mut messages)).await;
+            state.sizes.update(&self.node.meta.map().collections, &status);
+            // Quotas need the sizes of all closed replicas, which a new leader receives in pages.
+            if status.stored_bytes.len() < CLOSED_PAGE || pages == 0 {
+                return first.unwrap_or(status);
+            }
+            pages -= 1;
+            first.get_or_insert(status);
         }
     }
 
@@ -300,14 +314,16 @@ impl MetaController {
                 _ => status.loads.get(&node.id),
             })
             .map(LoadReport::from);
-        let replicas = map.partitions().map(|(_, partition)| partition.replicas.len() as u64);
+        let replicas =
+            map.collections.layouts().map(|(layout, count)| (layout.partition.replicas.len() * count) as u64);
         let observation = ClusterObservation {
             at: state.leader_since.elapsed(),
             members,
             figures: loads.collect(),
-            records: status.records.values().copied().fold(0, u64::saturating_add),
+            records: state.sizes.records,
             waiting_vectors: status.waiting_vectors.values().copied().fold(0, u64::saturating_add),
-            replicas: replicas.sum(),
+            // Closed replicas cost almost nothing, and each node limits its open ones.
+            replicas: if self.node.registry.has_many() { 0 } else { replicas.sum() },
             replicas_per_partition_max: scaling::replicas_per_partition_max(&map),
             is_moving: self.node.meta.read_catalogue(|catalogue| catalogue.moves.has_open()),
             limits: operator.map(|request| (request.nodes_min, request.nodes_max)),
@@ -337,17 +353,24 @@ impl MetaController {
         }
         state.members = members;
         state.last_survey = Some(clock::now());
-        let messages = state.tenant_quotas.next_messages();
-        let status = node_status::collect(&self.node, &messages).await;
+        let status = self.collect_status(state).await;
         self.update_recommendation(state, &status);
-        let CollectedStatus { mut plan_input, accepted_writes, stored_bytes, requests, .. } = status;
+        let CollectedStatus { mut plan_input, accepted_writes, requests, .. } = status;
         plan_input.requests_per_second = state.request_rates.update(requests, clock::now());
         let map = self.node.meta.map();
-        if state.tenant_quotas.apply_survey(&map, &plan_input.alive, &accepted_writes, &stored_bytes) {
+        let is_upgraded =
+            self.node.meta.read_catalogue(|catalogue| catalogue.command_set >= LARGE_MAP_COMMAND_SET);
+        let changed = is_upgraded.then_some(&state.sizes.changed_tenants);
+        let stored = &state.sizes.tenant_bytes;
+        if state.tenant_quotas.apply_survey(&map, &plan_input.alive, &accepted_writes, stored, changed) {
             // A restarted node accepts no writes of tenants before its first quotas: send them at once.
             state.last_survey = None;
         }
-        self.update_full_tenants(&stored_bytes).await?;
+        if let Some(full) = state.sizes.full_tenants() {
+            self.node.meta.change(Change::SetFullTenants(full)).await?;
+        }
+        state.sizes.changed_tenants.clear();
+        plan_input.bytes = std::mem::take(&mut state.sizes.bytes);
         // A task that must wait does not block the others.
         for result in [
             self.heal(state, &plan_input).await,
@@ -357,29 +380,23 @@ impl MetaController {
         ] {
             log_failure(result);
         }
+        state.sizes.bytes = plan_input.bytes;
         state.disk_free_bytes = plan_input.free;
         let map = self.node.meta.map();
-        let mut assigned = BTreeSet::new();
-        for (_, partition) in map.partitions() {
-            let added = partition.change.and_then(|change| change.add);
-            let nodes = partition.replicas.iter().chain(&partition.learners).copied().chain(added);
-            assigned.extend(nodes.map(|node| (partition.id, node)));
-        }
+        let mut failed = status.failed_replicas;
+        failed.retain(|(id, node, _)| {
+            map.partition(*id).is_some_and(|(_, p)| p.replica_nodes().any(|other| other == *node))
+        });
         // Learners that a rebuild removed but did not add again, because it was aborted.
-        let learners = map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id);
-        let missing: Vec<(PartitionId, NodeId, String)> = learners
-            .flat_map(|node| map.partitions().map(move |(_, partition)| (partition.id, node)))
-            .filter(|missing| !assigned.contains(missing))
-            .map(|(partition, node)| (partition, node, "the replica is missing".to_owned()))
-            .collect();
-        assigned.extend(missing.iter().map(|(partition, node, _)| (*partition, *node)));
-        for (partition, node, reason) in status.failed_replicas.into_iter().chain(missing) {
-            if assigned.contains(&(partition, node)) {
-                tracing::warn!(partition = partition.0, node = node.0, reason, "rebuilding a failed replica");
-                // A rebuild that must wait does not block the others.
-                if let Err(error) = self.mover.rebuild(partition, node).await {
-                    tracing::warn!(partition = partition.0, node = node.0, %error, "the rebuild must wait: retrying");
-                }
+        for node in map.nodes.iter().filter(|node| node.role == NodeKind::Replica) {
+            let missing = map.partitions_where(|p, _| p.replica_nodes().all(|other| other != node.id));
+            failed.extend(missing.map(|(_, p)| (p.id, node.id, "the replica is missing".to_owned())));
+        }
+        for (partition, node, reason) in failed {
+            tracing::warn!(partition = partition.0, node = node.0, reason, "rebuilding a failed replica");
+            // A rebuild that must wait does not block the others.
+            if let Err(error) = self.mover.rebuild(partition, node).await {
+                tracing::warn!(partition = partition.0, node = node.0, %error, "the rebuild must wait: retrying");
             }
         }
         Ok(())

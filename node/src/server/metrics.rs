@@ -39,6 +39,18 @@ pub(super) fn policy_failures() -> Option<IntCounter> {
     IntCounter::new("flotilla_scale_in_policy_failures_total", help).ok()
 }
 
+/// Removes the histograms of closed replicas, also if nobody reads the metrics. Never returns.
+pub(super) async fn prune_timings(registry: Arc<Registry>, timings: LatencyHistograms) {
+    loop {
+        flotilla_env::clock::sleep(std::time::Duration::from_secs(10)).await;
+        if registry.has_many() {
+            let serving: BTreeSet<String> =
+                registry.serving().iter().map(|replica| replica.id().to_string()).collect();
+            timings.retain(|partition| serving.contains(partition));
+        }
+    }
+}
+
 impl Collector for NodeMetrics {
     /// A Prometheus registry uses the descriptions only to identify a collector, so one is sufficient.
     fn desc(&self) -> Vec<&Desc> {
@@ -55,6 +67,10 @@ impl Collector for NodeMetrics {
             self.divergences.iter().for_each(|counter| drop(counter.with_label_values(&[&id])));
             serving.insert(id);
         }
+        self.divergences.iter().for_each(|counter| remove_unused_series(counter, &serving));
+        let help = "Replicas on this node by state; only open ones have metrics of their own";
+        scrape.gauge("replicas", help, &[("state", "open")], serving.len() as f64);
+        scrape.gauge("replicas", help, &[("state", "closed")], self.registry.closed_totals().replicas as f64);
         self.timings.iter().for_each(|timings| timings.retain(|partition| serving.contains(partition)));
         let help =
             "1 if the replica on this node is quarantined and rejects requests until it is rebuilt, else 0";
@@ -70,6 +86,17 @@ impl Collector for NodeMetrics {
         self.read_scaling(&mut scrape);
         let families = scrape.families().chain(self.divergences.iter().flat_map(Collector::collect));
         families.chain(self.policy_failures.iter().flat_map(Collector::collect)).collect()
+    }
+}
+
+/// Removes the series with the value 0 of all partitions that are not `serving`.
+fn remove_unused_series(counter: &IntCounterVec, serving: &BTreeSet<String>) {
+    for family in counter.collect() {
+        for label in family.get_metric().iter().flat_map(|series| series.get_label()) {
+            if !serving.contains(label.value()) && counter.with_label_values(&[label.value()]).get() == 0 {
+                let _ = counter.remove_label_values(&[label.value()]);
+            }
+        }
     }
 }
 
@@ -174,6 +201,7 @@ impl NodeMetrics {
         let (used, limit) = resources.memory();
         let disk = resources.disk();
         let files: u64 = self.registry.serving().iter().map(|replica| replica.status().disk_bytes).sum();
+        let files = files + self.registry.closed_totals().disk_bytes;
         let mut gauge = |name, help, value| scrape.gauge(name, help, &[], value);
         gauge("memory_pressure", "Memory usage relative to the limit, 0 to 1", resources.pressure());
         let help = "Step of the reaction to memory pressure, 0 (normal) to 5";

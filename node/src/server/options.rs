@@ -14,6 +14,7 @@ use flotilla_security::ClusterTrust;
 use flotilla_storage::vector_cache;
 
 use super::join::Bootstrap;
+use crate::partition::closing::OpenLimits;
 use crate::partition::{divergence, lag, query_cache};
 use crate::service::CollectionDefaults;
 use crate::{resources, worker};
@@ -44,8 +45,8 @@ pub struct Options {
     /// Interval at which each replica compares one search of each vector with an exact search, to measure
     /// recall. Zero disables it.
     pub recall_interval: Duration,
-    /// Interval at which a node that runs alone closes the replicas without records that no request has used.
-    pub idle_interval: Duration,
+    /// When replicas close.
+    pub open_limits: OpenLimits,
     /// Comparison of replicas by digest.
     pub divergence: divergence::Options,
     /// Partitions, replicas and index of new collections that do not specify them.
@@ -113,7 +114,7 @@ impl Options {
             lag: lag::Options::default(),
             worker: worker::Options::default(),
             recall_interval: Duration::from_secs(30),
-            idle_interval: Duration::from_secs(60),
+            open_limits: OpenLimits::default(),
             divergence: divergence::Options::default(),
             defaults: CollectionDefaults::default(),
             growth: GrowthThresholds::default(),

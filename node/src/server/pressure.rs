@@ -2,7 +2,7 @@
 //!
 //! Each [`PressureStep`] adds an action:
 //!
-//! - `seal_early`: seals the largest growing segments.
+//! - `seal_early`: seals the largest growing segments. A node with many replicas closes the idle ones.
 //! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) except for small ones, and
 //!   drops views older than 2 seconds.
 //! - `stop_builds`: workers start no index builds and merges ([`ResourceLimits::wait_until_builds_allowed`]).

@@ -28,7 +28,23 @@ impl Node {
         let serving = self.registry.serving_by_id();
         let quarantined = self.registry.quarantined();
         let map = self.meta.map();
-        let own = map.partitions().map(|(_, partition)| partition).filter(|partition| {
+        let unknown = self.registry.closed_totals().unknown;
+        if unknown > 0 {
+            return Some(format!("{unknown} of its replicas must open to catch up"));
+        }
+        let mut checked = Vec::new();
+        if self.registry.has_many() {
+            // Replicas open all the time, and each needs a moment to find its leader.
+            let older =
+                serving.values().filter(|replica| replica.group().time_since_opening() >= self.lag_max());
+            checked.extend(
+                older.filter_map(|replica| map.partition(replica.id())).map(|(_, partition)| partition),
+            );
+        } else {
+            checked.extend(map.partitions().map(|(_, partition)| partition));
+            checked.retain(|partition| self.registry.closed(partition.id).is_none());
+        }
+        let own = checked.into_iter().filter(|partition| {
             partition.replicas.iter().chain(&partition.learners).any(|node| *node == self.id())
                 && partition.change.is_none_or(|change| change.remove != Some(self.id()))
                 && quarantined.iter().all(|(id, _)| *id != partition.id)

@@ -143,6 +143,7 @@ impl RollbackRecovery {
         let ContactCaller { registry, meta, .. } = &self.caller;
         meta.group().has_reached_floor()
             && registry.has_applied(meta.map().epoch)
+            && registry.have_closed_reached_floors()
             && registry.serving().iter().all(|replica| replica.group().has_reached_floor())
     }
 

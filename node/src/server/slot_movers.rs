@@ -1,4 +1,4 @@
-//! Runs a [`SlotMover`] for each partition that this node leads.
+//! Runs a [`SlotMover`] for each partition that this node leads, while its slots may move.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -58,9 +58,20 @@ impl SlotMovers {
         SlotMovers { context: Arc::new(node), limits, running: Mutex::default() }
     }
 
-    /// Ensures that exactly these replicas have a slot mover, and reports the progress of their moves.
-    pub async fn reconcile(&self, led: &[Arc<Replica>]) {
-        for progress in self.start_and_stop(led) {
+    /// Runs the slot movers that these replicas need, and reports the progress of their moves. Returns
+    /// whether there are any.
+    pub async fn reconcile(&self, led: &[Arc<Replica>]) -> bool {
+        let NodeHandles { registry, meta, .. } = &*self.context;
+        let map = meta.map();
+        // A waiting slot mover starts the next move without delay, but keeps its replica open.
+        let may_wait = !registry.has_many() && meta.read_catalogue(|catalogue| catalogue.moves.has_open());
+        let mut moving = led.to_vec();
+        moving.retain(|replica| {
+            may_wait
+                || !replica.published_state().moves().is_settled()
+                || map.partition(replica.id()).is_some_and(|(collection, _)| collection.slot_move.is_some())
+        });
+        for progress in self.start_and_stop(&moving) {
             let MoveProgress { id, share, phase, .. } = progress;
             let permille = (share * 1000.0) as u16;
             let report = Change::ReportMove { id, permille, note: phase.to_owned() };
@@ -68,6 +79,7 @@ impl SlotMovers {
                 tracing::debug!(%error, "could not report the progress of a move");
             }
         }
+        !moving.is_empty()
     }
 
     /// Starts and stops slot movers; returns the progress to report.

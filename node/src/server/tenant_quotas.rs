@@ -5,10 +5,12 @@
 //! nodes that answered. Messages may be late or lost: until a node confirms a smaller quota, it may still use
 //! the former one. Those bytes stay reserved, and other nodes only get bytes that no node may use. So all
 //! nodes together never exceed the limit.
+//!
+//! While the same nodes answer each survey, the messages contain only the tenants with a recent change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{NodeKind, PlacementMap};
 use flotilla_proto::peer;
 
@@ -18,6 +20,8 @@ use crate::service::node_status::AcceptedWrites;
 #[derive(Debug, Default)]
 pub(super) struct TenantQuotas {
     nodes: BTreeMap<NodeId, NodeQuotas>,
+    /// Whether the last survey had an answer of each node, and no new or lost node.
+    was_steady: bool,
 }
 
 #[derive(Debug, Default)]
@@ -25,6 +29,8 @@ struct NodeQuotas {
     boot: u64,
     /// Quotas by tenant that the node has not confirmed yet.
     unconfirmed: BTreeMap<String, u64>,
+    /// Whether the tenants that are not in `unconfirmed` keep their quotas.
+    is_partial: bool,
     /// Quotas by tenant that the node has confirmed; `None` before its first answer.
     confirmed: Option<BTreeMap<String, u64>>,
     /// Accepted bytes by tenant, from its last answer.
@@ -41,8 +47,9 @@ impl NodeQuotas {
     fn usable_bytes_max(&self, tenant: &str, share: u64, answered: bool) -> u64 {
         // Without a quota, the node may use its equal share of the limit.
         let confirmed = self.confirmed.as_ref().map(|quotas| *quotas.get(tenant).unwrap_or(&share));
-        let unconfirmed = (!answered && !self.unconfirmed.is_empty())
-            .then(|| *self.unconfirmed.get(tenant).unwrap_or(&share));
+        let unconfirmed = (!answered && !self.unconfirmed.is_empty()).then(|| {
+            self.unconfirmed.get(tenant).copied().unwrap_or(if self.is_partial { 0 } else { share })
+        });
         confirmed.max(unconfirmed).unwrap_or(0).saturating_sub(self.accepted(tenant))
     }
 }
@@ -55,19 +62,30 @@ impl TenantQuotas {
                 .unconfirmed
                 .iter()
                 .map(|(tenant, max)| peer::TenantQuota { tenant: tenant.clone(), accepted_max: *max });
-            (*node, peer::StatusRequest { boot: quotas.boot, quotas: unconfirmed.collect(), nodes })
+            (
+                *node,
+                peer::StatusRequest {
+                    boot: quotas.boot,
+                    quotas: unconfirmed.collect(),
+                    nodes,
+                    is_partial: quotas.is_partial,
+                    ..Default::default()
+                },
+            )
         });
         messages.collect()
     }
 
     /// Processes a survey: reachable nodes (`reachable`), answers of nodes (`reports`) and the stored bytes
-    /// of each partition. Returns true if a node probably waits for its quotas, such as after its start.
+    /// of each tenant. `changed` contains the tenants with another size or limit than before; `None`: all.
+    /// Returns true if a node probably waits for its quotas, such as after its start.
     pub fn apply_survey(
         &mut self,
         map: &PlacementMap,
         reachable: &BTreeSet<NodeId>,
         reports: &BTreeMap<NodeId, AcceptedWrites>,
-        bytes: &BTreeMap<PartitionId, u64>,
+        bytes: &BTreeMap<String, u64>,
+        changed: Option<&BTreeSet<String>>,
     ) -> bool {
         let reachable: BTreeSet<NodeId> = reachable
             .iter()
@@ -80,23 +98,46 @@ impl TenantQuotas {
             .map(|(node, report)| (*node, report))
             .collect();
         let shares = self.nodes.len().max(1) as u64;
+        let boots = reports.iter().map(|(node, report)| (node, report.boot));
+        let is_steady = self.nodes.iter().map(|(node, quotas)| (node, quotas.boot)).eq(boots);
+        // A node that has missed a survey needs a complete message after its next answer.
+        let was_steady = std::mem::replace(&mut self.was_steady, is_steady);
+        let changed = changed.filter(|_| is_steady && was_steady);
         self.nodes.retain(|node, _| reachable.contains(node));
         let mut is_urgent = false;
+        let mut in_flight: BTreeMap<&str, u64> = BTreeMap::new();
         for (node, report) in &reports {
             let quotas = self.nodes.entry(*node).or_default();
             if quotas.boot == report.boot {
-                quotas.confirmed = Some(std::mem::take(&mut quotas.unconfirmed));
+                if !quotas.is_partial {
+                    quotas.confirmed = None;
+                    quotas.accepted.clear();
+                }
+                quotas.confirmed.get_or_insert_default().extend(std::mem::take(&mut quotas.unconfirmed));
             } else {
                 *quotas = NodeQuotas { boot: report.boot, ..NodeQuotas::default() };
                 is_urgent = true;
             }
-            quotas.accepted =
-                report.writes.iter().map(|writes| (writes.tenant.clone(), writes.accepted)).collect();
+            for writes in &report.writes {
+                quotas.accepted.insert(writes.tenant.clone(), writes.accepted);
+                let sum = in_flight.entry(&writes.tenant).or_default();
+                *sum = sum.saturating_add(writes.in_flight);
+            }
         }
-        for (tenant, (stored, max)) in storage_by_tenant(map, bytes) {
-            let writes =
-                reports.values().flat_map(|report| &report.writes).filter(|writes| writes.tenant == tenant);
-            let in_flight = writes.fold(0, |sum: u64, writes| sum.saturating_add(writes.in_flight));
+        // Only a complete message removes a tenant without collections from the nodes.
+        let changed =
+            changed.filter(|changed| changed.iter().all(|tenant| storage_limit(map, tenant).is_some()));
+        for (_, quotas) in self.nodes.iter_mut().filter(|(node, _)| reports.contains_key(node)) {
+            quotas.is_partial = changed.is_some();
+        }
+        let tenants: BTreeSet<&str> = match changed {
+            Some(changed) => changed.iter().map(String::as_str).chain(in_flight.keys().copied()).collect(),
+            None => map.collections.tenants().collect(),
+        };
+        for tenant in tenants {
+            let Some(max) = storage_limit(map, tenant) else { continue };
+            let stored = bytes.get(tenant).copied().unwrap_or(0);
+            let in_flight = in_flight.get(tenant).copied().unwrap_or(0);
             let remaining = max.saturating_sub(stored).saturating_sub(in_flight);
             let fair_share = remaining / reports.len().max(1) as u64;
             let mut usable_sum = 0;
@@ -121,25 +162,14 @@ impl TenantQuotas {
     }
 }
 
-/// Returns (stored bytes, limit) for each tenant.
-pub(super) fn storage_by_tenant<'a>(
-    map: &'a PlacementMap,
-    bytes: &BTreeMap<PartitionId, u64>,
-) -> BTreeMap<&'a str, (u64, u64)> {
-    let mut stored: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for collection in &map.collections {
-        let Some(tenancy) = &collection.tenancy else { continue };
-        let collection_bytes: u64 = collection.partitions.iter().filter_map(|p| bytes.get(&p.id)).sum();
-        let (sum, max) = stored.entry(&tenancy.tenant).or_default();
-        *sum = sum.saturating_add(collection_bytes);
-        *max = tenancy.limits.max_storage_bytes;
-    }
-    stored
+/// Returns `None` for a tenant without collections.
+fn storage_limit(map: &PlacementMap, tenant: &str) -> Option<u64> {
+    map.collections.tenancies(tenant).map(|(tenancy, _)| tenancy.limits.max_storage_bytes).max()
 }
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::ids::Epoch;
+    use flotilla_model::ids::{Epoch, PartitionId};
     use flotilla_model::placement::{CollectionPlacement, Node, Partition};
     use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass};
     use uuid::Uuid;
@@ -164,7 +194,7 @@ mod tests {
             spec: Default::default(),
             epoch: Epoch(1),
             partitions,
-            slots: vec![0],
+            slots: vec![0].into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: Some(tenancy),
@@ -172,7 +202,7 @@ mod tests {
         let node = |id| Node::new(NodeId(id), Uuid::from_u128(id.into()), "inproc");
         PlacementMap {
             nodes: (1..=3).map(node).collect(),
-            collections: vec![collection.into()],
+            collections: [collection].into(),
             ..Default::default()
         }
     }
@@ -230,13 +260,42 @@ mod tests {
                     messages.get(id).into_iter().for_each(|message| node.receive(message));
                     reports.insert(*id, node.report());
                 }
-                quotas.apply_survey(&map, &reachable, &reports, &[(PartitionId(1), sum)].into());
+                let changed = (seed % 2 == 0).then(BTreeSet::new);
+                quotas.apply_survey(
+                    &map,
+                    &reachable,
+                    &reports,
+                    &[("acme".into(), sum)].into(),
+                    changed.as_ref(),
+                );
                 for (id, node) in &mut nodes {
                     sum += node.write((seed + round * 17 + id.0 * 29) % 101);
                 }
                 assert!(sum <= LIMIT, "{sum} in round {round} of seed {seed}");
             }
             assert!(sum > LIMIT * 9 / 10, "{sum} with seed {seed}: the quotas are too small");
+        }
+    }
+
+    #[tokio::test]
+    async fn messages_omit_a_tenant_until_it_writes() {
+        let map = map();
+        let tenancy = map.collections.tenancies("acme").next().unwrap().0;
+        let node = std::sync::Arc::new(crate::partition::quota::StorageQuotas::default());
+        let mut quotas = TenantQuotas::default();
+        for stored in [0, 400, 800] {
+            let mut listed = Vec::new();
+            for _ in 0..6 {
+                let request = quotas.next_messages().remove(&NodeId(1)).unwrap_or_default();
+                node.apply_limits(&request);
+                let (boot, writes) = node.accepted_writes(request.is_partial);
+                listed.push(request.quotas.len() + writes.len());
+                let reports = [(NodeId(1), AcceptedWrites { boot, writes })].into();
+                let bytes = [("acme".into(), stored)].into();
+                quotas.apply_survey(&map, &[NodeId(1)].into(), &reports, &bytes, Some(&BTreeSet::new()));
+            }
+            assert_eq!((listed[1], listed[5]), (2, 0));
+            assert_eq!(node.reserve(tenancy, 400).await.is_ok(), stored + 400 <= LIMIT);
         }
     }
 
@@ -247,7 +306,13 @@ mod tests {
             let reachable: BTreeSet<NodeId> = (1..=count).map(NodeId).collect();
             let reports =
                 reachable.iter().map(|id| (*id, AcceptedWrites { boot: 7, writes: vec![] })).collect();
-            assert!((0..3).any(|_| !quotas.apply_survey(&map(), &reachable, &reports, &BTreeMap::new())));
+            assert!((0..3).any(|_| !quotas.apply_survey(
+                &map(),
+                &reachable,
+                &reports,
+                &BTreeMap::new(),
+                None
+            )));
             assert_eq!(quotas.nodes[&NodeId(count)].usable_bytes_max("acme", 0, true), LIMIT / count);
         }
     }
@@ -258,11 +323,14 @@ mod tests {
         let mut quotas = TenantQuotas::default();
         let reachable = [NodeId(1)].into();
         let reports = |boot| [(NodeId(1), AcceptedWrites { boot, writes: vec![] })].into();
-        assert!(quotas.apply_survey(&map, &reachable, &reports(7), &BTreeMap::new()));
+        assert!(quotas.apply_survey(&map, &reachable, &reports(7), &BTreeMap::new(), None));
         assert_eq!(quotas.next_messages()[&NodeId(1)].quotas[0].accepted_max, LIMIT);
-        assert!(!quotas.apply_survey(&map, &reachable, &reports(7), &BTreeMap::new()));
+        assert!(!quotas.apply_survey(&map, &reachable, &reports(7), &BTreeMap::new(), None));
         assert_eq!(quotas.next_messages()[&NodeId(1)].quotas[0].accepted_max, LIMIT);
-        assert!(quotas.apply_survey(&map, &reachable, &reports(8), &BTreeMap::new()), "another process");
+        assert!(
+            quotas.apply_survey(&map, &reachable, &reports(8), &BTreeMap::new(), None),
+            "another process"
+        );
         assert_eq!(quotas.next_messages()[&NodeId(1)].boot, 8);
     }
 }

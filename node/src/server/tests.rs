@@ -126,12 +126,12 @@ impl TestCluster {
         let members = vec![first, second, third];
         let spec =
             CollectionSpec { name: "vms".into(), partitions: 1, replication_factor: 3, ..Default::default() };
-        let request = shard::CreateRequest { spec: Some(spec_to_wire(&spec)), tenancy: None };
+        let request = shard::CreateRequest { spec: Some(spec_to_wire(&spec)), ..Default::default() };
         change_on_leader(&members, async |mut meta| meta.create(request.clone()).await.map(drop)).await;
         let mut maps = members[0].node.meta.watch();
         let has_one = |map: &Arc<PlacementMap>| map.collections.len() == 1;
         let map = maps.wait_for(has_one).await.unwrap().clone();
-        let collection = &map.collections[0];
+        let collection = map.collections.first().unwrap();
         let target = shard::Target {
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,
@@ -294,14 +294,14 @@ async fn replica_is_deleted_only_after_its_group_removed_it() {
     let registry = &member.node.registry;
     let node_id = member.node.id();
     let mut map = (*member.node.meta.map()).clone();
-    map.collections[0].partitions[0].replicas.retain(|node| *node != node_id);
+    map.collections.first_mut().unwrap().partitions[0].replicas.retain(|node| *node != node_id);
     registry.reconcile(&map, true).await;
     assert!(!registry.remove_departed(&map).await, "it is still a voter");
     let target = cluster.target_with(v1::Consistency::Any, 0, token);
     assert_eq!(member.count(target, TIMEOUT).await.unwrap().count, 1);
 
-    let collection = map.collections[0].id;
-    let partition = map.collections[0].partitions[0].id;
+    let collection = map.collections.first().unwrap().id;
+    let partition = map.collections.first().unwrap().partitions[0].id;
     let kind = MoveKind::Replica { partition, add: None, remove: Some(node_id) };
     let removal = PlannedMove { collection, kind, bytes: 0, reason: String::new() };
     let queued = async {

@@ -45,11 +45,17 @@ impl SingleNode {
         options.log.segment_bytes = 1 << 20;
         let node = Node::open(options).await.unwrap();
         let spec = CollectionSpec { name: "vms".into(), partitions: 1, ..Default::default() };
-        let request = shard::CreateRequest { spec: Some(spec_to_wire(&spec)), tenancy: None };
+        let request = shard::CreateRequest { spec: Some(spec_to_wire(&spec)), ..Default::default() };
         MetaClient::new(node.routes()).create(request).await.unwrap();
         let mut maps = node.meta.watch();
-        let collection =
-            maps.wait_for(|map| map.collections.len() == 1).await.unwrap().collections[0].clone();
+        let collection = maps
+            .wait_for(|map| map.collections.len() == 1)
+            .await
+            .unwrap()
+            .collections
+            .first()
+            .unwrap()
+            .clone();
         let target = shard::Target {
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,

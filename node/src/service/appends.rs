@@ -80,7 +80,7 @@ async fn serve(
 
 async fn append_to(groups: Arc<NodeHandles>, append: peer::Append) -> peer::AppendAnswer {
     let peer::Append { ticket, group, head, entries } = append;
-    let result: Result<_, ApiError> = match groups.group(PartitionId(group)) {
+    let result: Result<_, ApiError> = match groups.group(PartitionId(group)).await {
         Ok(handler) => handler.append(head, entries).await,
         Err(error) => Err(error),
     };

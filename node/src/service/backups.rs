@@ -184,6 +184,8 @@ impl backups_server::Backups for BackupService {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
                 return Ok((0, None, columns));
             }
+            let partition = PartitionId(target.as_ref().map_or(0, |target| target.partition));
+            self.shard.registry.wait_for_room(partition, timeout / 2).await;
             let (replica, ownership) = self.shard.target(target, timeout).await?;
             let read_terms = linearizable(timeout, &ownership);
             let pause = Duration::from_millis(pause_ms);
@@ -225,12 +227,14 @@ impl backups_server::Backups for BackupService {
     async fn log_ends(&self, request: Request<shard::LogEndsRequest>) -> RpcResult<shard::LogEndsResponse> {
         let replicas = self.shard.registry.serving_by_id();
         let map = self.shard.meta.map();
-        let voters: BTreeMap<PartitionId, &[NodeId]> =
-            map.partitions().map(|(_, partition)| (partition.id, partition.replicas.as_slice())).collect();
-        let ids = request.into_inner().partitions.into_iter().map(PartitionId);
-        let log_indexes = ids
-            .filter_map(|id| Some((id.0, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?)))
-            .collect();
+        let mut log_indexes = BTreeMap::new();
+        for id in request.into_inner().partitions.into_iter().map(PartitionId) {
+            let Some((_, partition)) = map.partition(id) else { continue };
+            let open =
+                replicas.get(&id).and_then(|replica| replica.group().last_index_among(&partition.replicas));
+            let end = open.or_else(|| self.shard.registry.closed_log_end(partition));
+            log_indexes.extend(end.map(|end| (id.0, end)));
+        }
         Ok(Response::new(shard::LogEndsResponse { node: self.shard.registry.node().0, log_indexes }))
     }
 

@@ -33,10 +33,13 @@ pub async fn compact(
     }
     let map = meta.map();
     // If the collection was deleted meanwhile, its files can only be found among those of all collections.
-    if let Some(id) = only.filter(|id| map.collection_by_id(*id).is_none()) {
+    if let Some(id) = only.filter(|id| !id.is_nil() && map.collection_by_id(*id).is_none()) {
         return Err(ApiError::NotFound("collection", id.to_string()));
     }
-    let ErasureProgress { log_indexes, mut pending } = registry.erase(&map, only, &log_indexes).await?;
+    let ErasureProgress { log_indexes, mut pending } = match only {
+        Some(id) if id.is_nil() => registry.deleted_collections(&map),
+        _ => registry.erase(&map, only, &log_indexes).await?,
+    };
     if pending.is_empty() && with_log {
         pending.extend(registry.compact_log().await?);
     }

@@ -4,21 +4,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_meta::catalogue::lost_nodes::EPOCH_GAP;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
 use flotilla_model::Violation;
+use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
+use flotilla_model::template::is_template;
 use flotilla_model::tenant::{TenantClass, check_tenant};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
-    alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
+    MapParts, alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire,
     spec_from_wire, tenancy_from_wire,
 };
 use flotilla_proto::shard::{self, meta_server};
 use flotilla_proto::v1;
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use smart_default::SmartDefault;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
@@ -70,7 +73,9 @@ impl CollectionDefaults {
             spec.set_strategy(v1::Strategy::Range);
         }
         if spec.partitions == 0 {
-            spec.partitions = partitions_for(spec, self.partitions, shard_nodes);
+            // Most collections of a template stay small.
+            let configured = if is_template(&spec.name) { 1 } else { self.partitions };
+            spec.partitions = partitions_for(spec, configured, shard_nodes);
         }
         self.fill_vectors(&mut spec.vectors);
     }
@@ -139,6 +144,30 @@ fn replica_warning(placement: &CollectionPlacement, shard_nodes: usize) -> Optio
     Some(warning)
 }
 
+impl MetaService {
+    /// The response contains only an epoch with the collection.
+    async fn create_from_template(
+        &self,
+        name: String,
+        owner: Option<Owner>,
+    ) -> Result<v1::CreateCollectionResponse, ApiError> {
+        let NodeHandles { registry, meta, .. } = &self.node;
+        // A stale map can lack the template.
+        meta.read_fence().await?;
+        let map = meta.map();
+        let template =
+            map.template_of(&name).ok_or_else(|| ApiError::NotFound("collection", name.clone()))?;
+        let spec = template.spec.instantiate(name);
+        let _reserved = registry.capacity.reserve(&map, &spec, registry.resources().memory_fraction(1))?;
+        let epoch = match map.resolve(&spec.name) {
+            Some(_) => map.epoch,
+            None => meta.create_from_template(spec, owner).await?,
+        };
+        let collection = Some(v1::Collection { epoch: epoch.0, ..Default::default() });
+        Ok(v1::CreateCollectionResponse { collection, warnings: Vec::new() })
+    }
+}
+
 #[tonic::async_trait]
 impl meta_server::Meta for MetaService {
     async fn plan(&self, request: Request<v1::PlanRequest>) -> RpcResult<v1::PlanResponse> {
@@ -181,12 +210,15 @@ impl meta_server::Meta for MetaService {
         request: Request<shard::CreateRequest>,
     ) -> RpcResult<v1::CreateCollectionResponse> {
         let timeout = time_left(&request);
-        let shard::CreateRequest { spec, tenancy } = request.into_inner();
+        let shard::CreateRequest { spec, tenancy, from_template } = request.into_inner();
+        let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?.map(Owner::from);
+        if !from_template.is_empty() {
+            return respond(timeout, self.create_from_template(from_template, owner)).await;
+        }
         let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
         let shard_nodes = self.node.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
         self.defaults.fill(&mut spec, shard_nodes);
         let spec = spec_from_wire(spec).map_err(invalid)?;
-        let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?.map(Owner::from);
         respond(timeout, async {
             schedule::prepare(200 * spec.word_list_bytes()).await;
             let NodeHandles { registry, meta, .. } = &self.node;
@@ -235,6 +267,21 @@ impl meta_server::Meta for MetaService {
         Ok(Response::new(shard::CompleteFillResponse {}))
     }
 
+    async fn update_key(
+        &self,
+        request: Request<shard::UpdateKeyRequest>,
+    ) -> RpcResult<shard::UpdateKeyResponse> {
+        let timeout = time_left(&request);
+        let shard::UpdateKeyRequest { id, tenant, definition } = request.into_inner();
+        let change = if definition.is_empty() {
+            Change::RevokeKey { id, tenant }
+        } else {
+            Change::AddKey { id, tenant, definition }
+        };
+        let epoch = with_timeout(timeout, self.node.meta.change_map(change)).await?;
+        Ok(Response::new(shard::UpdateKeyResponse { epoch: epoch.0 }))
+    }
+
     async fn update_aliases(
         &self,
         request: Request<v1::UpdateAliasesRequest>,
@@ -251,13 +298,17 @@ impl meta_server::Meta for MetaService {
         request: Request<v1::DeleteCollectionRequest>,
     ) -> RpcResult<v1::DeleteCollectionResponse> {
         let timeout = time_left(&request);
-        let name = request.into_inner().name;
+        let v1::DeleteCollectionRequest { name, tenant } = request.into_inner();
         with_timeout(timeout, async {
+            if !tenant.is_empty() {
+                check_tenant("tenant", &tenant)?;
+                return self.node.meta.change_all(Change::DeleteTenant(tenant)).await;
+            }
             let epoch = self.node.meta.change_map(Change::Delete { name }).await?;
             self.node.registry.wait_for_epoch(epoch, timeout).await
         })
         .await?;
-        Ok(Response::new(v1::DeleteCollectionResponse {}))
+        Ok(Response::new(v1::DeleteCollectionResponse::default()))
     }
 
     async fn replace(&self, request: Request<shard::ReplaceRequest>) -> RpcResult<shard::ReplaceResponse> {
@@ -323,8 +374,12 @@ impl meta_server::Meta for MetaService {
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         with_timeout(time_left(&request), self.node.meta.read_fence()).await?;
+        let v1::DescribeRequest { without_collections, accepts_parts, known_epoch } = request.into_inner();
+        let base = self.node.meta.recent_map(Epoch(known_epoch)).filter(|_| !without_collections);
+        let map = self.node.meta.map();
+        let map = if without_collections { Arc::new(map.members()) } else { map };
         Ok(Response::new(v1::DescribeResponse {
-            placement: Some(map_to_wire(&self.node.meta.map())),
+            placement: MapParts::new(&map, base.as_deref(), accepts_parts).map_err(invalid)?.next(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
@@ -332,7 +387,7 @@ impl meta_server::Meta for MetaService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::PlacementMap, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
-        let after = request.into_inner().after_epoch;
+        let v1::WatchRequest { after_epoch: after, accepts_parts, known_epoch } = request.into_inner();
         // After a restart, the map can lack its last changes. A router would report that new collections do
         // not exist.
         self.node.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
@@ -349,9 +404,14 @@ impl meta_server::Meta for MetaService {
         }
         // The channel contains only the newest map: a slow client skips epochs, and maps never queue up.
         let maps = WatchStream::new(self.node.meta.watch());
-        let newer = maps.enumerate().filter_map(move |(n, map): (usize, Arc<PlacementMap>)| async move {
-            (n == 0 || map.epoch.0 > after).then(|| Ok(map_to_wire(&map)))
+        let mut sent = self.node.meta.recent_map(Epoch(known_epoch));
+        let parts = maps.map(move |map: Arc<PlacementMap>| {
+            // After a recovery, the caller can have changes that only the lost nodes had stored.
+            let base = sent.replace(map.clone()).filter(|base| map.epoch.0 < base.epoch.0 + EPOCH_GAP);
+            let parts = MapParts::new(&map, base.as_deref(), accepts_parts).map_err(invalid);
+            parts.map(|parts| futures::stream::iter(parts.map(Ok::<_, Status>)))
         });
+        let newer = parts.try_flatten();
         Ok(Response::new(Box::pin(newer.take_until(self.node.meta.streams_ended()))))
     }
 }

@@ -113,10 +113,9 @@ impl MovePlanner {
             let count = open_moves.len();
             warnings.push(format!("earlier moves for the same purpose have not finished yet: {count}"));
         }
-        let names = collection_names(map);
         let rate = self.rate();
         let moves: Vec<v1::Move> =
-            moves.iter().map(|planned_move| planned_to_wire(planned_move, &names, rate)).collect();
+            moves.iter().map(|planned_move| planned_to_wire(planned_move, map, rate)).collect();
         v1::PlanResponse {
             epoch: map.epoch.0,
             bytes: moves.iter().map(|m| m.bytes).sum(),
@@ -294,9 +293,8 @@ impl MovePlanner {
         self.node.meta.read_fence().await?;
         let map = self.node.meta.map();
         let rate = self.rate();
-        let names = collection_names(&map);
         Ok(self.node.meta.read_catalogue(|catalogue| v1::MovesResponse {
-            moves: catalogue.moves.all().map(|m| move_to_wire(m, &names, rate)).collect(),
+            moves: catalogue.moves.all().map(|m| move_to_wire(m, &map, rate)).collect(),
             paused: catalogue.moves.is_paused,
             bytes_per_second: catalogue.moves.bytes_per_second,
             epoch: catalogue.map.epoch.0,
@@ -410,15 +408,12 @@ fn slot_moves(placement: &CollectionPlacement, plan_input: &PlanInput) -> Vec<Pl
     moves.collect()
 }
 
-/// Returns the names of all collections. There can be thousands of them and of moves, so a search for each
-/// move would take long.
-fn collection_names(map: &PlacementMap) -> BTreeMap<CollectionId, &str> {
-    map.collections.iter().map(|collection| (collection.id, collection.spec.name.as_str())).collect()
-}
-
-fn planned_to_wire(planned_move: &PlannedMove, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1::Move {
+fn planned_to_wire(planned_move: &PlannedMove, map: &PlacementMap, rate: u64) -> v1::Move {
     let mut wire = v1::Move {
-        collection: names.get(&planned_move.collection).copied().unwrap_or_default().to_owned(),
+        collection: map
+            .collection_by_id(planned_move.collection)
+            .map(|c| c.spec.name.clone())
+            .unwrap_or_default(),
         bytes: planned_move.bytes,
         seconds: planned_move.bytes as f64 / rate.max(1) as f64,
         reason: planned_move.reason.clone(),
@@ -439,7 +434,7 @@ fn planned_to_wire(planned_move: &PlannedMove, names: &BTreeMap<CollectionId, &s
     wire
 }
 
-fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1::Move {
+fn move_to_wire(m: &Move, map: &PlacementMap, rate: u64) -> v1::Move {
     let state = match m.state {
         MoveState::Queued => v1::MoveState::Queued,
         MoveState::Running => v1::MoveState::Running,
@@ -452,13 +447,13 @@ fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1
         state: state.into(),
         progress: f64::from(m.permille) / 1000.0,
         note: m.note.clone(),
-        ..planned_to_wire(&m.planned, names, rate)
+        ..planned_to_wire(&m.planned, map, rate)
     }
 }
 
 fn removal_warning(map: &PlacementMap, node: NodeId) -> Result<String, ApiError> {
     map.node(node).ok_or_else(|| Violation::new("remove", format!("node {node} does not exist")))?;
-    let count = map.partitions().filter(|(_, p)| p.replica_nodes().any(|other| other == node)).count();
+    let count = map.count_partitions(|p, _| p.replica_nodes().any(|other| other == node));
     Ok(format!(
         "node {node} stores {count} replicas; it can be removed once none of them is a voter, and it cannot rejoin"
     ))

@@ -44,10 +44,10 @@ pub(crate) struct NodeHandles {
 }
 
 impl NodeHandles {
-    pub fn group(&self, group: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
+    pub async fn group(&self, group: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
         match group {
             META_GROUP => Ok(self.meta.group()),
-            group => self.registry.raft_handler(group),
+            group => self.registry.raft_handler(group).await,
         }
     }
 }

@@ -18,6 +18,8 @@ use crate::partition::Replica;
 use crate::partition::registry::Registry;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of closed replicas in one status. They need about 1 MB.
+pub const CLOSED_PAGE: usize = 50_000;
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// Number of log entries that a responding follower may lack before it counts as behind.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
@@ -41,6 +43,8 @@ pub struct CollectedStatus {
     pub stored_bytes: BTreeMap<PartitionId, u64>,
     /// Number of vectors that wait for their index: the maximum over the replicas of each partition.
     pub waiting_vectors: BTreeMap<PartitionId, u64>,
+    /// For the next request to each node, if the caller keeps the sizes of closed replicas.
+    pub closed_cursors: BTreeMap<NodeId, u64>,
 }
 
 /// Writes of tenants that a node has accepted.
@@ -80,6 +84,7 @@ pub async fn collect(
 impl CollectedStatus {
     fn add(&mut self, response: peer::StatusResponse) {
         let node = NodeId(response.node);
+        self.closed_cursors.insert(node, response.closed_cursor);
         self.plan_input.free.insert(node, response.disk_free_bytes);
         if let Some(load) = &response.load {
             self.loads.insert(node, shard_load(load, response.disk_free_bytes));
@@ -138,22 +143,19 @@ async fn request_status(
 pub fn own_status(handles: &NodeHandles, request: &peer::StatusRequest) -> peer::StatusResponse {
     let NodeHandles { registry, meta, peers } = handles;
     registry.quotas().apply_limits(request);
-    let (boot, tenants) = registry.quotas().accepted_writes();
+    let (boot, tenants) = registry.quotas().accepted_writes(request.is_partial);
     let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(replica_status).collect();
     replicas.extend(registry.quarantined().into_iter().map(|(partition, quarantined)| peer::ReplicaStatus {
         partition: partition.0,
         quarantined,
         ..Default::default()
     }));
-    replicas.extend(registry.unused().into_iter().map(|partition| peer::ReplicaStatus {
-        partition: partition.0,
-        is_leader: true,
-        ..Default::default()
-    }));
     let disk_free_bytes = fs::free_bytes(meta.folder()).unwrap_or(0);
     // The files of other programs on the same disk do not move to further nodes.
-    let disk_bytes =
-        replicas.iter().fold(disk_free_bytes, |sum, replica| sum.saturating_add(replica.disk_bytes));
+    let open_bytes: u64 = replicas.iter().map(|replica| replica.disk_bytes).sum();
+    let disk_bytes = disk_free_bytes.saturating_add(open_bytes + registry.closed_totals().disk_bytes);
+    let (closed, closed_cursor) = registry.closed_since(request.closed_cursor, CLOSED_PAGE);
+    replicas.extend(closed);
     peer::StatusResponse {
         node: peers.node().0,
         disk_free_bytes,
@@ -162,6 +164,7 @@ pub fn own_status(handles: &NodeHandles, request: &peer::StatusRequest) -> peer:
         load: Some(load(registry, disk_bytes)),
         boot,
         tenants,
+        closed_cursor,
         cluster: peers.cluster().to_string(),
     }
 }
@@ -188,11 +191,15 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
     let NodeHandles { registry, meta, peers } = handles;
     let mut leads: Vec<u64> =
         meta.group().is_confirmed_leader().then_some(META_GROUP.0).into_iter().collect();
-    // This node has the only replicas of these partitions.
-    leads.extend(registry.unused().into_iter().map(|partition| partition.0));
-    let mut replicas_behind: BTreeMap<NodeId, u64> = BTreeMap::new();
+    if !registry.has_many() {
+        // This node has the only replicas of these partitions.
+        leads.extend(registry.closed_ids().into_iter().filter(|id| registry.is_unused(*id)).map(|id| id.0));
+    }
+    let mut leaderless: Vec<u64> = registry.quarantined().into_iter().map(|(id, _)| id.0).collect();
+    let mut replicas_behind = registry.closed_behind();
     for replica in registry.serving() {
         let group = replica.group();
+        leaderless.extend(group.lacks_leader().then_some(replica.id().0));
         if group.is_active_leader() {
             leads.push(replica.id().0);
         }
@@ -209,6 +216,9 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
     }
     shard::NodeResponse {
         leads,
+        leaderless,
+        cut_partitions_max: registry.cut_partitions_max().unwrap_or(0) as u32,
+        closed_replicas: registry.closed_totals().replicas,
         followers: replicas_behind
             .into_iter()
             .map(|(node, replicas_behind)| shard::Follower { node: node.0, replicas_behind })

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla_meta::catalogue::{Change, Outcome};
+use flotilla_meta::catalogue::{Change, LARGE_MAP_COMMAND_SET, Outcome};
 use flotilla_model::Violation;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::{NodeState, PlacementMap};
@@ -73,9 +73,11 @@ impl PeerService {
         // The change may run twice. This has no effect, as the node's identity is then known.
         match self.node.meta.submit(Change::AddNode(node), JOIN_TIMEOUT).await? {
             Outcome::Node(id) => {
-                // Return a current map, not this node's possibly outdated one. The joining node deletes
-                // replicas that the map does not assign to it.
-                let placement = Some(map_to_wire(&*self.node.meta.read_map(JOIN_TIMEOUT).await?));
+                // Return a current map, not this node's possibly outdated one. The joining node deletes no
+                // replica before its own map has this epoch. Only older versions may need the collections.
+                let map = self.node.meta.read_map(JOIN_TIMEOUT).await?;
+                let is_older = request.command_set < LARGE_MAP_COMMAND_SET;
+                let placement = Some(if is_older { map_to_wire(&map) } else { map_to_wire(&map.members()) });
                 // This node may have applied the lock only now.
                 self.check_command_set(request.command_set)?;
                 Ok(peer::JoinResponse { id: id.0, cluster, placement })
@@ -118,11 +120,10 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<peer::HibernateRequest>,
     ) -> RpcResult<peer::HibernateResponse> {
-        let peer::HibernateRequest { to, groups } = request.into_inner();
-        check_target(&self.node.peers, to.as_ref())?;
-        let from = NodeId(to.map_or(0, |to| to.from));
-        let accepted = self.node.registry.accept_hibernation(from, &groups);
-        Ok(Response::new(peer::HibernateResponse { accepted }))
+        let request = request.into_inner();
+        check_target(&self.node.peers, request.to.as_ref())?;
+        let from = NodeId(request.to.as_ref().map_or(0, |to| to.from));
+        Ok(Response::new(self.node.registry.accept_hibernation(from, &request)))
     }
 
     async fn contact(&self, request: Request<peer::ContactRequest>) -> RpcResult<peer::ContactResponse> {

@@ -45,9 +45,9 @@ impl RaftService {
         RaftService { groups: Arc::new(node), permits, offered: parking_lot::Mutex::default() }
     }
 
-    fn handler(&self, to: Option<&peer::To>) -> Result<(PartitionId, Arc<dyn RaftHandler>), ApiError> {
+    async fn handler(&self, to: Option<&peer::To>) -> Result<(PartitionId, Arc<dyn RaftHandler>), ApiError> {
         let group = check_target(&self.groups.peers, to)?;
-        Ok((group, self.groups.group(group)?))
+        Ok((group, self.groups.group(group).await?))
     }
 
     fn folder(&self, group: PartitionId) -> std::path::PathBuf {
@@ -64,7 +64,7 @@ impl RaftService {
         let first = next_piece(&mut pieces)
             .await?
             .ok_or_else(|| Status::invalid_argument("the stream contains no piece of a snapshot"))?;
-        let (group, _) = self.handler(first.to.as_ref())?;
+        let (group, _) = self.handler(first.to.as_ref()).await?;
         let offered = self.offered.lock().remove(&group);
         let AcceptedOffer { mut inbox, head } = offered.ok_or_else(|| {
             ApiError::Unavailable("the snapshot was not offered before it was sent: retry".to_owned())
@@ -110,25 +110,25 @@ impl raft_server::Raft for RaftService {
 
     async fn vote(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
-        let (_, handler) = self.handler(to.as_ref())?;
+        let (_, handler) = self.handler(to.as_ref()).await?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.vote(body, false).await? }))
     }
 
     async fn pre_vote(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
-        let (_, handler) = self.handler(to.as_ref())?;
+        let (_, handler) = self.handler(to.as_ref()).await?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.vote(body, true).await? }))
     }
 
     async fn transfer(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
-        let (_, handler) = self.handler(to.as_ref())?;
+        let (_, handler) = self.handler(to.as_ref()).await?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.transfer(body).await? }))
     }
 
     async fn offer(&self, request: Request<peer::SnapshotOffer>) -> RpcResult<peer::SnapshotWanted> {
         let peer::SnapshotOffer { to, head, files } = request.into_inner();
-        let (group, handler) = self.handler(to.as_ref())?;
+        let (group, handler) = self.handler(to.as_ref()).await?;
         match handler.decide_offer(&head)? {
             OfferDecision::Accept(_) => {}
             OfferDecision::NotNeeded(refused) | OfferDecision::StaleLeader(refused) => {
@@ -144,7 +144,7 @@ impl raft_server::Raft for RaftService {
     async fn leave(&self, request: Request<peer::LeaveRequest>) -> RpcResult<peer::LeaveResponse> {
         let peer::LeaveRequest { to } = request.into_inner();
         let from = NodeId(to.as_ref().map_or(0, |to| to.from));
-        let (_, handler) = self.handler(to.as_ref())?;
+        let (_, handler) = self.handler(to.as_ref()).await?;
         Ok(Response::new(peer::LeaveResponse { is_out: handler.is_removed(from).await? }))
     }
 

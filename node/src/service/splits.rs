@@ -195,7 +195,7 @@ mod tests {
             spec: CollectionSpec { strategy: Strategy::Range { splits }, ..Default::default() },
             epoch: Epoch(1),
             partitions: (1..=2).map(|id| Partition::new(PartitionId(id), vec![NodeId(1)])).collect(),
-            slots: vec![0, 0, 1],
+            slots: vec![0, 0, 1].into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,

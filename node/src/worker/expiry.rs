@@ -57,7 +57,7 @@ impl WorkerState {
     /// Waits for the next check. No timer runs while no record has an expiry time.
     async fn wait_for_check(&self) {
         let applied = self.group.applied();
-        if !self.store.has_expiring_records() {
+        if self.store.next_expiry().is_none() {
             tokio::select! {
                 () = self.expiry_wake.notified() => return,
                 _ = self.group.wait_applied(applied + 1) => {}

@@ -43,6 +43,9 @@ const DEAD_LOG_BYTES_MIN: u64 = 16 << 10;
 /// While writes arrive, deletions of this size cause a checkpoint, because deletes alone never fill the
 /// growing segment.
 const BUSY_DELETED_BYTES_MAX: u64 = 64 << 20;
+/// Size of the entries that a closed replica may keep. Each opening adds one, which needs no checkpoint. But
+/// records must leave the log, because each start of the node reads all of it.
+const CLOSED_LOG_BYTES_MAX: u64 = 1 << 10;
 
 /// The situation of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +123,8 @@ pub(super) struct ReclaimState {
     write_pause: WritePause,
     /// The highest log index of a requested erasure; 0 if all are complete.
     erasure: AtomicU64,
+    /// The applied log index at which the replica is about to close.
+    closing_index: AtomicU64,
     last_pass: Mutex<PassResult>,
 }
 
@@ -130,6 +135,7 @@ impl ReclaimState {
             progress,
             write_pause: WritePause::new(),
             erasure: AtomicU64::new(0),
+            closing_index: AtomicU64::new(u64::MAX),
             last_pass: Mutex::new(PassResult::Incomplete),
         }
     }
@@ -151,6 +157,17 @@ impl Worker {
     /// Whether the last pass found no work, and no command was applied since.
     pub fn has_reclaimed_all(&self) -> bool {
         *self.state.reclaim.last_pass.lock() == PassResult::Complete(self.state.group.applied())
+    }
+
+    /// Starts the work that must precede the closing of the replica. Returns whether it is complete.
+    pub fn prepare_closing(&self) -> bool {
+        let WorkerState { reclaim, group, running, .. } = &*self.state;
+        reclaim.closing_index.store(group.applied(), Ordering::SeqCst);
+        if !self.has_reclaimed_all() || group.log_bytes() > CLOSED_LOG_BYTES_MAX {
+            self.wake_reclaiming();
+            return false;
+        }
+        Arc::strong_count(running) == 1
     }
 
     /// Returns the free disk space that the last pass lacked, in bytes.
@@ -187,9 +204,10 @@ impl WorkerState {
     pub(super) async fn reclaim(self: &Arc<WorkerState>) -> Result<(), Fault> {
         let applied = self.group.applied();
         let pause = self.reclaim.write_pause.elapsed(self.store.last_change());
+        let is_closing = self.reclaim.closing_index.load(Ordering::SeqCst) == applied;
         let urgency = match self.reclaim.erasure.load(Ordering::SeqCst) {
             0 if self.permits.resources.disk().is_low => Urgency::LowDisk,
-            0 if pause >= self.options.reclaim_after => Urgency::AtRest,
+            0 if is_closing || pause >= self.options.reclaim_after => Urgency::AtRest,
             0 => Urgency::Busy,
             index => Urgency::Erasure(index),
         };
@@ -198,7 +216,10 @@ impl WorkerState {
             self.declare_vectors().await;
         }
         let durable = self.store.durable_index();
-        let plan = ReclaimPlan::new(urgency, self.measure().await?, self.group.log_bytes(), durable);
+        let mut plan = ReclaimPlan::new(urgency, self.measure().await?, self.group.log_bytes(), durable);
+        if is_closing && self.group.log_bytes() > CLOSED_LOG_BYTES_MAX {
+            plan = ReclaimPlan { needs_checkpoint: true, needs_purge: true, ..plan };
+        }
         let is_log_settled = self.trim_log(plan, applied, durable).await;
         // A rewrite before the checkpoint would keep the newest dead rows, and so need a second one. But on a
         // full disk, it can make room for the checkpoint.

@@ -7,7 +7,7 @@ use flotilla_model::ids::LogIndex;
 use parking_lot::Mutex;
 
 /// The time since the last write.
-pub(super) struct WritePause(Mutex<LastWrite>);
+pub(crate) struct WritePause(Mutex<LastWrite>);
 
 /// The last write that was noticed.
 struct LastWrite {

@@ -130,9 +130,9 @@ impl GrowingSegment {
         locate(&self.chunks, row).and_then(|(chunk, local)| chunk.expires_at_ms(local))
     }
 
-    /// Whether a live row has an expiry time.
-    pub fn has_expiring_rows(&self) -> bool {
-        !self.expiring.is_empty()
+    /// Returns the earliest expiry time of the live rows.
+    pub fn next_expiry(&self) -> Option<u64> {
+        self.expiring.first().map(|(time, _)| *time)
     }
 
     /// Iterates over the keys of live rows that expire at or before `until`, the earliest first.

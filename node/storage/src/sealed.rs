@@ -418,9 +418,9 @@ impl SealedSegment {
         Some(self.files.expiring.as_ref()?.times.get(row)).filter(|expires_at_ms| *expires_at_ms != 0)
     }
 
-    /// Whether a live row may have an expiry time.
-    pub fn has_expiring_rows(&self) -> bool {
-        self.files.expiring.as_ref().is_some_and(|expiring| expiring.has_expiring_rows())
+    /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.
+    pub fn next_expiry(&self) -> Option<u64> {
+        self.files.expiring.as_ref()?.next_expiry()
     }
 
     /// Returns the live rows that expire at or before `until`.

@@ -32,11 +32,14 @@ pub mod projection;
 mod qdrant_rules;
 pub mod query;
 pub mod record;
+pub mod restriction;
 pub mod ring;
 mod scalar;
 pub mod schema;
 pub mod similar_names;
 mod stop_lists;
+pub mod stored_key;
+pub mod template;
 pub mod tenant;
 mod violation;
 

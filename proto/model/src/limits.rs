@@ -145,8 +145,7 @@ pub const TEXT_LIST_BYTES_MAX: usize = 512 << 10;
 pub const COLLECTION_LISTS_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of all such lists of a tenant, in bytes.
 pub const TENANT_LISTS_BYTES_MAX: usize = 2 << 20;
-/// Maximum size of all such lists of a cluster, in bytes. The placement map contains them, and must fit into
-/// one message.
+/// Maximum size of all such lists of a cluster, in bytes. The placement map contains them.
 pub const CLUSTER_LISTS_BYTES_MAX: usize = 16 << 20;
 /// The bytes that an annotation counts in addition to its key and its value. This limits the number of short
 /// annotations.
@@ -176,7 +175,13 @@ pub const HIGHLIGHT_MARK_BYTES_MAX: usize = 64;
 /// Maximum size of a filter in text form, in bytes.
 pub const FILTER_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of collections per cluster.
-pub const COLLECTIONS_MAX: usize = 10_000;
+pub const COLLECTIONS_MAX: usize = 1_000_000;
+/// Maximum number of collections in a placement map that is sent as one message, and in a cluster with nodes
+/// of older versions.
+pub const SMALL_MAP_COLLECTIONS_MAX: usize = 10_000;
+/// Word lists, annotations or definitions of derived vectors of a collection up to this size, in bytes, do
+/// not count for the limits of its tenant and of the cluster.
+pub const UNCOUNTED_SETTINGS_BYTES_MAX: usize = 1 << 10;
 /// Aliases of one collection.
 pub const ALIASES_MAX: usize = 64;
 /// Vectors that a collection can have in its lifetime, including the dropped ones.

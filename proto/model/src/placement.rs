@@ -2,15 +2,21 @@
 //! meta Raft group owns it; routers and clients watch it. A request uses one version of the map, so it sees
 //! each slot in exactly one partition.
 
-use std::collections::BTreeMap;
+mod alias_table;
+mod collection_table;
 
+use std::sync::OnceLock;
+
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
+pub use self::alias_table::AliasTable;
+pub use self::collection_table::{CollectionEditor, CollectionTable, ReplicaLayout, SharedCollection};
 use crate::copy_on_write::CopyOnWrite;
 use crate::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use crate::key_set::KeySet;
-use crate::limits::SLOTS;
+use crate::limits::{PARTITIONS_MAX, SLOTS};
 use crate::record::Key;
 use crate::ring;
 use crate::schema::{CollectionSpec, Strategy};
@@ -74,7 +80,7 @@ impl Node {
 }
 
 /// A partition and its replicas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Partition {
     /// Id of the partition and of its Raft group.
     pub id: PartitionId,
@@ -87,7 +93,7 @@ pub struct Partition {
 }
 
 /// Adds a voting replica, removes one, or both. If both are on the same node, the node rebuilds its replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaChange {
     /// Id of the move that causes the change.
     pub id: u64,
@@ -149,7 +155,7 @@ pub struct CollectionPlacement {
     /// The partitions, including new ones without slots.
     pub partitions: Vec<Partition>,
     /// The owner of each slot, as an index into `partitions`.
-    pub slots: Vec<u16>,
+    pub slots: CopyOnWrite<Vec<u16>>,
     /// Current move of slots. A collection has at most one at a time.
     pub slot_move: Option<SlotMove>,
     /// Replacements (`Records.Replace`). Only nodes use them, and messages do not contain them.
@@ -219,6 +225,11 @@ impl Replacements {
 }
 
 impl CollectionPlacement {
+    /// Whether the slots have the owners of [`ring_slots`], so that files and messages can omit them.
+    pub fn has_ring_slots(&self) -> bool {
+        self.slots.len() == SLOTS && self.slots == ring_slots(self.spec.partitions)
+    }
+
     /// Returns the partition that owns `key`. `None` means that the map is damaged.
     pub fn partition_of(&self, key: &Key) -> Option<&Partition> {
         self.partitions.get(self.ordinal_of(key)?)
@@ -288,12 +299,18 @@ pub struct PlacementMap {
     /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
     /// The collections, sorted by name.
-    pub collections: Vec<CopyOnWrite<CollectionPlacement>>,
+    pub collections: CollectionTable,
     /// Nodes that vote in the meta group.
     pub meta: Vec<NodeId>,
     /// The name of the collection of each alias.
-    pub aliases: BTreeMap<String, String>,
+    pub aliases: AliasTable,
+    /// Further replicated state, such as API keys. Routers receive it, but clients never do.
+    #[serde(skip)]
+    pub entries: MapEntries,
 }
+
+/// Encoded values by name: see [`PlacementMap::entries`].
+pub type MapEntries = imbl::OrdMap<String, Bytes>;
 
 /// A change of an alias, which is another name of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,26 +337,35 @@ pub enum AliasChange {
 }
 
 impl PlacementMap {
-    /// Returns the collection with this name, or `None` if it does not exist. Fast for thousands of
-    /// collections.
+    /// Returns the collection with this name, or `None` if it does not exist.
     pub fn collection(&self, name: &str) -> Option<&CollectionPlacement> {
-        Some(self.collections.get(self.position(name)?)?)
+        Some(self.collections.get(name)?)
     }
 
-    /// Returns the position of the collection with this name in `collections`. Every request looks up its
-    /// collection, so this must be fast for thousands of collections, also if the collection does not exist.
-    pub fn position(&self, name: &str) -> Option<usize> {
-        self.collections.binary_search_by(|c| c.spec.name.as_str().cmp(name)).ok()
+    /// Like [`PlacementMap::collection`], but `name` can also be an alias.
+    pub fn resolve(&self, name: &str) -> Option<&SharedCollection> {
+        self.collections.get(name).or_else(|| self.collections.get(self.aliases.get(name)?))
     }
 
-    /// Like [`PlacementMap::position`], but `name` can also be an alias.
-    pub fn resolve(&self, name: &str) -> Option<usize> {
-        self.position(name).or_else(|| self.position(self.aliases.get(name)?))
-    }
-
-    /// Returns the collection with this id. Slower than by name, because it checks all collections.
+    /// Returns the collection with this id.
     pub fn collection_by_id(&self, id: CollectionId) -> Option<&CollectionPlacement> {
-        Some(self.collections.iter().find(|c| c.id == id)?)
+        Some(self.collections.by_id(id)?)
+    }
+
+    /// Returns the entries with this prefix, each with the rest of its name.
+    pub fn entries_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
+        let rest = self.entries.range(prefix.to_owned()..);
+        rest.map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
+    }
+
+    /// Returns a map with only the epoch, the nodes and the voters of the meta group.
+    pub fn members(&self) -> PlacementMap {
+        PlacementMap {
+            epoch: self.epoch,
+            nodes: self.nodes.clone(),
+            meta: self.meta.clone(),
+            ..Default::default()
+        }
     }
 
     /// Returns the node with this id, or `None` if it is not a member of the cluster.
@@ -349,7 +375,8 @@ impl PlacementMap {
 
     /// Returns the partition with this id, and its collection.
     pub fn partition(&self, id: PartitionId) -> Option<(&CollectionPlacement, &Partition)> {
-        self.collections.iter().find_map(|c| Some((&**c, c.partition(id)?)))
+        let collection = self.collections.by_partition(id)?;
+        Some((collection, collection.partition(id)?))
     }
 
     /// Returns every partition with its collection.
@@ -357,10 +384,34 @@ impl PlacementMap {
         self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (&**c, p)))
     }
 
+    /// Returns the partitions that satisfy a condition on their replicas and their replication factor. Reads
+    /// no collection if there are none. The condition must ignore the id.
+    pub fn partitions_where(
+        &self,
+        condition: impl Fn(&Partition, u32) -> bool,
+    ) -> impl Iterator<Item = (&CollectionPlacement, &Partition)> {
+        let count = self.count_partitions(&condition);
+        self.partitions()
+            .filter(move |(c, partition)| condition(partition, c.spec.replication_factor))
+            .take(count)
+    }
+
+    /// Counts the result of [`PlacementMap::partitions_where`] without reading a collection.
+    pub fn count_partitions(&self, condition: impl Fn(&Partition, u32) -> bool) -> usize {
+        let layouts = self.collections.layouts();
+        let matching = layouts.filter(|(layout, _)| condition(&layout.partition, layout.replication_factor));
+        matching.map(|(_, count)| count).sum()
+    }
+
     /// Returns the number of voting replicas that each partition of `collection` should have: its replication
     /// factor or the default, at most one for each node that accepts replicas.
     pub fn replicas_wanted(&self, collection: &CollectionPlacement) -> u32 {
-        let factor = match collection.spec.replication_factor {
+        self.replicas_for_factor(collection.spec.replication_factor)
+    }
+
+    /// Like [`PlacementMap::replicas_wanted`], for the replication factor of a collection.
+    pub fn replicas_for_factor(&self, replication_factor: u32) -> u32 {
+        let factor = match replication_factor {
             0 => crate::limits::REPLICATION_FACTOR_DEFAULT,
             factor => factor,
         };
@@ -371,55 +422,109 @@ impl PlacementMap {
 /// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so
 /// all collections with the same number of partitions have the same layout. With strategy `range`, each
 /// partition gets an equal share of adjacent ranges.
-pub fn initial_slots(spec: &CollectionSpec) -> Vec<u16> {
+pub fn initial_slots(spec: &CollectionSpec) -> CopyOnWrite<Vec<u16>> {
     match &spec.strategy {
         Strategy::ConsistentHash | Strategy::ShardKey { .. } => ring_slots(spec.partitions),
         Strategy::Range { splits } => {
             let ranges = splits.len() + 1;
             let partitions = spec.partitions as usize;
-            (0..ranges).map(|n| u16::try_from(n * partitions / ranges).unwrap_or(u16::MAX)).collect()
+            let owners = (0..ranges).map(|n| u16::try_from(n * partitions / ranges).unwrap_or(u16::MAX));
+            owners.collect::<Vec<_>>().into()
         }
     }
 }
 
-/// Returns the slot owners for this number of equal partitions.
-pub fn ring_slots(partitions: u32) -> Vec<u16> {
-    let members: Vec<(u64, f64)> = (0..u64::from(partitions)).map(|n| (n, 1.0)).collect();
-    let slots = ring::assign_slots(&members);
-    debug_assert_eq!(slots.len(), SLOTS);
-    slots
+/// Returns the slot owners for this number of equal partitions; none for an invalid number. All collections
+/// share the result. It must never change, because large catalogues and their backups omit it.
+pub fn ring_slots(partitions: u32) -> CopyOnWrite<Vec<u16>> {
+    const COUNTS: usize = PARTITIONS_MAX as usize + 1;
+    static CACHE: [OnceLock<CopyOnWrite<Vec<u16>>>; COUNTS] = [const { OnceLock::new() }; COUNTS];
+    let Some(cached) = CACHE.get(partitions as usize) else { return CopyOnWrite::default() };
+    let members = (0..u64::from(partitions)).map(|n| (n, 1.0));
+    cached.get_or_init(|| ring::assign_slots(&members.collect::<Vec<_>>()).into()).clone()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::{Distance, IndexKind, Strategy, VectorSpec};
+    use crate::schema::{Distance, IndexKind, VectorSpec};
     use crate::tenant::{Isolation, Limits, TenantClass};
 
-    #[test]
-    fn collections_are_found_by_name() {
-        let collection = |name: &str| CollectionPlacement {
-            id: uuid::Uuid::nil(),
-            spec: CollectionSpec {
-                name: name.into(),
-                partitions: 1,
-                strategy: Strategy::Range { splits: Vec::new() },
-                ..Default::default()
-            },
-            epoch: Epoch(1),
-            partitions: vec![Partition::new(PartitionId(1), Vec::new())],
-            slots: vec![0],
+    fn collection(name: String, id: u64) -> CollectionPlacement {
+        let class = [TenantClass::Default, TenantClass::Enterprise][id as usize % 2];
+        let tenant = name[..1].to_owned();
+        CollectionPlacement {
+            id: uuid::Uuid::from_u128(id.into()),
+            spec: CollectionSpec { name, partitions: 1, ..Default::default() },
+            epoch: Epoch(id),
+            partitions: vec![Partition::new(PartitionId(id), vec![NodeId(id % 3)])],
+            slots: ring_slots(1),
             slot_move: None,
             replacements: Default::default(),
-            tenancy: None,
-        };
-        let map = |names: [&str; 3]| PlacementMap {
-            collections: names.map(|name| collection(name).into()).into(),
-            ..Default::default()
-        };
-        let sorted = map(["a", "b", "ba"]);
-        let positions = ["a", "b", "ba", "", "bb"].map(|name| sorted.position(name));
-        assert_eq!(positions, [Some(0), Some(1), Some(2), None, None]);
+            tenancy: Some(Tenancy {
+                tenant,
+                class,
+                isolation: Isolation::None,
+                limits: class.limits(),
+                is_full: false,
+            }),
+        }
+    }
+
+    #[test]
+    fn indexes_and_changes_match_a_plain_map() {
+        let mut map = PlacementMap::default();
+        let mut model = std::collections::BTreeMap::new();
+        let mut follower = CollectionTable::default();
+        for round in 0..300_u64 {
+            let former = map.collections.clone();
+            for id in round * 8 + 1..round * 8 + 9 {
+                let random = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes());
+                let name = (random % 701).to_string();
+                if random >> 62 == 0 {
+                    assert_eq!(map.collections.remove(&name).as_deref(), model.remove(&name).as_ref());
+                    continue;
+                }
+                let next = collection(name.clone(), id);
+                if random >> 62 == 1 || map.collections.update(&name, |c| *c = next.clone()).is_none() {
+                    map.collections.insert(next.clone());
+                }
+                model.insert(name, next);
+            }
+            for (old, new) in map.collections.changes_since(&former) {
+                assert_ne!(old, new);
+                assert_eq!(follower.remove(&old.or(new).unwrap().spec.name).as_ref(), old);
+                new.into_iter().for_each(|new| follower.insert_shared(new.clone()));
+            }
+            assert!(follower.iter().map(|c| &**c).eq(model.values()));
+            assert_eq!(map.collections.partition_count(), model.len());
+            for expected in model.values() {
+                assert_eq!(map.collection_by_id(expected.id), Some(expected));
+                assert_eq!(map.partition(expected.partitions[0].id).unwrap().0, expected);
+            }
+            let owned = model.values().filter(|c| c.spec.name.starts_with('3'));
+            assert!(map.collections.of_tenant("3").map(|c| &**c).eq(owned.clone()));
+            assert_eq!(map.collections.tenancies("3").map(|(_, n)| n).sum::<usize>(), owned.clone().count());
+            for after in ["", "3", "35", "4"] {
+                let expected = owned.clone().filter(|c| c.spec.name.as_str() > after);
+                assert!(map.collections.with_prefix("3", after).map(|c| &**c).eq(expected));
+            }
+            let on_node = model.values().filter(|c| c.partitions[0].replicas == [NodeId(1)]);
+            assert_eq!(map.count_partitions(|p, _| p.replicas == [NodeId(1)]), on_node.count());
+        }
+    }
+
+    #[test]
+    fn only_large_tables_omit_their_slots() {
+        let small = collection("a".into(), 1);
+        let table = CollectionTable::from([small.clone()]);
+        assert_eq!(postcard::to_stdvec(&table), postcard::to_stdvec(&vec![small]));
+        let ids = 0..=crate::limits::SMALL_MAP_COLLECTIONS_MAX as u64;
+        let mut table: CollectionTable = ids.map(|id| collection(id.to_string(), id)).collect();
+        table.get_mut("7").unwrap().slots[5] = 1;
+        let bytes = postcard::to_stdvec(&table).unwrap();
+        assert!(bytes.len() < 100 * table.len());
+        assert!(postcard::from_bytes(&bytes) == Ok(table));
     }
 
     #[test]
@@ -434,7 +539,7 @@ mod tests {
                 epoch: Epoch(1),
                 partitions: (1..=4).map(|id| Partition::new(PartitionId(id), Vec::new())).collect(),
                 // The third partition owns no slots.
-                slots: (0..1_024).map(|n| [0, 1, 3][n % 3]).collect(),
+                slots: (0..1_024).map(|n| [0, 1, 3][n % 3]).collect::<Vec<u16>>().into(),
                 slot_move: None,
                 replacements: Default::default(),
                 tenancy: Some(Tenancy {

@@ -34,7 +34,7 @@ pub use crate::checks::{
 use crate::limits::*;
 use crate::record::{Key, Record, Vector};
 use crate::ring::slot_of_shard_key;
-use crate::tenant::check_collection;
+use crate::tenant::check_name_or_pattern;
 use crate::{Violation, similar_names};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
@@ -359,7 +359,7 @@ impl CollectionSpec {
 
     /// Rejects a description that breaks a limit or contradicts itself.
     pub fn check(&self) -> Result<(), Violation> {
-        check_collection("spec.name", &self.name)?;
+        check_name_or_pattern("spec.name", &self.name)?;
         check_max("spec.vectors", "vectors", VECTORS_MAX, self.vectors.len())?;
         check_max("spec.fields", "fields", FIELDS_MAX, self.fields.len())?;
         check_range("spec.partitions", 1, PARTITIONS_MAX, self.partitions)?;

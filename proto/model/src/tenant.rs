@@ -23,12 +23,16 @@ use crate::checks::{check_max, check_name};
 
 /// Maximum size of a tenant name, in bytes. The name is also the name of a folder.
 pub const TENANT_BYTES_MAX: usize = 63;
+/// Maximum size of the name of a tenant class, in bytes.
+const CLASS_BYTES_MAX: usize = 32;
 /// Maximum number of tenants that have their own label value in metrics.
 pub const TENANTS_NAMED_MAX: usize = 100;
 /// The label value in metrics for all other tenants. No tenant can have this name.
 pub const TENANT_OTHER: &str = "other";
 /// Separates the tenant from the name of its collection.
 pub const SEPARATOR: char = '/';
+/// The variable part in the name of a template.
+pub const WILDCARD: &str = "*";
 /// Capacity of a bucket, in seconds of requests. At most 3.3 % more requests than the limit pass within a
 /// minute.
 const BURST_SECONDS: u64 = 2;
@@ -71,6 +75,16 @@ pub fn check_collection(field: &str, name: &str) -> Result<(), Violation> {
     check_name(field, name)
 }
 
+/// Rejects a full name that is valid neither for a collection nor for a template.
+pub fn check_name_or_pattern(field: &str, name: &str) -> Result<(), Violation> {
+    let (tenant, name) = split_qualified_name(name);
+    tenant.filter(|tenant| *tenant != WILDCARD).map_or(Ok(()), |tenant| check_tenant(field, tenant))?;
+    match name.strip_suffix(WILDCARD) {
+        Some(prefix) => check_name(field, &format!("{prefix}_")),
+        None => check_name(field, name),
+    }
+}
+
 /// The class of a tenant. It selects the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TenantClass {
@@ -79,36 +93,48 @@ pub enum TenantClass {
     Default,
     /// Ten times the default limits, unless configured otherwise.
     Enterprise,
+    /// A class that the configuration defines: its name, padded with zeros.
+    Custom([u8; CLASS_BYTES_MAX]),
 }
 
 impl TenantClass {
-    /// All classes.
-    pub const ALL: [TenantClass; 2] = [TenantClass::Default, TenantClass::Enterprise];
+    /// The classes that exist without configuration.
+    const BUILT_IN: [TenantClass; 2] = [TenantClass::Default, TenantClass::Enterprise];
 
     /// Returns the name used in configuration and tokens.
-    pub fn name(self) -> &'static str {
+    pub fn name(&self) -> &str {
         match self {
             TenantClass::Default => "default",
             TenantClass::Enterprise => "enterprise",
+            TenantClass::Custom(name) => str::from_utf8(name).unwrap_or_default().trim_end_matches('\0'),
         }
     }
 
     /// Returns the class with this name. An empty name selects the default.
     ///
     /// # Errors
-    /// The class does not exist.
+    /// The name is invalid. Routers reject callers with a class that their configuration lacks.
     pub fn from_name(field: &str, name: &str) -> Result<TenantClass, Violation> {
         if name.is_empty() {
             return Ok(TenantClass::Default);
         }
-        let class = TenantClass::ALL.into_iter().find(|class| class.name() == name);
-        class.ok_or_else(|| Violation::new(field, format!("must be default | enterprise, got `{name}`")))
+        check_max(field, "bytes", CLASS_BYTES_MAX, name.len())?;
+        check_name(field, name)?;
+        let mut padded = [0; CLASS_BYTES_MAX];
+        padded[..name.len()].copy_from_slice(name.as_bytes());
+        let built_in = TenantClass::BUILT_IN.into_iter().find(|class| class.name() == name);
+        Ok(built_in.unwrap_or(TenantClass::Custom(padded)))
+    }
+
+    /// Returns whether the class exists only by configuration.
+    pub fn is_custom(&self) -> bool {
+        matches!(self, TenantClass::Custom(_))
     }
 
     /// Returns the default limits of the class.
     pub const fn limits(self) -> Limits {
         match self {
-            TenantClass::Default => Limits {
+            TenantClass::Default | TenantClass::Custom(_) => Limits {
                 max_collections: 100,
                 max_vectors_per_collection: 10_000_000,
                 max_storage_bytes: 100 << 30,
@@ -144,7 +170,7 @@ pub struct ClassLimits(pub BTreeMap<TenantClass, Limits>);
 
 impl Default for ClassLimits {
     fn default() -> ClassLimits {
-        ClassLimits(TenantClass::ALL.into_iter().map(|class| (class, class.limits())).collect())
+        ClassLimits(TenantClass::BUILT_IN.into_iter().map(|class| (class, class.limits())).collect())
     }
 }
 
@@ -321,6 +347,17 @@ mod tests {
             assert!(check_collection("name", bad).is_err(), "{bad}");
         }
         check_collection("name", "acme/docs").unwrap();
+    }
+
+    #[test]
+    fn classes_keep_their_names() {
+        for name in ["default", "enterprise", "free", &"a".repeat(32)] {
+            assert_eq!(TenantClass::from_name("class", name).unwrap().name(), name);
+        }
+        assert_eq!(TenantClass::from_name("class", "enterprise"), Ok(TenantClass::Enterprise));
+        for bad in ["a b", "a\0", "é", &"a".repeat(33)] {
+            assert!(TenantClass::from_name("class", bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //! A grant combines rights with collections, so a caller can have write access to one collection and read
 //! access to another. Authentication creates the [`Caller`] from a key, a token or a certificate.
 
+use std::sync::Arc;
+
+use flotilla_model::restriction::Restriction;
 use flotilla_model::tenant::TenantClass;
 
 use super::{Right, Rights};
@@ -100,6 +103,8 @@ pub struct Caller {
     pub grants: Vec<Grant>,
     /// Expiry of the key or token, in seconds since 1970.
     pub expires: Option<u64>,
+    /// The row filter and the hidden fields, which apply in all collections.
+    pub restriction: Option<Arc<Restriction>>,
 }
 
 impl Caller {
@@ -114,22 +119,36 @@ impl Caller {
             class: TenantClass::Default,
             grants: vec![Grant { rights, collections: Collections::All }],
             expires: None,
+            restriction: None,
         }
+    }
+
+    /// Returns the id of the API key that the caller has sent, or that has signed its token. Only the names
+    /// of these callers start with `key`.
+    pub fn key_id(&self) -> Option<&str> {
+        Some(self.name.strip_prefix("key ")?.split_once(" (")?.0)
     }
 
     /// Returns whether the caller has the right on any collection.
     pub fn has_right(&self, right: Right) -> bool {
-        self.grants.iter().any(|grant| grant.rights.include(right))
+        self.grants_with(right).next().is_some()
     }
 
     /// Returns whether one of the grants contains both the right and the collection.
     pub fn has_right_on(&self, right: Right, collection: &str) -> bool {
-        self.grants.iter().any(|grant| grant.rights.include(right) && grant.collections.include(collection))
+        self.grants_with(right).any(|grant| grant.collections.include(collection))
     }
 
     /// Returns whether the caller has the right on all collections and the cluster.
     pub fn has_right_on_all(&self, right: Right) -> bool {
-        self.grants.iter().any(|grant| grant.rights.include(right) && grant.collections == Collections::All)
+        self.restriction.is_none()
+            && self.grants_with(right).any(|grant| grant.collections == Collections::All)
+    }
+
+    /// A restriction cannot apply to administration and backups, so it excludes them.
+    fn grants_with(&self, right: Right) -> impl Iterator<Item = &Grant> {
+        let is_possible = self.restriction.is_none() || Role::Write.rights().include(right);
+        self.grants.iter().filter(move |grant| is_possible && grant.rights.include(right))
     }
 
     /// Checks the right on `collection`, or on the whole cluster if it is `None`.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::{Code, Status};
 
-use super::{Caller, Right, Rights, check_port};
+use super::{Caller, RESTRICTED_METHODS, Right, Rights, check_port};
 use crate::api_error::ApiError;
 
 /// Identifies callers by their credentials and records their calls.
@@ -22,6 +22,14 @@ pub trait Authenticator: fmt::Debug + Send + Sync {
         extensions: &http::Extensions,
     ) -> Result<Arc<Caller>, ApiError>;
 
+    /// Checks a known caller again, because a stream can last longer than its credentials.
+    ///
+    /// # Errors
+    /// [`ApiError::Unauthenticated`] if they are revoked or have expired.
+    fn check_still_valid(&self, _: &Caller) -> Result<(), ApiError> {
+        Ok(())
+    }
+
     /// Records the outcome of a call in the audit log.
     fn record(&self, record: &AuditRecord<'_>);
 }
@@ -33,7 +41,7 @@ pub struct AuditRecord<'a> {
     pub caller: Option<&'a Caller>,
     /// The method, as `package.Service/Method`, or as the HTTP method and the path.
     pub method: &'a str,
-    /// The collection, if the call addresses one.
+    /// The collection, if the call addresses one. For a change of an API key, its id.
     pub collection: Option<&'a str>,
     /// The status code of the call.
     pub outcome: Code,
@@ -56,7 +64,8 @@ impl AuthorizedCall {
     /// audit log.
     ///
     /// # Errors
-    /// [`ApiError::PermissionDenied`] if the caller has the right on no collection.
+    /// [`ApiError::PermissionDenied`] if the caller has the right on no collection, or a restriction that
+    /// the method cannot apply.
     pub fn new(
         authenticator: &Arc<dyn Authenticator>,
         caller: Arc<Caller>,
@@ -64,6 +73,17 @@ impl AuthorizedCall {
         right: Right,
     ) -> Result<AuthorizedCall, ApiError> {
         let call = AuthorizedCall { caller, method, right, authenticator: authenticator.clone() };
+        // The endpoints of the other APIs call these methods in turn.
+        if call.caller.restriction.is_some()
+            && right != Right::Open
+            && method.starts_with("flotilla.")
+            && !RESTRICTED_METHODS.contains(&method)
+        {
+            call.record_call(None, Code::PermissionDenied);
+            let name = &call.caller.name;
+            let reason = format!("{name}: {method} is not available with a row filter or hidden fields");
+            return Err(ApiError::PermissionDenied(reason));
+        }
         if right == Right::Open || call.caller.has_right(right) {
             return Ok(call);
         }
@@ -79,8 +99,12 @@ impl AuthorizedCall {
     /// rejection in the audit log.
     ///
     /// # Errors
-    /// [`ApiError::PermissionDenied`] if the caller does not have the right.
+    /// [`ApiError::PermissionDenied`] if the caller does not have the right. [`ApiError::Unauthenticated`]
+    /// if its key has become invalid since the start of the call.
     pub fn check(&self, collection: Option<&str>) -> Result<(), ApiError> {
+        self.authenticator
+            .check_still_valid(&self.caller)
+            .inspect_err(|_| self.record_call(collection, Code::Unauthenticated))?;
         self.caller
             .check(self.right, collection)
             .inspect_err(|_| self.record_call(collection, Code::PermissionDenied))

@@ -2,6 +2,7 @@
 
 use flotilla_model::Violation;
 use flotilla_model::backup::{BaseState, Blob, BlobFile, PartitionContent};
+use flotilla_model::placement::ring_slots;
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
 
 use super::collection::{spec_from_wire, spec_to_wire, vector_from_wire, vector_to_wire};
@@ -45,6 +46,10 @@ pub fn schema_from_wire(schema: &v1::CollectionSchema) -> Result<(CollectionSpec
     let present = stored.iter().filter(|slot| !slot.is_dropped).count();
     if present != spec.vectors.len() || !has_columns {
         return Err(Violation::new("schema.columns", "do not match the vectors of the collection"));
+    }
+    if schema.slots.is_empty() && spec.strategy.is_hashed() {
+        let slots = ring_slots(spec.partitions).to_vec();
+        return Ok((spec, slots));
     }
     if schema.slots.len() != spec.strategy.slots() {
         let reason = format!("expected {} slots, got {}", spec.strategy.slots(), schema.slots.len());

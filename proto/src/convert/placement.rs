@@ -1,11 +1,10 @@
 //! The placement map.
 
 use flotilla_model::Violation;
-use flotilla_model::copy_on_write::CopyOnWrite;
-use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::{
     CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap, Replacements, ReplicaChange,
-    SlotMove,
+    SlotMove, ring_slots,
 };
 use flotilla_model::schema::VectorSlot;
 
@@ -16,6 +15,14 @@ use crate::v1;
 
 /// Converts the placement of a collection to a message.
 pub fn placement_to_wire(placement: &CollectionPlacement) -> v1::CollectionPlacement {
+    with_slots(placement, &placement.slots)
+}
+
+pub(super) fn placement_without_ring_slots(placement: &CollectionPlacement) -> v1::CollectionPlacement {
+    with_slots(placement, if placement.has_ring_slots() { &[] } else { &placement.slots })
+}
+
+fn with_slots(placement: &CollectionPlacement, slots: &[u16]) -> v1::CollectionPlacement {
     let vector_slots = placement.spec.vector_slots.iter().map(|slot| v1::collection_placement::VectorSlot {
         column: slot.column.clone(),
         params: Some(vector_to_wire(&slot.spec)),
@@ -25,7 +32,7 @@ pub fn placement_to_wire(placement: &CollectionPlacement) -> v1::CollectionPlace
         vector_slots: vector_slots.collect(),
         collection: Some(collection_to_wire(placement)),
         partitions: placement.partitions.iter().map(partition_to_wire).collect(),
-        slots: placement.slots.iter().map(|owner| u32::from(*owner)).collect(),
+        slots: slots.iter().map(|owner| u32::from(*owner)).collect(),
         slot_move: placement.slot_move.as_ref().map(|m| v1::SlotMove {
             r#move: m.id,
             from: m.from.0,
@@ -73,16 +80,21 @@ pub fn placement_from_wire(placement: v1::CollectionPlacement) -> Result<Collect
         })
         .collect();
     let slot_count = spec.strategy.slots();
-    if placement.slots.len() != slot_count {
-        let description = format!("expected {slot_count} slots, got {}", placement.slots.len());
-        return Err(Violation::new("placement.slots", description));
-    }
+    let has_ring_slots = placement.slots.is_empty() && partitions.len() == spec.partitions as usize;
     let owners = placement.slots.into_iter().map(|ordinal| {
         u16::try_from(ordinal).ok().filter(|o| usize::from(*o) < partitions.len()).ok_or_else(|| {
             Violation::range("placement.slots", 0, partitions.len().saturating_sub(1), ordinal)
         })
     });
-    let slots = owners.collect::<Result<_, _>>()?;
+    let slots = if has_ring_slots {
+        ring_slots(spec.partitions)
+    } else {
+        owners.collect::<Result<Vec<_>, _>>()?.into()
+    };
+    if slots.len() != slot_count {
+        let description = format!("expected {slot_count} slots, got {}", slots.len());
+        return Err(Violation::new("placement.slots", description));
+    }
     let slot_move = placement.slot_move.map(|m| {
         Ok::<_, Violation>(SlotMove {
             id: m.r#move,
@@ -144,61 +156,14 @@ pub fn node_from_wire(n: v1::Node) -> Result<Node, Violation> {
     })
 }
 
-/// Converts the placement map to a message.
+/// Converts the placement map, without its entries, to one message.
 pub fn map_to_wire(map: &PlacementMap) -> v1::PlacementMap {
     v1::PlacementMap {
         epoch: map.epoch.0,
         nodes: map.nodes.iter().map(node_to_wire).collect(),
         collections: map.collections.iter().map(|placement| placement_to_wire(placement)).collect(),
         meta: map.meta.iter().map(|node| node.0).collect(),
-        aliases: map.aliases.clone(),
-    }
-}
-
-/// Converts the placement map.
-pub fn map_from_wire(map: v1::PlacementMap) -> Result<PlacementMap, Violation> {
-    let collections =
-        map.collections.into_iter().map(|placement| placement_from_wire(placement).map(Into::into));
-    let mut collections: Vec<CopyOnWrite<CollectionPlacement>> =
-        collections.collect::<Result<_, Violation>>()?;
-    // The lookup by name requires this order.
-    collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    Ok(PlacementMap {
-        epoch: Epoch(map.epoch),
-        nodes: map.nodes.into_iter().map(node_from_wire).collect::<Result<_, Violation>>()?,
-        collections,
-        aliases: map.aliases,
-        meta: map.meta.into_iter().map(NodeId).collect(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use flotilla_model::schema::{CollectionSpec, Strategy};
-
-    use super::*;
-
-    #[test]
-    fn collections_of_a_received_map_are_sorted() {
-        let collection = |name: &str| CollectionPlacement {
-            id: uuid::Uuid::nil(),
-            spec: CollectionSpec {
-                name: name.into(),
-                partitions: 1,
-                strategy: Strategy::Range { splits: Vec::new() },
-                ..Default::default()
-            },
-            epoch: Epoch(1),
-            partitions: vec![Partition::new(PartitionId(1), Vec::new())],
-            slots: vec![0],
-            slot_move: None,
-            replacements: Default::default(),
-            tenancy: None,
-        };
-        let map = |names: [&str; 3]| PlacementMap {
-            collections: names.map(|name| collection(name).into()).into(),
-            ..Default::default()
-        };
-        assert_eq!(map_from_wire(map_to_wire(&map(["ba", "b", "a"]))), Ok(map(["a", "b", "ba"])));
+        aliases: map.aliases.iter().map(|(alias, name)| (alias.clone(), name.clone())).collect(),
+        ..Default::default()
     }
 }

@@ -210,6 +210,9 @@ pub struct HibernateRequest {
     pub to: ::core::option::Option<To>,
     #[prost(message, repeated, tag = "2")]
     pub groups: ::prost::alloc::vec::Vec<IdleGroup>,
+    /// the sender needs a leader for these partitions: the receiver opens its replicas
+    #[prost(uint64, repeated, tag = "3")]
+    pub leaderless: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdleGroup {
@@ -224,12 +227,18 @@ pub struct IdleGroup {
     /// the leader has stopped its heartbeats
     #[prost(bool, tag = "4")]
     pub is_hibernating: bool,
+    /// the leader asks the members to close; a hash of its rolling digest
+    #[prost(fixed64, optional, tag = "5")]
+    pub closing_digest: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HibernateResponse {
     /// for each group of the request: the replica has the same log, has applied it, and is idle
     #[prost(bool, repeated, tag = "1")]
     pub accepted: ::prost::alloc::vec::Vec<bool>,
+    /// partitions whose replica is closed, with the same log and the `closing_digest`
+    #[prost(uint64, repeated, tag = "2")]
+    pub closed: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContactRequest {
@@ -303,6 +312,12 @@ pub struct StatusRequest {
     /// number of nodes that share the limits of a tenant
     #[prost(uint32, tag = "3")]
     pub nodes: u32,
+    /// from the previous response; 0: none
+    #[prost(fixed64, tag = "4")]
+    pub closed_cursor: u64,
+    /// other tenants keep their quotas, and the response omits those without a recent change
+    #[prost(bool, tag = "5")]
+    pub is_partial: bool,
 }
 /// Limits the bytes that a node accepts for a tenant until the next poll.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -346,6 +361,9 @@ pub struct StatusResponse {
     /// UUID of the cluster
     #[prost(string, tag = "8")]
     pub cluster: ::prost::alloc::string::String,
+    /// with this cursor, `replicas` omits the closed replicas that were already reported
+    #[prost(fixed64, tag = "9")]
+    pub closed_cursor: u64,
 }
 /// Resource usage of a node.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]

@@ -897,13 +897,16 @@ pub struct CreateRequest {
     /// Owner of the collection, without limits: the meta group adds them. Absent: the collection does not belong to a tenant.
     #[prost(message, optional, tag = "2")]
     pub tenancy: ::core::option::Option<super::super::v1::Tenancy>,
+    /// Instead of spec: creates the collection with this name from its template, unless it exists.
+    #[prost(string, tag = "3")]
+    pub from_template: ::prost::alloc::string::String,
 }
 /// A router reserves requests of a tenant in advance, to enforce max_requests_per_minute.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    /// default | enterprise
+    /// selects the limits
     #[prost(string, tag = "2")]
     pub class: ::prost::alloc::string::String,
     /// number of requests to reserve; 0: only return limits and usage
@@ -973,6 +976,15 @@ pub struct NodeResponse {
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "6")]
     pub mark: ::core::option::Option<super::super::peer::v1::FolderMark>,
+    /// replicas that need no leader until their next request
+    #[prost(uint64, tag = "7")]
+    pub closed_replicas: u64,
+    /// partitions whose replica is open or quarantined, and has no leader
+    #[prost(uint64, repeated, tag = "8")]
+    pub leaderless: ::prost::alloc::vec::Vec<u64>,
+    /// partitions in one cut, if the node cannot open all its replicas; otherwise 0
+    #[prost(uint32, tag = "9")]
+    pub cut_partitions_max: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Follower {
@@ -1060,6 +1072,22 @@ pub struct RequestCounts {
     #[prost(uint64, tag = "2")]
     pub errors: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateKeyRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// the tenant of the key; empty in a revocation: any
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
+    /// an entry of a key file; empty: revoke the key
+    #[prost(string, tag = "3")]
+    pub definition: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateKeyResponse {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompactRequest {
     /// id of the node that the caller addresses
@@ -1068,7 +1096,7 @@ pub struct CompactRequest {
     /// the node must have this placement map, or a newer one
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// empty: all collections
+    /// empty: all collections; the nil UUID: only deleted ones
     #[prost(string, tag = "3")]
     pub collection_id: ::prost::alloc::string::String,
     /// as in flotilla.v1.CompactCollectionRequest
@@ -1704,6 +1732,15 @@ pub mod meta_client {
                 .unary("/flotilla.shard.v1.Meta/UpdateAliases", request.into_request())
                 .await
         }
+        ///Adds or revokes an API key. Idempotent.
+        pub async fn update_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateKeyRequest>,
+        ) -> CallResult<super::UpdateKeyResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/UpdateKey", request.into_request())
+                .await
+        }
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -1834,6 +1871,11 @@ pub mod meta_server {
             &self,
             request: tonic::Request<super::super::super::v1::UpdateAliasesRequest>,
         ) -> CallResult<super::super::super::v1::UpdateAliasesResponse>;
+        ///Adds or revokes an API key. Idempotent.
+        async fn update_key(
+            &self,
+            request: tonic::Request<super::UpdateKeyRequest>,
+        ) -> CallResult<super::UpdateKeyResponse>;
         async fn delete(
             &self,
             request: tonic::Request<super::super::super::v1::DeleteCollectionRequest>,
@@ -1950,6 +1992,9 @@ pub mod meta_server {
                         service,
                         |service, request| service.update_aliases(request),
                     )
+                }
+                "/flotilla.shard.v1.Meta/UpdateKey" => {
+                    call.unary(service, |service, request| service.update_key(request))
                 }
                 "/flotilla.shard.v1.Meta/Delete" => {
                     call.unary(service, |service, request| service.delete(request))

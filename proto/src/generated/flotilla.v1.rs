@@ -772,6 +772,9 @@ pub struct Embedding {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionSpec {
+    /// A pattern such as customer-\* makes the collection a template. It stays empty, the first upsert or replacement creates each
+    /// collection with a matching name, and its updates apply to all of them.
+    ///
     /// 1 to 255 of A-Z a-z 0-9 _ - . and not starting with a dot
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -890,6 +893,15 @@ pub struct ListCollectionsRequest {
     /// also return `sizes`; wakes no partition
     #[prost(bool, tag = "4")]
     pub with_sizes: bool,
+    /// only names that start with this text; at most 255 bytes
+    #[prost(string, tag = "5")]
+    pub prefix: ::prost::alloc::string::String,
+    /// only names after this one: `next_after` of the previous page
+    #[prost(string, tag = "6")]
+    pub after: ::prost::alloc::string::String,
+    /// replaces `limit`, and omits `total`, which needs a pass over all matches
+    #[prost(uint32, tag = "7")]
+    pub page_size: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCollectionsResponse {
@@ -910,6 +922,9 @@ pub struct ListCollectionsResponse {
         ::prost::alloc::string::String,
         CollectionSize,
     >,
+    /// `after` for the next page; empty: this is the last one
+    #[prost(string, tag = "5")]
+    pub next_after: ::prost::alloc::string::String,
 }
 /// One replica of each partition counts: the most recent one that answers.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -1009,9 +1024,16 @@ pub struct UpdateCollectionResponse {
 pub struct DeleteCollectionRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// instead of name: all collections and stored keys of this tenant; only for operators
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteCollectionResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCollectionResponse {
+    /// with tenant: descriptions of the remaining work; empty: no node has its records
+    #[prost(string, repeated, tag = "1")]
+    pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// An alias is another name of a collection, for all calls except Delete and moves. A collection has at most 64.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AliasChange {
@@ -1731,7 +1753,8 @@ pub mod collections_client {
                 .unary("/flotilla.v1.Collections/ListModels", request.into_request())
                 .await
         }
-        ///Deletes a collection with all its records and aliases.
+        ///Deletes a collection with all its records and aliases, or a tenant. For a tenant, repeat the call until pending is empty. It
+        ///returns UNAVAILABLE with the node's id while a node does not respond.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCollectionRequest>,
@@ -1791,7 +1814,8 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::ListModelsRequest>,
         ) -> CallResult<super::ListModelsResponse>;
-        ///Deletes a collection with all its records and aliases.
+        ///Deletes a collection with all its records and aliases, or a tenant. For a tenant, repeat the call until pending is empty. It
+        ///returns UNAVAILABLE with the node's id while a node does not respond.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteCollectionRequest>,
@@ -4383,7 +4407,7 @@ pub struct TenantLimits {
 pub struct Tenancy {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    /// default | enterprise; selects the limits
+    /// selects the limits
     #[prost(string, tag = "2")]
     pub class: ::prost::alloc::string::String,
     /// set when the collection is created
@@ -4430,9 +4454,39 @@ pub struct PlacementMap {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// only with `accepts_parts`: the next message of Watch continues this map
+    #[prost(bool, tag = "6")]
+    pub has_more: bool,
+    /// The other fields occur only between nodes and routers.
+    ///
+    /// the map contains only the changes since this epoch; 0: it is complete
+    #[prost(uint64, tag = "7")]
+    pub base_epoch: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub removed_collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "9")]
+    pub removed_aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// further replicated state
+    #[prost(btree_map = "string, bytes", tag = "10")]
+    pub entries: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+    #[prost(string, repeated, tag = "11")]
+    pub removed_entries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeRequest {}
+pub struct DescribeRequest {
+    /// return only the nodes; otherwise, more than 10,000 collections need `accepts_parts`
+    #[prost(bool, tag = "1")]
+    pub without_collections: bool,
+    /// return the first message that Watch would return
+    #[prost(bool, tag = "2")]
+    pub accepts_parts: bool,
+    /// as in WatchRequest
+    #[prost(uint64, tag = "3")]
+    pub known_epoch: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeResponse {
     #[prost(message, optional, tag = "1")]
@@ -4446,6 +4500,12 @@ pub struct WatchRequest {
     /// return only maps with a higher epoch; 0: also the current one
     #[prost(uint64, tag = "1")]
     pub after_epoch: u64,
+    /// a map may consist of several messages, and omit slots that have their initial owners
+    #[prost(bool, tag = "2")]
+    pub accepts_parts: bool,
+    /// only for routers: the epoch of the map that the caller has
+    #[prost(uint64, tag = "3")]
+    pub known_epoch: u64,
 }
 /// Moves a replica between nodes, or slots between partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4863,7 +4923,7 @@ pub struct UsageResponse {
 pub struct TenantUsage {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    /// default | enterprise
+    /// default, enterprise, or one of hub.tenant_classes
     #[prost(string, tag = "2")]
     pub class: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -4922,6 +4982,73 @@ pub struct CallerGrant {
     #[prost(string, repeated, tag = "4")]
     pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The owner and the rights of an API key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiKeySpec {
+    /// name of the owner; several keys can have the same one
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// a role such as `read`, or a role with collections: `write:orders,logs-*`
+    #[prost(string, repeated, tag = "2")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// empty: that of the creator, if it has one
+    #[prost(string, tag = "3")]
+    pub tenant: ::prost::alloc::string::String,
+    /// empty: that of the creator, or `default`
+    #[prost(string, tag = "4")]
+    pub tenant_class: ::prost::alloc::string::String,
+    /// milliseconds since 1970; 0: with the key of the creator, or never
+    #[prost(uint64, tag = "5")]
+    pub expires_ms: u64,
+    /// the key reads and writes only the records that match this filter
+    #[prost(string, optional, tag = "6")]
+    pub row_filter: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub hidden_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// An API key without its secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiKey {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<ApiKeySpec>,
+    /// milliseconds since 1970
+    #[prost(uint64, tag = "3")]
+    pub created_ms: u64,
+    /// the name in the audit log
+    #[prost(string, tag = "4")]
+    pub creator: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub is_revoked: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyRequest {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<ApiKeySpec>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyResponse {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// the secret; the server does not store it
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListKeysRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListKeysResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ApiKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeKeyRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeKeyResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummaryRequest {}
 /// The state of the cluster. Its size does not depend on the number of collections.
@@ -5730,6 +5857,27 @@ pub mod cluster_client {
                 .unary("/flotilla.v1.Cluster/CancelRequest", request.into_request())
                 .await
         }
+        ///Creates an API key for all routers. Needs the role admin on all collections, like ListKeys and RevokeKey.
+        pub async fn create_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateKeyRequest>,
+        ) -> CallResult<super::CreateKeyResponse> {
+            self.0.unary("/flotilla.v1.Cluster/CreateKey", request.into_request()).await
+        }
+        ///Returns the keys of CreateKey, without those of the key file. A tenant gets only its own.
+        pub async fn list_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListKeysRequest>,
+        ) -> CallResult<super::ListKeysResponse> {
+            self.0.unary("/flotilla.v1.Cluster/ListKeys", request.into_request()).await
+        }
+        ///Revokes a key of CreateKey, and all tokens that are derived from it.
+        pub async fn revoke_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeKeyRequest>,
+        ) -> CallResult<super::RevokeKeyResponse> {
+            self.0.unary("/flotilla.v1.Cluster/RevokeKey", request.into_request()).await
+        }
     }
 }
 /// The server of `flotilla.v1.Cluster`.
@@ -5838,6 +5986,21 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::CancelRequestRequest>,
         ) -> CallResult<super::CancelRequestResponse>;
+        ///Creates an API key for all routers. Needs the role admin on all collections, like ListKeys and RevokeKey.
+        async fn create_key(
+            &self,
+            request: tonic::Request<super::CreateKeyRequest>,
+        ) -> CallResult<super::CreateKeyResponse>;
+        ///Returns the keys of CreateKey, without those of the key file. A tenant gets only its own.
+        async fn list_keys(
+            &self,
+            request: tonic::Request<super::ListKeysRequest>,
+        ) -> CallResult<super::ListKeysResponse>;
+        ///Revokes a key of CreateKey, and all tokens that are derived from it.
+        async fn revoke_key(
+            &self,
+            request: tonic::Request<super::RevokeKeyRequest>,
+        ) -> CallResult<super::RevokeKeyResponse>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -5933,6 +6096,15 @@ pub mod cluster_server {
                         |service, request| service.cancel_request(request),
                     )
                 }
+                "/flotilla.v1.Cluster/CreateKey" => {
+                    call.unary(service, |service, request| service.create_key(request))
+                }
+                "/flotilla.v1.Cluster/ListKeys" => {
+                    call.unary(service, |service, request| service.list_keys(request))
+                }
+                "/flotilla.v1.Cluster/RevokeKey" => {
+                    call.unary(service, |service, request| service.revoke_key(request))
+                }
                 _ => call.reject(),
             }
         }
@@ -5982,7 +6154,7 @@ pub struct CollectionSchema {
     /// empty if no vector was ever added or dropped
     #[prost(message, repeated, tag = "2")]
     pub columns: ::prost::alloc::vec::Vec<VectorColumn>,
-    /// as in CollectionPlacement
+    /// as in CollectionPlacement; a cut of more than 10,000 collections omits initial owners
     #[prost(uint32, repeated, tag = "3")]
     pub slots: ::prost::alloc::vec::Vec<u32>,
     /// absent: the collection does not belong to a tenant
@@ -6005,6 +6177,9 @@ pub struct CutRequest {
     /// ids of the collections that the previous cut has omitted; the cut waits 1 s for them
     #[prost(string, repeated, tag = "4")]
     pub omitted_before: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Allows a cut of only some collections after this name, if the nodes cannot open all at once. Starts empty.
+    #[prost(string, optional, tag = "5")]
+    pub page_after: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The state of collections at one instant. The nodes keep it until 60 s after the last call of Keep.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6030,6 +6205,9 @@ pub struct ConsistentCut {
     pub cluster: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "7")]
     pub omitted: ::prost::alloc::vec::Vec<OmittedCollection>,
+    /// `page_after` for the next cut; empty: no collections follow
+    #[prost(string, tag = "8")]
+    pub next_page_after: ::prost::alloc::string::String,
 }
 /// A collection that was not available at the time of a cut.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::answer::Answer;
 use crate::call::RestCall;
+use crate::collections::for_each_page;
 use crate::failure::Failure;
 use crate::filter::OneOrMany;
 use crate::names::shown_collection;
@@ -31,7 +32,9 @@ enum AliasAction {
 /// Lists the aliases of the collection in the path, or of all collections.
 pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
     let only = if call.path.is_empty() { None } else { Some(call.collection().await?.name) };
-    let mut aliases = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.aliases;
+    let mut aliases = std::collections::BTreeMap::new();
+    for_each_page(&call.backend, only.as_deref().unwrap_or_default(), |page| aliases.extend(page.aliases))
+        .await?;
     aliases.retain(|_, collection| only.as_ref().is_none_or(|only| only == collection));
     let shown = aliases.iter().map(|(alias, collection)| json!({"alias_name": shown_collection(alias), "collection_name": shown_collection(collection)}));
     Answer::json(&json!({"aliases": shown.collect::<Vec<Value>>()}))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use flotilla_meter as meter;
-use flotilla_model::action::{Change, Count, Scan};
+use flotilla_model::action::{Change, Count, Scan, WriteMode};
 use flotilla_model::filter::Filter;
 use flotilla_model::record::Vector;
 use flotilla_port::schedule;
@@ -193,6 +193,12 @@ impl Backend {
         }
     }
 
+    /// Creates a collection from its template, with an upsert of no records.
+    pub(crate) async fn create_from_template(&self, stored_name: &str) -> Result<(), Failure> {
+        let change = Change::Upsert { records: Vec::new(), mode: WriteMode::Upsert, ttl_ms: 0 };
+        self.write_once(RecordRequest::new(stored_name, None, Write::new(change))).await.map(drop)
+    }
+
     async fn write_once(&self, message: RecordRequest<Write>) -> Result<WriteOutcome, Failure> {
         let method = match message.action.change {
             Change::Upsert { .. } => "flotilla.v1.Records/Upsert",
@@ -236,6 +242,11 @@ impl Backend {
     pub(crate) fn has_right_on_cluster(&self, right: Right) -> bool {
         let caller = self.identity.as_ref().map(|identity| &identity.caller);
         caller.is_none_or(|caller| caller.tenant.is_none() && caller.has_right_on_all(right))
+    }
+
+    /// Whether the caller has a row filter or hidden fields.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.identity.as_ref().is_some_and(|identity| identity.caller.restriction.is_some())
     }
 
     /// One limit applies to all later writes, so that a slow model leaves them half of the request's time.

@@ -9,10 +9,12 @@ use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
 
+const NODES_ONLY: v1::DescribeRequest =
+    v1::DescribeRequest { without_collections: true, accepts_parts: false, known_epoch: 0 };
+
 /// Describes the nodes. Qdrant does not call a single node a cluster.
 pub(crate) async fn cluster(call: RestCall) -> Result<Answer, Failure> {
-    let placement =
-        call.backend.describe_cluster(v1::DescribeRequest {}).await?.placement.unwrap_or_default();
+    let placement = call.backend.describe_cluster(NODES_ONLY).await?.placement.unwrap_or_default();
     let [first, _, ..] = placement.nodes.as_slice() else {
         return Answer::json(&json!({"status": "disabled"}));
     };
@@ -39,8 +41,7 @@ pub(crate) async fn cluster(call: RestCall) -> Result<Answer, Failure> {
 
 /// Rejects a change of the nodes. A single node responds as in Qdrant.
 pub(crate) async fn reject_change(call: RestCall) -> Result<Answer, Failure> {
-    let placement =
-        call.backend.describe_cluster(v1::DescribeRequest {}).await?.placement.unwrap_or_default();
+    let placement = call.backend.describe_cluster(NODES_ONLY).await?.placement.unwrap_or_default();
     if placement.nodes.len() > 1 {
         return Err(Failure::unsupported("Changes of the cluster through this API are"));
     }

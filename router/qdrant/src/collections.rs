@@ -9,6 +9,8 @@ use flotilla_meter as meter;
 use flotilla_model::limits::{DIMS_MAX, EF_MAX, M_RANGE};
 use flotilla_model::schema::AnnotationSubject::{Collection, Vector};
 use flotilla_model::schema::{Annotations, VectorForm, check_values};
+use flotilla_model::template::is_template;
+use flotilla_model::tenant::split_qualified_name;
 use flotilla_proto::convert::spec_to_wire;
 use flotilla_proto::v1;
 use serde::de::IgnoredAny;
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::answer::Answer;
+use crate::backend::Backend;
 use crate::call::RestCall;
 use crate::constraints::{ADDED_VECTOR, COLLECTION};
 use crate::failure::{Failure, in_range};
@@ -92,10 +95,33 @@ struct HnswConfig {
     ef_construct: Option<u32>,
 }
 
+/// Visits all pages of the collections with this prefix. Qdrant's lists have no pages.
+pub(crate) async fn for_each_page(
+    backend: &Backend,
+    prefix: &str,
+    mut visit: impl FnMut(v1::ListCollectionsResponse),
+) -> Result<(), Failure> {
+    let mut request =
+        v1::ListCollectionsRequest { prefix: prefix.to_owned(), page_size: 1_000, ..Default::default() };
+    loop {
+        let page = backend.list_collections(request.clone()).await?;
+        request.after.clone_from(&page.next_after);
+        visit(page);
+        if request.after.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
 pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
-    let collections = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.collections;
-    let names = collections.iter().filter_map(|collection| Some(&collection.spec.as_ref()?.name));
-    let names: Vec<Value> = names.map(|name| json!({"name": shown_collection(name)})).collect();
+    let mut names: Vec<Value> = Vec::new();
+    for_each_page(&call.backend, "", |page| {
+        let specs = page.collections.iter().filter_map(|collection| collection.spec.as_ref());
+        // Qdrant's clients cannot use the name of a template.
+        let specs = specs.filter(|spec| !is_template(&spec.name));
+        names.extend(specs.map(|spec| json!({"name": shown_collection(&spec.name)})));
+    })
+    .await?;
     Answer::json(&json!({"collections": names}))
 }
 
@@ -123,9 +149,12 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
             call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await?;
         }
         Err(failure) if failure.code == axum::http::StatusCode::CONFLICT => {
-            let aliases = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.aliases;
+            let is_alias = call
+                .collection()
+                .await
+                .is_ok_and(|found| split_qualified_name(&found.placement().spec.name).1 != spec.name);
             let reason = format!("an alias with the name `{}` already exists", call.path_part(0));
-            return Err(if aliases.contains_key(&spec.name) { Failure::bad_input(reason) } else { failure });
+            return Err(if is_alias { Failure::bad_input(reason) } else { failure });
         }
         created => drop(created?),
     }
@@ -272,7 +301,7 @@ pub(crate) async fn delete_vector(call: RestCall) -> Result<Answer, Failure> {
 
 pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
-    match call.backend.delete_collection(v1::DeleteCollectionRequest { name }).await {
+    match call.backend.delete_collection(v1::DeleteCollectionRequest { name, ..Default::default() }).await {
         Ok(_) => Answer::json(&true),
         Err(failure) if failure.is_not_found() => Answer::json(&false),
         Err(failure) => Err(failure),

@@ -31,8 +31,8 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
         _ if status.index_progress < 1.0 || status.replicas_unavailable > 0 => "yellow",
         _ => "green",
     };
-    // Each count would wait for the missing partition.
-    let backend = (state != "red").then_some(&call.backend);
+    // Each count would wait for the missing partition, and one on a hidden field would fail.
+    let backend = (state != "red" && !call.backend.is_restricted()).then_some(&call.backend);
     let payload_schema = payload_index::describe_all(backend, &collection, status.records).await?;
     let dense = collection.vectors.values().filter(|vector| vector.form != VectorForm::Sparse);
     // Scripts wait until this number reaches that of the points, so it includes the small segments that never

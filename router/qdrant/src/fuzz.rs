@@ -51,12 +51,12 @@ fn collection() -> Result<TargetCollection, Failure> {
         spec,
         epoch: Epoch(1),
         partitions: Vec::new(),
-        slots: Vec::new(),
+        slots: Vec::new().into(),
         slot_move: None,
         replacements: Default::default(),
         tenancy: None,
     };
-    let map = PlacementMap { collections: vec![placement.into()], ..Default::default() };
+    let map = PlacementMap { collections: [placement].into(), ..Default::default() };
     let placement = PinnedPlacement::new(Arc::new(map), "c").ok_or_else(|| Failure::no_collection("c"))?;
     TargetCollection::new("c".to_owned(), placement)
 }

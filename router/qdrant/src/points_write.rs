@@ -18,17 +18,17 @@ use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
 use crate::strict_mode::check_limit;
-use crate::target::TargetCollection;
+use crate::target::{TargetCollection, collection_name};
 use crate::write::{PointWrite, RecordBatch, Target};
 
 pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
+    let collection = open_or_create(&call).await?;
     let points = call.json_with(UpsertSeed(collection.clone())).await??;
     apply(&call, &collection, points).await
 }
 
 pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
+    let collection = open_or_create(&call).await?;
     let mut operations = call.json_with(OperationsSeed(collection.clone())).await??;
     admit(&call, &collection, &operations).await?;
     computed_vectors::add(&call, &collection, &mut operations).await?;
@@ -38,6 +38,17 @@ pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
         results.push(call.written());
     }
     Answer::json(&results)
+}
+
+/// The collection must exist before the points are read, because they need its schema.
+async fn open_or_create(call: &RestCall) -> Result<TargetCollection, Failure> {
+    match call.collection().await {
+        Err(failure) if failure.is_not_found() => {
+            Box::pin(call.backend.create_from_template(&collection_name(call.path_part(0))?)).await?;
+            call.collection().await
+        }
+        opened => opened,
+    }
 }
 
 pub(crate) async fn update_vectors(mut call: RestCall) -> Result<Answer, Failure> {

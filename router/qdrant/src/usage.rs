@@ -120,7 +120,9 @@ impl UsageTracker {
         collection: &TargetCollection,
     ) -> Result<PointSize, Failure> {
         let id = collection.placement().id;
-        if let Some(size) = self.point_sizes.get(id) {
+        // The sample of a restricted caller describes only its own points.
+        let is_shared = !backend.is_restricted();
+        if let Some(size) = self.point_sizes.get(id).filter(|_| is_shared) {
             return Ok(size);
         }
         let request = v1::SearchRequest {
@@ -143,7 +145,7 @@ impl UsageTracker {
             size.payload += payload as f64 / hits.len() as f64;
         }
         // The mean of a smaller collection changes with each write.
-        if hits.len() == SAMPLE_POINTS as usize {
+        if is_shared && hits.len() == SAMPLE_POINTS as usize {
             self.point_sizes.update(id, SAMPLE_LIFETIME, size, |cached| *cached = size);
         }
         Ok(size)

@@ -6,6 +6,7 @@
 //! attempts let hibernating partitions sleep: see [`idle`].
 //!
 //! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
+//! If the nodes cannot open all replicas at once, a cut contains one page of the collections.
 
 mod idle;
 pub(crate) mod jobs;
@@ -17,6 +18,8 @@ use std::time::Duration;
 
 use flotilla_meter as meter;
 use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{schema_to_wire, tenancy_to_wire};
 use flotilla_proto::shard::backups_client::BackupsClient;
@@ -91,18 +94,23 @@ pub(crate) async fn cut(
     request: v1::CutRequest,
     deadline: Deadline,
 ) -> Result<v1::ConsistentCut, Status> {
-    let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
-    let cluster = router
-        .fanout
-        .meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), rpc!(node))
-        .await?
-        .cluster;
+    let server_files = if request.with_server_files {
+        router.server_files.read(&*router.placement.wait_for_map(deadline).await?)?
+    } else {
+        BTreeMap::new()
+    };
+    let shard::NodeResponse { cluster, cut_partitions_max, .. } =
+        router.fanout.meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), rpc!(node)).await?;
     let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
     let mut attempt = 0;
     while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
-        let mut placements = current_placements(router, &request.collections, deadline).await?;
-        placements
-            .retain(|placement| !omitted.iter().any(|collection| collection.id == placement.id.to_string()));
+        // This map contains all acknowledged changes.
+        let map = super::cluster::current_map(router, deadline).await?;
+        let (names, next_page_after) = select_collections(&map, &request, cut_partitions_max as usize)?;
+        let is_page = request.collections.is_empty() && names.len() < map.collections.len();
+        let mut placements = pin_placements(&map, names)?;
+        let omitted_ids: BTreeSet<String> = omitted.iter().map(|collection| collection.id.clone()).collect();
+        placements.retain(|placement| !omitted_ids.contains(&placement.id.to_string()));
         let id = router.random.next_u64().max(1);
         let outcome = try_cut(router, &request, id, &placements, pause_ms, deadline).await;
         if matches!(outcome, Err(_) | Ok(CutOutcome::Unavailable(_))) {
@@ -111,11 +119,11 @@ pub(crate) async fn cut(
         }
         match outcome {
             Ok(CutOutcome::Taken(cut)) => {
-                return Ok(v1::ConsistentCut { server_files, cluster, omitted, ..cut });
+                return Ok(v1::ConsistentCut { server_files, cluster, omitted, next_page_after, ..cut });
             }
             Ok(CutOutcome::Unavailable(unavailable)) => {
                 if let Some((_, status)) =
-                    unavailable.first().filter(|_| unavailable.len() == placements.len())
+                    unavailable.first().filter(|_| !is_page && unavailable.len() == placements.len())
                 {
                     return Err(status.clone());
                 }
@@ -130,16 +138,39 @@ pub(crate) async fn cut(
         .into())
 }
 
-/// Returns the collections from a map that contains all acknowledged changes.
-async fn current_placements(
-    router: &Router,
-    names: &[String],
-    deadline: Deadline,
-) -> Result<Vec<PinnedPlacement>, Status> {
-    let map = Arc::new(super::cluster::current_map(router, deadline).await?);
+/// Returns the names for a cut, and the last one if further pages follow. `partitions_max` is 0 for no limit.
+fn select_collections(
+    map: &PlacementMap,
+    request: &v1::CutRequest,
+    partitions_max: usize,
+) -> Result<(Vec<String>, String), ApiError> {
+    if !request.collections.is_empty() {
+        return Ok((request.collections.clone(), String::new()));
+    }
+    if partitions_max > 0 && request.page_after.is_none() {
+        return Err(ApiError::FailedPrecondition(format!(
+            "the nodes cannot open all {} collections for one cut; backups then need several cuts, and \
+             backup.continuous must be false",
+            map.collections.len()
+        )));
+    }
+    let mut names: Vec<String> = Vec::new();
+    let mut partitions = 0;
+    for collection in map.collections.with_prefix("", request.page_after()) {
+        partitions += collection.partitions.len();
+        if (1..partitions).contains(&partitions_max)
+            && let Some(last) = names.last().cloned()
+        {
+            return Ok((names, last));
+        }
+        names.push(collection.spec.name.clone());
+    }
+    Ok((names, String::new()))
+}
+
+fn pin_placements(map: &Arc<PlacementMap>, names: Vec<String>) -> Result<Vec<PinnedPlacement>, Status> {
     let mut placements = BTreeMap::new();
-    let all = map.collections.iter().map(|collection| collection.spec.name.clone());
-    for name in if names.is_empty() { all.collect() } else { names.to_vec() } {
+    for name in names {
         meter::charge(200);
         let placement =
             PinnedPlacement::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
@@ -200,7 +231,10 @@ async fn try_cut(
     }
     let time_ms = pins.values().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
     let mut pinned = members.iter().filter_map(|(_, partition)| pins.remove(partition));
-    let collections = placements.iter().map(|placement| cut_collection(placement, &mut pinned)).collect();
+    let is_large =
+        router.placement.wait_for_map(deadline).await?.collections.len() > SMALL_MAP_COLLECTIONS_MAX;
+    let collections =
+        placements.iter().map(|placement| cut_collection(placement, is_large, &mut pinned)).collect();
     let version = env!("CARGO_PKG_VERSION").to_owned();
     Ok(CutOutcome::Taken(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
 }
@@ -208,9 +242,12 @@ async fn try_cut(
 /// Describes a collection of the cut. Consumes one item of `pinned` per partition.
 fn cut_collection(
     placement: &PinnedPlacement,
+    is_large_cut: bool,
     pinned: impl Iterator<Item = PartitionResponse<shard::PinResponse>>,
 ) -> v1::CutCollection {
-    let mut schema = schema_to_wire(&placement.spec, &placement.slots);
+    // With the slots, 55,000 collections would fill a message.
+    let omits_slots = is_large_cut && placement.spec.strategy.is_hashed() && placement.has_ring_slots();
+    let mut schema = schema_to_wire(&placement.spec, if omits_slots { &[] } else { &placement.slots });
     schema.tenancy = placement.tenancy.as_ref().map(tenancy_to_wire);
     schema.aliases = placement.aliases();
     let mut partitions = Vec::new();

@@ -1,13 +1,14 @@
 //! Cluster operations for administrators: rebalancing plans, moves and scaling. The meta group makes the
 //! decisions; this module only forwards the requests.
 
+use std::sync::Arc;
+
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::NODES_MAX;
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::map_from_wire;
 use flotilla_proto::v1;
 use tonic::Status;
 
@@ -94,8 +95,9 @@ pub(crate) async fn nodes(router: &Router, deadline: Deadline) -> Result<v1::Nod
 }
 
 /// Returns a map that contains all acknowledged changes. The router's own map can be older.
-pub(super) async fn current_map(router: &Router, deadline: Deadline) -> Result<PlacementMap, Status> {
-    let described =
-        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe));
-    map_from_wire(described.await?.placement.unwrap_or_default()).map_err(invalid)
+pub(super) async fn current_map(router: &Router, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
+    let request = v1::DescribeRequest { without_collections: true, ..Default::default() };
+    let described = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(describe)).await?;
+    router.placement.wait_for(Epoch(described.placement.unwrap_or_default().epoch), deadline).await?;
+    router.placement.wait_for_map(deadline).await
 }

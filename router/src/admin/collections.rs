@@ -11,6 +11,7 @@ use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{
     Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
 };
+use flotilla_model::template::is_template;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
@@ -27,6 +28,7 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::request::embedding::record_models;
+use crate::request::restriction::hide_in_schema;
 use crate::request::scope::Scope;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
@@ -37,12 +39,12 @@ pub(crate) async fn create(
     deadline: Deadline,
 ) -> Result<v1::CreateCollectionResponse, Status> {
     let mut spec = request.spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
-    if tenancy.is_none() {
+    if tenancy.is_none() && !is_template(&spec.name) {
         // Only the name of a tenant's collection contains the tenant as a prefix.
         check_name("spec.name", &spec.name).map_err(invalid)?;
     }
     record_models(router, "spec.vectors", &mut spec.vectors, deadline).await?;
-    let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy };
+    let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy, ..Default::default() };
     let spec = spec_from_wire(spec).map_err(invalid)?;
     schedule::prepare(200 * spec.word_list_bytes()).await;
     spec.check().map_err(invalid)?;
@@ -113,29 +115,51 @@ pub(crate) async fn list(
     deadline: Deadline,
 ) -> Result<v1::ListCollectionsResponse, Status> {
     check_max("name_contains", "bytes", NAME_BYTES_MAX, request.name_contains.len()).map_err(invalid)?;
+    check_max("prefix", "bytes", NAME_BYTES_MAX, request.prefix.len()).map_err(invalid)?;
+    // The name can contain a tenant.
+    check_max("after", "bytes", 2 * NAME_BYTES_MAX, request.after.len()).map_err(invalid)?;
     let map = router.placement.wait_for_map(deadline).await?;
     let text = request.name_contains.to_ascii_lowercase();
-    let sees_all = scope.can_see_all();
+    let limit = [request.page_size, request.limit].into_iter().find(|limit| *limit > 0).unwrap_or(u32::MAX);
+    let matches_all =
+        scope.can_see_all() && [&text, &request.prefix, &request.after].iter().all(|t| t.is_empty());
+    let mut page = Vec::new();
+    let mut total = 0;
+    let mut has_more = false;
     schedule::prepare(200 * map.collections.len()).await;
-    let mut matches: Vec<_> =
-        map.collections.iter().filter(|c| sees_all || scope.can_see(&c.spec.name)).collect();
-    if !text.is_empty() {
-        matches.retain(|c| scope.local_name(&c.spec.name).to_ascii_lowercase().contains(&text));
+    for collection in scope.visible_collections(&map, &request.prefix, &request.after) {
+        meter::charge(100);
+        if !text.is_empty() && !scope.local_name(&collection.spec.name).to_ascii_lowercase().contains(&text) {
+            continue;
+        }
+        total += 1;
+        has_more = page.len() == limit as usize;
+        if has_more && (matches_all || request.page_size > 0) {
+            total = map.collections.len() as u32;
+            break;
+        }
+        if !has_more && total > request.offset {
+            page.push(collection);
+        }
     }
-    let limit = if request.limit == 0 { matches.len() } else { request.limit as usize };
-    let page: Vec<_> = matches.iter().skip(request.offset as usize).take(limit).collect();
+    let last = page.last().filter(|_| has_more);
+    let next_after = last.map_or("", |collection| scope.local_name(&collection.spec.name)).to_owned();
     let mut sizes = BTreeMap::new();
-    if request.with_sizes {
+    if request.with_sizes && scope.restriction().is_none() {
         let partitions: Vec<_> = page.iter().flat_map(|c| &c.partitions).collect();
         let reports = router.reports.replicas(&map, &partitions, false, deadline).await;
         sizes
             .extend(page.iter().map(|c| (scope.local_name(&c.spec.name).into(), reports.collection(c).size)));
     }
-    let names: BTreeSet<&String> = page.iter().map(|c| &c.spec.name).collect();
-    let aliases = map.aliases.iter().filter(|(_, name)| names.contains(name));
+    let mut aliases = BTreeMap::new();
     let mut collections = Vec::with_capacity(page.len());
     for collection in &page {
-        let message = collection_to_wire(collection);
+        let name = &collection.spec.name;
+        aliases.extend(map.aliases.of(name).map(|alias| (alias.clone(), name.clone())));
+        let mut message = collection_to_wire(collection);
+        if let Some(restriction) = scope.restriction() {
+            hide_in_schema(&mut message, restriction);
+        }
         // The message takes several times its encoded size.
         let bytes = 4 * message.encoded_len();
         RequestAccount::reserve_for_response(bytes)?;
@@ -145,8 +169,9 @@ pub(crate) async fn list(
     }
     Ok(v1::ListCollectionsResponse {
         collections,
-        aliases: scope.visible_aliases(aliases.map(|(alias, name)| (alias.clone(), name.clone())).collect()),
-        total: matches.len() as u32,
+        aliases: scope.visible_aliases(aliases),
+        total: if request.page_size > 0 { 0 } else { total },
+        next_after,
         sizes,
     })
 }

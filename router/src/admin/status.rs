@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use flotilla_model::ids::PartitionId;
 use flotilla_model::schema::CollectionSpec;
+use flotilla_model::template::INCOMPLETE_ANNOTATION;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::collection_to_wire;
 use flotilla_proto::{shard, v1};
@@ -76,6 +77,9 @@ pub(crate) async fn read_status(
             coverage
                 .warnings
                 .push(format!("the numbers can lack recent writes, because {}", error.message()));
+        }
+        if let Some(coverage) = &mut status.coverage {
+            coverage.warnings.extend(placement.spec.annotations.get(INCOMPLETE_ANNOTATION).cloned());
         }
         return Ok(v1::GetCollectionResponse {
             collection: Some(collection_to_wire(&placement)),

@@ -42,13 +42,14 @@ pub(crate) async fn usage(
         }
         owners.insert(member.tenant.clone(), (member.class, Vec::new()));
     }
-    for collection in &map.collections {
+    let wanted = scope.member().map_or(request.tenant.as_str(), |member| &member.tenant);
+    let table = &map.collections;
+    let owned: Vec<_> =
+        if wanted.is_empty() { table.iter().collect() } else { table.of_tenant(wanted).collect() };
+    for collection in owned {
         meter::charge(100);
         let Some(tenancy) = collection.tenancy.as_ref() else { continue };
-        let is_wanted = request.tenant.is_empty() || request.tenant == tenancy.tenant;
-        let is_own = scope.member().is_none_or(|member| member.tenant == tenancy.tenant);
-        let is_visible = scope.member().is_some() || scope.can_see(&collection.spec.name);
-        if is_wanted && is_own && is_visible {
+        if scope.member().is_some() || scope.can_see(&collection.spec.name) {
             let owner = owners.entry(tenancy.tenant.clone()).or_insert((tenancy.class, Vec::new()));
             owner.1.push(collection.spec.name.clone());
         }

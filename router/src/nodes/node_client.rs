@@ -113,7 +113,7 @@ impl NodeClient {
 
 /// Reserves the memory of records from another process for as long as they exist. The node in this process
 /// does so itself.
-fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
+pub(crate) fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
     let mut memory = Reservation::empty();
     memory.grow_for_records(records.iter().map(Bytes::len).sum())?;
     memory.attach(records);

@@ -359,9 +359,8 @@ pub(crate) fn lost_voters(voters: &[NodeId], down: &BTreeSet<NodeId>) -> Option<
 }
 
 fn find_outage(map: &PlacementMap, down: &BTreeSet<NodeId>) -> Outage {
-    let (total, lost) = map.partitions().fold((0, 0), |(total, lost), (_, partition)| {
-        (total + 1, lost + usize::from(lost_voters(&partition.replicas, down).is_some()))
-    });
+    let total = map.collections.partition_count();
+    let lost = map.count_partitions(|partition, _| lost_voters(&partition.replicas, down).is_some());
     let is_meta_lost = lost_voters(&map.meta, down).is_some();
     let nodes = node_list(&down.iter().copied().collect::<Vec<_>>());
     let reason = match (lost, is_meta_lost) {
@@ -430,13 +429,13 @@ mod tests {
                 .zip(partitions)
                 .map(|(n, nodes)| Partition::new(PartitionId(n), ids(nodes)))
                 .collect(),
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
         let map = |partitions: &[&[u64]]| PlacementMap {
-            collections: vec![collection(partitions).into()],
+            collections: [collection(partitions)].into(),
             meta: ids(&[1, 2, 3]),
             ..Default::default()
         };

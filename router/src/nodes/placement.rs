@@ -6,6 +6,8 @@
 //! collection ([`Placement::install_collection`]), and a caller that cannot wait for the watch requests the
 //! map ([`Placement::refresh`]; concurrent callers share one request).
 //!
+//! After the first map, nodes send only the changes.
+//!
 //! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`PinnedPlacement`] is
 //! immutable: it shows one collection at one epoch, whatever map arrives later.
 
@@ -18,13 +20,12 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap, SharedCollection};
 use flotilla_model::record::{Key, Record};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
-use flotilla_proto::convert::{map_from_wire, placement_from_wire};
+use flotilla_proto::convert::{MapReceiver, placement_from_wire};
 use flotilla_proto::{shard, v1};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -61,6 +62,8 @@ pub struct Placement {
     random: Arc<RandomSource>,
     seeds: Vec<String>,
     map: ArcSwapOption<PlacementMap>,
+    /// The newest whole map, without the newer placements of single collections. Locked to change `map`.
+    received: parking_lot::Mutex<Arc<PlacementMap>>,
     installed: watch::Sender<u64>,
     is_reachable: watch::Sender<bool>,
     /// Why the latest attempt to receive a map from any node failed; empty after a success.
@@ -76,30 +79,25 @@ pub struct Placement {
 #[derive(Clone, Debug)]
 pub struct PinnedPlacement {
     map: Arc<PlacementMap>,
-    index: usize,
+    collection: SharedCollection,
 }
 
 impl Deref for PinnedPlacement {
     type Target = CollectionPlacement;
     fn deref(&self) -> &CollectionPlacement {
-        &self.map.collections[self.index]
+        &self.collection
     }
 }
 
 impl PinnedPlacement {
     /// Returns the placement of the collection with this name or alias, if the map contains it.
     pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<PinnedPlacement> {
-        map.resolve(name).map(|index| PinnedPlacement { map, index })
+        map.resolve(name).cloned().map(|collection| PinnedPlacement { map, collection })
     }
 
     /// Returns the aliases of the collection.
     pub(crate) fn aliases(&self) -> Vec<String> {
-        self.map
-            .aliases
-            .iter()
-            .filter(|(_, name)| **name == self.spec.name)
-            .map(|(alias, _)| alias.clone())
-            .collect()
+        self.map.aliases.of(&self.spec.name).cloned().collect()
     }
 
     /// Returns the target of a call to `partition`. The caller adds the required freshness.
@@ -140,7 +138,7 @@ impl PinnedPlacement {
         records: &[Bytes],
         visit: impl FnMut(&Record),
     ) -> Result<CheckedRecords, Violation> {
-        CheckedRecords::new(self.map.clone(), self.index, records, visit)
+        CheckedRecords::new(self.collection.clone(), records, visit)
     }
 
     /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.
@@ -176,6 +174,7 @@ impl Placement {
             random,
             seeds,
             map: ArcSwapOption::empty(),
+            received: parking_lot::Mutex::default(),
             installed: watch::Sender::new(0),
             is_reachable: watch::Sender::new(false),
             failure: watch::Sender::default(),
@@ -305,18 +304,19 @@ impl Placement {
     /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
     pub fn install(&self, map: impl Into<Arc<PlacementMap>>) {
         let map = map.into();
-        self.update_map(|current| match current {
-            None => Some(map.clone()),
-            Some(current) if current.epoch >= map.epoch => None,
-            Some(current) => {
-                let newer_collections = current.collections.iter().filter(|c| c.epoch > map.epoch);
-                let mut merged = map.clone();
-                for newer in newer_collections {
-                    replace_collection(Arc::make_mut(&mut merged), newer.clone());
-                }
-                Some(merged)
+        let mut received = self.received.lock();
+        let mut merged = map.clone();
+        if let Some(current) = self.map.load_full() {
+            if current.epoch >= map.epoch {
+                return;
             }
-        });
+            let singles = current.collections.changes_since(&received.collections).filter_map(|(_, new)| new);
+            for newer in singles.filter(|collection| collection.epoch > map.epoch) {
+                Arc::make_mut(&mut merged).collections.insert_shared(newer.clone());
+            }
+        }
+        *received = map;
+        self.publish(merged);
     }
 
     /// Installs the newer placement of one collection, from a node's refusal.
@@ -325,28 +325,25 @@ impl Placement {
     /// If the placement is invalid.
     pub fn install_collection(&self, placement: v1::CollectionPlacement) -> Result<(), Status> {
         let newer = placement_from_wire(placement).map_err(invalid)?;
-        self.update_map(|current| {
-            let mut map = PlacementMap::clone(current.as_ref()?);
-            if map.collection(&newer.spec.name).is_some_and(|existing| existing.epoch >= newer.epoch) {
-                return None;
-            }
-            replace_collection(&mut map, newer.clone().into());
-            Some(Arc::new(map))
-        });
+        let _guard = self.received.lock();
+        if let Some(mut map) = self.map.load_full()
+            && map.collection(&newer.spec.name).is_none_or(|existing| existing.epoch < newer.epoch)
+        {
+            Arc::make_mut(&mut map).collections.insert(newer);
+            self.publish(map);
+        }
         Ok(())
     }
 
-    /// Replaces the map by the result of `next` and notifies waiting tasks.
-    fn update_map(&self, next: impl Fn(&Option<Arc<PlacementMap>>) -> Option<Arc<PlacementMap>>) {
-        let mut changed = false;
-        self.map.rcu(|current| {
-            let next = next(current);
-            changed = next.is_some();
-            next.or_else(|| current.clone())
-        });
-        if changed {
-            self.installed.send_modify(|count| *count += 1);
-        }
+    fn publish(&self, map: Arc<PlacementMap>) {
+        self.map.store(Some(map));
+        self.installed.send_modify(|count| *count += 1);
+    }
+
+    /// Returns the epoch of the newest whole map, and a receiver for the changes since then.
+    fn receiver(&self) -> (u64, MapReceiver) {
+        let known = PlacementMap::clone(&self.received.lock());
+        (known.epoch.0, MapReceiver::new(known))
     }
 
     /// Returns the addresses to call, in this order: voters of the meta group, other nodes of the map, seeds.
@@ -378,21 +375,24 @@ impl Placement {
             ApiError::Unavailable("the router has no node address: add one to `nodes`".into()).into();
         for address in self.addresses() {
             match deadline.capped(RESPONSE_TIMEOUT).enforce(self.request_map(&address)).await {
-                Ok(map) => {
-                    self.install(map);
-                    return Ok(());
-                }
+                Ok(()) => return Ok(()),
                 Err(status) => last = status,
             }
         }
         Err(last)
     }
 
-    async fn request_map(&self, address: &str) -> Result<PlacementMap, Status> {
+    async fn request_map(&self, address: &str) -> Result<(), Status> {
         self.cluster.verify(address).await?;
-        let response = self.pool.meta(address)?.describe(v1::DescribeRequest {}).await?.into_inner();
-        let map = response.placement.ok_or_else(|| Status::internal("the node sent no placement map"))?;
-        map_from_wire(map).map_err(invalid)
+        let (known_epoch, mut receiver) = self.receiver();
+        let request = v1::DescribeRequest { accepts_parts: true, known_epoch, ..Default::default() };
+        let response = self.pool.meta(address)?.describe(request).await?.into_inner();
+        let part = response.placement.ok_or_else(|| Status::internal("the node sent no placement map"))?;
+        // Only the watch delivers changes that need several messages.
+        if let Some(map) = receiver.receive(part).map_err(invalid)? {
+            self.install(map);
+        }
+        Ok(())
     }
 
     /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router
@@ -494,11 +494,15 @@ impl Placement {
         let deadline = Deadline::after(RESPONSE_TIMEOUT);
         deadline.enforce(self.cluster.verify(address)).await?;
         let mut meta = self.pool.meta(address)?;
-        let mut maps = deadline.enforce(meta.watch(v1::WatchRequest { after_epoch: 0 })).await?.into_inner();
+        let (known_epoch, mut receiver) = self.receiver();
+        let request = v1::WatchRequest { after_epoch: 0, accepts_parts: true, known_epoch };
+        let mut maps = deadline.enforce(meta.watch(request)).await?.into_inner();
         let mut next = deadline.enforce(maps.message()).await?;
-        while let Some(map) = next {
-            self.install_received(map_from_wire(map).map_err(invalid)?);
-            *is_connected = true;
+        while let Some(part) = next {
+            if let Some(map) = receiver.receive(part).map_err(invalid)? {
+                self.install_received(map);
+                *is_connected = true;
+            }
             next = maps.message().await?;
         }
         Ok(())
@@ -510,14 +514,6 @@ impl Placement {
         self.failure.send_if_modified(|failure| std::mem::take(failure) != ConnectionFailure::default());
         self.logged_reasons.lock().clear();
         self.is_reachable.send_if_modified(|was| !std::mem::replace(was, true));
-    }
-}
-
-/// Replaces the placement of the collection with the same name, or adds it.
-fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionPlacement>) {
-    match map.collections.binary_search_by(|c| c.spec.name.cmp(&placement.spec.name)) {
-        Ok(index) => map.collections[index] = placement,
-        Err(index) => map.collections.insert(index, placement),
     }
 }
 

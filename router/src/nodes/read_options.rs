@@ -1,11 +1,13 @@
 //! The checked read options of a request: replica preference, consistency and partial responses.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_model::ids::{LogIndex, PartitionId};
 use flotilla_model::limits::{LAG_MS_MAX, TOKENS_MAX};
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::check_max;
 use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use flotilla_proto::{shard, v1};
@@ -30,6 +32,8 @@ pub struct ReadOptions {
     at_least: BTreeMap<PartitionId, LogIndex>,
     /// Whether the response may be incomplete because a partition is unavailable.
     pub allows_partial: bool,
+    /// The caller's restriction. The router sets it when it accepts the request.
+    pub(crate) restriction: Option<Arc<Restriction>>,
 }
 
 impl ReadOptions {
@@ -60,12 +64,17 @@ impl ReadOptions {
             let newest = at_least.entry(PartitionId(token.partition)).or_insert(0);
             *newest = token.log_index.max(*newest);
         }
-        Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, allows_partial })
+        Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, allows_partial, restriction: None })
     }
 
     /// Options for statistics: any consistency, the leader first, unavailable partitions are left out.
     pub fn best_effort() -> ReadOptions {
         ReadOptions { consistency: Consistency::Any, allows_partial: true, ..ReadOptions::default() }
+    }
+
+    /// The caller's restriction, if it has a row filter.
+    pub(crate) fn row_restriction(&self) -> Option<&Restriction> {
+        self.restriction.as_deref().filter(|restriction| restriction.filter().is_some())
     }
 
     /// Whether only the leader can answer.

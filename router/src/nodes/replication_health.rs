@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::ids::{META_GROUP, NodeId};
-use flotilla_model::placement::PlacementMap;
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::placement::{PlacementMap, ReplicaLayout};
 use flotilla_proto::shard;
 
 /// Maximum number of problems in a report.
@@ -35,7 +35,7 @@ impl ReplicationHealth {
         answers: &BTreeMap<NodeId, &shard::NodeResponse>,
     ) -> ReplicationHealth {
         let mut voters: BTreeSet<NodeId> = map.meta.iter().copied().collect();
-        for (_, partition) in map.partitions() {
+        for (ReplicaLayout { partition, .. }, _) in map.collections.layouts() {
             voters.extend(
                 partition.replicas.iter().copied().chain(partition.change.and_then(|change| change.add)),
             );
@@ -45,7 +45,7 @@ impl ReplicationHealth {
             *replicas_behind.entry(NodeId(follower.node)).or_default() += follower.replicas_behind;
         }
         let led: BTreeSet<u64> = answers.values().flat_map(|answer| &answer.leads).copied().collect();
-        let partitions = map.partitions().map(|(_, partition)| partition.id.0);
+        let partitions = partitions_needing_leader(map, answers).into_iter();
         let mut health = ReplicationHealth {
             serving: voters.iter().copied().filter(|node| answers.contains_key(node)).collect(),
             problems: Vec::new(),
@@ -84,19 +84,19 @@ impl ReplicationHealth {
             let count = self.partitions_without_leader.len();
             self.add(format!("partitions without a leader: {count}, such as partition {first}"));
         }
-        let moving = map.partitions().filter(|(_, partition)| partition.change.is_some()).count();
+        let moving = map.count_partitions(|partition, _| partition.change.is_some());
         if moving > 0 {
             self.add(format!("partitions with a running move: {moving}"));
         }
-        for collection in &map.collections {
-            let wanted = map.replicas_wanted(collection);
-            let present = collection.replicas_min();
+        for (layout, _) in map.collections.layouts() {
+            let factor = layout.replication_factor;
+            let wanted = map.replicas_for_factor(factor);
+            let present = layout.partition.replicas.len() as u32;
             if present < wanted {
                 self.add(format!("a collection has {present} of {wanted} replicas"));
                 break;
             }
-            let factor = collection.spec.replication_factor as usize;
-            if factor > 0 && collection.partitions.iter().any(|partition| partition.replicas.len() > factor) {
+            if factor > 0 && present > factor {
                 self.add(format!("a collection still has more than {factor} replicas"));
                 break;
             }
@@ -121,9 +121,26 @@ impl ReplicationHealth {
     }
 }
 
+/// Returns the partitions that are unavailable unless a node leads them. A closed partition elects its leader
+/// with the next request, so it only needs a majority of its nodes.
+fn partitions_needing_leader(
+    map: &PlacementMap,
+    answers: &BTreeMap<NodeId, &shard::NodeResponse>,
+) -> BTreeSet<u64> {
+    let has_closed = answers.values().any(|answer| answer.closed_replicas > 0);
+    let without_majority = map.partitions_where(|partition, _| {
+        let answering = partition.replicas.iter().filter(|node| answers.contains_key(node)).count();
+        !has_closed || answering * 2 <= partition.replicas.len()
+    });
+    let reported = answers
+        .values()
+        .flat_map(|answer| &answer.leaderless)
+        .filter_map(|id| map.partition(PartitionId(*id)));
+    without_majority.chain(reported).map(|(_, partition)| partition.id.0).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use flotilla_model::ids::PartitionId;
     use flotilla_model::placement::{CollectionPlacement, Node, Partition, ReplicaChange};
 
     use super::*;
@@ -135,14 +152,14 @@ mod tests {
             spec: flotilla_model::schema::CollectionSpec { replication_factor: 3, ..Default::default() },
             epoch: Default::default(),
             partitions: vec![partition],
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
         PlacementMap {
             nodes: (1..=4).map(|id| Node::new(NodeId(id), uuid::Uuid::nil(), "host:1")).collect(),
-            collections: vec![collection.into()],
+            collections: [collection].into(),
             meta: (1..=3).map(NodeId).collect(),
             ..Default::default()
         }

@@ -82,6 +82,15 @@ struct NewText {
 }
 
 impl Derivation {
+    /// Returns no warnings if a vector is hidden from the caller, because they describe its texts.
+    pub(crate) fn visible_warnings(&self, context: ReadContext<'_>) -> Vec<String> {
+        let spec = &context.placement.spec;
+        match &context.options.restriction {
+            Some(caller) if spec.embeddings.keys().any(|name| caller.hides_vector(name, spec)) => Vec::new(),
+            _ => self.warnings.sentences().collect(),
+        }
+    }
+
     /// Requires checked records.
     pub(crate) async fn add_to_records(
         &mut self,

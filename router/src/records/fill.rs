@@ -32,6 +32,8 @@ use self::vector_fill::VectorFill;
 
 /// Interval at which the fill checks the local replicas for changes, if a collection has a derived vector.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of collections without an open replica that have a running fill.
+const CLOSED_FILLS_MAX: usize = 64;
 
 /// Fills the partitions that `host` leads, until the sender of `maps` is dropped.
 pub async fn run(host: &dyn FillHost, mut maps: watch::Receiver<Arc<PlacementMap>>, records_per_second: u32) {
@@ -47,7 +49,7 @@ pub async fn run(host: &dyn FillHost, mut maps: watch::Receiver<Arc<PlacementMap
             _ = checks.tick() => {}
         }
         let map = maps.borrow_and_update().clone();
-        if map.collections.iter().all(|collection| collection.spec.embeddings.is_empty()) {
+        if !map.collections.has_derived_vectors() {
             inputs.clear();
             fills.clear();
             router.stop();
@@ -77,7 +79,8 @@ fn find_targets(host: &dyn FillHost, map: &PlacementMap) -> BTreeMap<FillTarget,
         led.entry(replica.collection()).or_default().push(replica);
     }
     let mut targets = BTreeMap::new();
-    for collection in &map.collections {
+    let filling = map.collections.filling().take(CLOSED_FILLS_MAX);
+    for collection in led.keys().filter_map(|id| map.collections.by_id(*id)).chain(filling) {
         let replicas = led.get(&collection.id).map_or(&[][..], Vec::as_slice);
         for (vector, embedding) in &collection.spec.embeddings {
             // A node that runs alone keeps empty partitions closed, and must still end their fill.

@@ -15,9 +15,10 @@ use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::VectorSpec;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::{decode_key, key_to_wire};
+use flotilla_proto::convert::{collection_to_wire, decode_key, key_to_wire};
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -29,6 +30,7 @@ use crate::nodes::fanout::{CallError, unless_stale};
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
+use crate::request::restriction::{hide_fields, hide_in_schema, permitted_records};
 use crate::request::unknown_fields::RequestFields;
 
 /// Number of records per read of texts. They fit into one message even with the largest payloads.
@@ -50,7 +52,10 @@ pub async fn get(
     mut request: RecordRequest<Get>,
     deadline: Deadline,
 ) -> Result<passed::GetResponse, Status> {
-    debug_assert!(request.filter.is_none(), "nodes apply no filter to a get");
+    debug_assert!(
+        request.filter.is_none() || request.read.restriction.is_some(),
+        "nodes apply no filter to a get"
+    );
     let warnings = keys::convert_read(router, &mut request, deadline).await?;
     Projection::new(&request.action.content.fields).map_err(invalid)?;
     let mut placements = router.placement.sequence(&request.collection, deadline);
@@ -58,6 +63,9 @@ pub async fn get(
         let placement = placements.next().await?;
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         if let Some(mut response) = unless_stale(get_once(context, &request.action).await)? {
+            if let Some(restriction) = &request.read.restriction {
+                Box::pin(hide_fields(&mut response.records, restriction, &placement.spec)).await?;
+            }
             response.coverage.get_or_insert_default().warnings.extend(warnings);
             return Ok(response);
         }
@@ -80,9 +88,13 @@ pub(crate) async fn get_for_step(
     }
 }
 
-/// Makes one attempt, with one pinned placement.
+/// Makes one attempt, with one pinned placement. Omits the records outside the row filter of the caller.
 async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResponse, CallError> {
-    let Get { keys, content } = get;
+    let keys = &get.keys;
+    let restriction = context.options.row_restriction();
+    let whole =
+        RecordContent { with_payload: true, with_vectors: get.content.with_vectors, fields: Vec::new() };
+    let content = if restriction.is_some() { &whole } else { &get.content };
     let chunks = split_keys(context.placement, keys, content.with_vectors)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
     let calls = chunks.into_iter().map(|(partition, keys)| -> BoxFuture<'_, _> {
@@ -102,11 +114,15 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
             coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index);
         found.push(response.map_or_else(Vec::new, |response| response.records));
     }
-    let records = match <[Vec<Bytes>; 1]>::try_from(found) {
+    let mut records = match <[Vec<Bytes>; 1]>::try_from(found) {
         // A node returns the records in the requested order.
         Ok([records]) => records,
         Err(found) => in_requested_order(keys, found.into_iter().flatten()).map_err(invalid)?,
     };
+    if let Some(restriction) = restriction {
+        records =
+            Box::pin(permitted_records(records, &get.content, restriction, &context.placement.spec)).await?;
+    }
     Ok(passed::GetResponse { records, coverage: Some(context.router.finish_coverage("get", coverage)?) })
 }
 
@@ -135,6 +151,24 @@ fn in_requested_order(keys: &[Key], records: impl Iterator<Item = Bytes>) -> Res
     let with_key = records.map(|record| Ok((decode_key("record.key", &record)?, record)));
     let found: HashMap<Key, Bytes> = with_key.collect::<Result<_, Violation>>()?;
     Ok(keys.iter().filter_map(|key| found.get(key).cloned()).collect())
+}
+
+/// Returns the visible schema and the number of permitted records. The other figures of a status depend on
+/// all records.
+pub(crate) async fn restricted_status(
+    router: &Router,
+    name: &str,
+    restriction: &Restriction,
+    deadline: Deadline,
+) -> Result<v1::GetCollectionResponse, Status> {
+    let placement = router.placement.pinned(name, deadline).await?;
+    let mut collection = collection_to_wire(&placement);
+    hide_in_schema(&mut collection, restriction);
+    let request = RecordRequest::new(&placement.spec.name, restriction.filter().cloned(), Count);
+    let v1::CountResponse { count: records, coverage } = count(router, request, deadline).await?;
+    let coverage = coverage.map(|coverage| v1::Coverage { warnings: Vec::new(), ..coverage });
+    let status = v1::CollectionStatus { records, index_progress: 1.0, coverage, ..Default::default() };
+    Ok(v1::GetCollectionResponse { collection: Some(collection), status: Some(status) })
 }
 
 /// Counts the records that match the filter.

@@ -87,6 +87,10 @@ pub(crate) struct ReplaceBatch {
 }
 
 impl Action for ReplaceBatch {
+    fn adds_records(&self) -> bool {
+        true
+    }
+
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         keys::visit_records(&mut self.records, visit);
     }

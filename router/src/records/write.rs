@@ -15,14 +15,17 @@
 
 pub(super) mod check;
 mod pending;
+mod restricted;
 mod turns;
 
 use std::collections::BTreeMap;
 
+use flotilla_model::Violation;
 use flotilla_model::action::Change;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::CONFLICTS_MAX;
+use flotilla_model::restriction::Restriction;
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -37,6 +40,7 @@ use tonic::{Code, Status};
 
 use self::check::CheckedWrite;
 use self::pending::{PendingWrite, WritePart};
+use self::restricted::ConflictRules;
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
@@ -88,6 +92,15 @@ impl Write {
 }
 
 impl Action for Write {
+    /// [`apply_restricted`] checks the write, because it needs the schema.
+    fn check_fields(&mut self, _: &Restriction) -> Result<(), Violation> {
+        Ok(())
+    }
+
+    fn adds_records(&self) -> bool {
+        matches!(self.change, Change::Upsert { .. })
+    }
+
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         match &mut self.change {
             Change::Upsert { records, .. } => keys::visit_records(records, visit),
@@ -169,6 +182,10 @@ pub(crate) async fn write(
     let placement = router.placement.pinned(&request.collection, deadline).await?;
     schedule::prepare(check::work(&request)).await;
     let mut checked = check::check(&placement, &request).map_err(invalid)?;
+    if let Some(restriction) = request.read.restriction.clone() {
+        let context = ReadContext { router, placement: &placement, options: &request.read.clone(), deadline };
+        return Box::pin(apply_restricted(context, request, checked, &restriction)).await;
+    }
     if let (Some(filter), None) = (&request.filter, request.action.change.item_count()) {
         checked.warnings.extend(filter_warnings(router, &placement, deadline, filter).await);
     }
@@ -176,6 +193,27 @@ pub(crate) async fn write(
         checked.warnings.extend(derived_vectors::filter_patch_warnings(&placement.spec, edit));
     }
     apply(router, &placement, request, checked, deadline).await
+}
+
+/// Like [`apply`], for a [restricted] caller.
+async fn apply_restricted(
+    context: ReadContext<'_>,
+    mut request: RecordRequest<Write>,
+    mut checked: CheckedWrite,
+    restriction: &Restriction,
+) -> Result<WriteOutcome, Status> {
+    let ReadContext { router, placement, deadline, .. } = context;
+    let change = &mut request.action.change;
+    let rules = ConflictRules {
+        mode: if let Change::Upsert { mode, .. } = change { Some(*mode) } else { None },
+        has_own_condition: request.filter.as_ref() != restriction.filter(),
+    };
+    request.filter = restricted::add_conditions(change, request.filter, restriction, &placement.spec).await?;
+    // The message of a plain upsert has no condition.
+    checked.is_plain = false;
+    let mut outcome = apply(router, placement, request, checked, deadline).await?;
+    rules.apply(&mut outcome.conflicts, restriction, context).await?;
+    Ok(outcome)
 }
 
 /// Splits a write that is valid for `placement`, sends the parts, and resends those that were rejected as
@@ -199,6 +237,8 @@ pub(super) async fn apply(
     if !has_stored_keys {
         warnings.extend(keys::convert(read_context, &mut request).await?);
     }
+    // Keys depend on all records, but derived vectors only on those that the caller may read.
+    let read_context = ReadContext { options: &request.read, ..read_context };
     let mut pending = PendingWrite::new(request.action.change, request.filter, is_plain);
     let mut derivation = (!placement.spec.embeddings.is_empty()).then(Derivation::default);
     if let Some(derivation) = &mut derivation {
@@ -216,7 +256,8 @@ pub(super) async fn apply(
     loop {
         let stale = context.send(&placement, &pending, parts, &mut acknowledged).await?;
         if stale.is_empty() {
-            warnings.extend(derivation.iter().flat_map(|derivation| derivation.warnings.sentences()));
+            warnings
+                .extend(derivation.iter().flat_map(|derivation| derivation.visible_warnings(read_context)));
             return acknowledged.finish(warnings);
         }
         pending.retain(&stale);

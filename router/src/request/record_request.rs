@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
+use flotilla_model::Violation;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::filter_to_wire;
@@ -13,6 +15,7 @@ use tonic::Status;
 
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::run_repeatable;
+use crate::request::restriction::{denied, query_spec};
 use crate::request::scope::{RequestTarget, ScopedRequest};
 
 /// A read or a write of the records of one collection.
@@ -20,7 +23,8 @@ use crate::request::scope::{RequestTarget, ScopedRequest};
 pub struct RecordRequest<T: ?Sized> {
     /// A name or an alias.
     pub collection: String,
-    /// The action applies only to the records that match. Gets and deletions by key have no filter.
+    /// The action applies only to the records that match. Gets and deletions by key have none but the row
+    /// filter of their caller.
     pub filter: Option<Arc<Filter>>,
     /// The default for a write.
     pub read: ReadOptions,
@@ -41,6 +45,16 @@ pub(crate) enum KeyRole {
 
 /// The action of a [`RecordRequest`].
 pub(crate) trait Action: Send + Sync + 'static {
+    /// See [`ScopedRequest::adds_records`].
+    fn adds_records(&self) -> bool {
+        false
+    }
+
+    /// Rejects an action that names a hidden field. The default rejects each restricted caller.
+    fn check_fields(&mut self, _restriction: &Restriction) -> Result<(), Violation> {
+        Err(Violation::new("request", "is not available with a row filter or hidden fields"))
+    }
+
     /// Skips invalid keys, which the checks of the request reject.
     fn visit_uuids(&mut self, _visit: &mut KeyVisitor<'_>) {}
 
@@ -59,18 +73,36 @@ impl<T> RecordRequest<T> {
     /// Rejects a filter that does not fit the collection, before any node is called.
     pub(crate) async fn check_filter(&self, spec: &CollectionSpec) -> Result<(), Status> {
         let Some(filter) = &self.filter else { return Ok(()) };
-        run_repeatable(|| CompiledFilter::new(filter, spec).map(drop)).await.map_err(invalid)
+        run_repeatable(|| CompiledFilter::new(filter, &query_spec(&self.read, spec)).map(drop))
+            .await
+            .map_err(invalid)
     }
 
     /// Encodes the filter for a call to a node.
     pub(crate) fn node_filter(&self) -> Option<v1::Filter> {
         self.filter.as_deref().map(filter_to_wire)
     }
+
+    /// Limits the request to the permitted records and fields.
+    pub(crate) fn restrict(&mut self, restriction: &Arc<Restriction>) -> Result<(), Status>
+    where
+        T: Action,
+    {
+        self.filter.iter().try_for_each(|filter| restriction.check_filter(filter)).map_err(denied)?;
+        self.action.check_fields(restriction).map_err(denied)?;
+        self.filter = restriction.and(self.filter.take());
+        self.read.restriction = Some(restriction.clone());
+        Ok(())
+    }
 }
 
 impl<T: Action> ScopedRequest for RecordRequest<T> {
     fn target(&self) -> RequestTarget<'_> {
         RequestTarget::Collection(&self.collection)
+    }
+
+    fn adds_records(&self) -> bool {
+        self.action.adds_records()
     }
 
     fn collection_name_mut(&mut self) -> Option<&mut String> {

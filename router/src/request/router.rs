@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::CollectionId;
+use flotilla_model::restriction::Restriction;
 use flotilla_models::Models;
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::{PortLimits, Ports};
@@ -47,6 +48,9 @@ use crate::request::unknown_fields::{FieldChecker, RequestFields, UncheckedField
 
 /// A decoded request, and the memory of its parsed filters. Keep the memory until the request ends.
 pub(crate) type Decoded<R> = Result<(R, Option<Reservation>), Status>;
+
+/// Decodes a message, and applies the restriction of its caller.
+type Decoder<M, R> = fn(M, Option<&Arc<Restriction>>) -> Decoded<R>;
 
 /// One kind of request: its admission class, its name in metrics, and whether it changes anything.
 #[derive(Clone, Copy, Debug)]
@@ -345,7 +349,11 @@ impl Router {
         deadline: Deadline,
         fields: &RequestFields<'_>,
     ) -> Vec<String> {
-        let UncheckedFields { to_search, mut warnings } = self.fields.unchecked(placement, fields);
+        // The names of the fields in other records are data, too.
+        let UncheckedFields { to_search, mut warnings } = match options.restriction {
+            None => self.fields.unchecked(placement, fields),
+            Some(_) => UncheckedFields::default(),
+        };
         if !to_search.is_empty() {
             // Boxed, because most requests need no calls.
             let search = Box::pin(self.fields.search(&self.fanout, placement, options, deadline, to_search));
@@ -382,7 +390,7 @@ impl Router {
     {
         let deadline = self.deadline(request.metadata());
         let scope = self.identify(operation, request.extensions()).await?;
-        let unchanged = |message| Ok((message, None));
+        let unchanged: Decoder<M, M> = |message, _| Ok((message, None));
         self.run_as(operation, &scope, request.into_inner(), deadline, unchanged, work)
             .await
             .map(Response::new)
@@ -408,7 +416,7 @@ impl Router {
         scope: &Scope,
         mut message: M,
         deadline: Deadline,
-        decode: fn(M) -> Decoded<R>,
+        decode: Decoder<M, R>,
         work: impl FnOnce(&'a Router, R, Deadline) -> F + Send,
     ) -> Result<T, Status>
     where
@@ -428,11 +436,12 @@ impl Router {
             let _permit = query.check(self.admit(scope, class, deadline).await)?;
             RequestAccount::set_stage("decode");
             let (mut request, _memory) = query
-                .check(decode(message))
+                .check(decode(message, scope.restriction()))
                 .map_err(|status| self.rejection(collection.as_deref().filter(|_| is_write), status))?;
             query.set_request(&mut request);
             RequestAccount::set_stage("execute");
             query.check(self.bind(scope, &mut request, deadline).await)?;
+            query.check(self.create_if_missing(scope, &request, deadline).await)?;
             // Boxed: each future around it would otherwise copy it once or twice.
             let mut result = deadline.enforce(Box::pin(work(self, request, deadline))).await;
             query.finish(&mut result);
@@ -449,7 +458,7 @@ impl Router {
     /// Returns the error for an invalid message. A write reports a missing collection first.
     fn rejection(&self, written: Option<&str>, status: Status) -> Status {
         match written.zip(self.placement.map()) {
-            Some((name, map)) if map.resolve(name).is_none() => {
+            Some((name, map)) if map.resolve(name).is_none() && map.template_of(name).is_none() => {
                 ApiError::NotFound("collection", name.to_owned()).into()
             }
             _ => status,

@@ -14,10 +14,12 @@ use std::sync::Arc;
 
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
+use flotilla_model::placement::{PlacementMap, SharedCollection};
+use flotilla_model::restriction::Restriction;
 use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
 use flotilla_port::budget::{RequestAccount, RequestLabel};
 use flotilla_port::schedule;
-use flotilla_proto::access::{AuthorizedCall, Right};
+use flotilla_proto::access::{AuthorizedCall, Caller, Right};
 use flotilla_proto::api_error::{self, ApiError, invalid};
 use flotilla_proto::{passed, v1};
 use tonic::{Code, Extensions, Status};
@@ -33,6 +35,8 @@ pub(crate) enum RequestTarget<'a> {
     Collection(&'a str),
     /// The whole cluster, with every collection.
     Cluster,
+    /// All collections of a tenant. Requires the same rights as the cluster.
+    Tenant(&'a str),
     /// Everything that the caller may see. The response contains nothing else.
     Visible,
 }
@@ -45,6 +49,11 @@ pub(crate) trait ScopedRequest: Send + Sync {
     }
 
     fn target(&self) -> RequestTarget<'_>;
+
+    /// Whether the request creates a missing collection from its template.
+    fn adds_records(&self) -> bool {
+        false
+    }
 
     /// The name of the collection, if the request contains one.
     fn collection_name_mut(&mut self) -> Option<&mut String> {
@@ -111,6 +120,7 @@ impl_scoped_response!(
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
     AnalyzeResponse, ListModelsResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
+    CreateKeyResponse, ListKeysResponse, RevokeKeyResponse,
     StatusResponse, SummaryResponse, UpdateAliasesResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
 );
@@ -231,11 +241,6 @@ impl_scoped_request!(
     in v1:
     AggregateRequest.collection,
     CountRequest.collection,
-    DeleteCollectionRequest.name {
-        fn resolves_alias(&self) -> bool {
-            false
-        }
-    },
     DeleteRequest.collection,
     GetCollectionRequest.name,
     GetRequest.collection,
@@ -250,8 +255,27 @@ impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, Plan
 impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, ListModelsRequest, MovesRequest);
+impl_scoped_request!(Visible: CreateKeyRequest, ListKeysRequest, RevokeKeyRequest);
 impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest);
 impl_scoped_request!(Visible: UpdateAliasesRequest, UsageRequest, WatchRequest);
+
+impl ScopedRequest for v1::DeleteCollectionRequest {
+    fn resolves_alias(&self) -> bool {
+        false
+    }
+
+    fn target(&self) -> RequestTarget<'_> {
+        if self.tenant.is_empty() {
+            RequestTarget::Collection(&self.name)
+        } else {
+            RequestTarget::Tenant(&self.tenant)
+        }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.name)
+    }
+}
 
 impl ScopedRequest for v1::CreateCollectionRequest {
     fn resolves_alias(&self) -> bool {
@@ -304,6 +328,21 @@ impl Scope {
     /// The caller's tenant, if it has one.
     pub(crate) fn member(&self) -> Option<&TenantIdentity> {
         self.member.as_ref()
+    }
+
+    /// Returns the caller of an administrative method, or `None` on a port without authentication.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` unless it administers all collections of the cluster or of its tenant.
+    pub(crate) fn administrator(&self) -> Result<Option<&Caller>, Status> {
+        let Some(call) = &self.call else { return Ok(None) };
+        call.check(None)?;
+        Ok(Some(&call.caller))
+    }
+
+    /// The caller's row filter and hidden fields, if it has any.
+    pub(crate) fn restriction(&self) -> Option<&Arc<Restriction>> {
+        self.call.as_ref()?.caller.restriction.as_ref()
     }
 
     /// The tenant, if it has its own namespace.
@@ -392,13 +431,13 @@ impl Scope {
     fn check(&self, message: &dyn ScopedRequest) -> Result<(), Status> {
         let Some(call) = &self.call else { return Ok(()) };
         match message.target() {
-            RequestTarget::Cluster if self.member.is_some() => {
+            RequestTarget::Cluster | RequestTarget::Tenant(_) if self.member.is_some() => {
                 let name = &call.caller.name;
                 let reason = format!("{name}: belongs to a tenant and has no access to the whole cluster");
                 return Err(ApiError::PermissionDenied(reason).into());
             }
             RequestTarget::Collection(name) => call.check(Some(name))?,
-            RequestTarget::Cluster => call.check(None)?,
+            RequestTarget::Cluster | RequestTarget::Tenant(_) => call.check(None)?,
             RequestTarget::Visible => {}
         }
         Ok(())
@@ -423,12 +462,40 @@ impl Scope {
         is_own && self.call.as_ref().is_none_or(|call| call.caller.has_right_on(right, name))
     }
 
-    /// Removes the collections that the caller may not see, and converts the other names.
-    pub(crate) fn visible_map(&self, mut map: v1::PlacementMap) -> v1::PlacementMap {
-        map.collections.retain(|c| {
-            let spec = c.collection.as_ref().and_then(|collection| collection.spec.as_ref());
-            spec.is_some_and(|spec| self.can_see(&spec.name))
+    /// Returns the visible collections in order. `prefix` and `after` refer to the caller's names.
+    pub(crate) fn visible_collections<'a>(
+        &'a self,
+        map: &'a PlacementMap,
+        prefix: &str,
+        after: &str,
+    ) -> impl Iterator<Item = &'a SharedCollection> + use<'a> {
+        let [prefix, after] = [prefix, after].map(|name| {
+            self.namespace().map_or_else(|| name.to_owned(), |tenant| qualified_name(tenant, name))
         });
+        let sees_all = self.can_see_all();
+        map.collections.with_prefix(&prefix, &after).filter(move |c| sees_all || self.can_see(&c.spec.name))
+    }
+
+    /// Returns the nodes and the visible collections with their aliases. Never returns the entries.
+    pub(crate) fn visible_map(&self, map: &PlacementMap) -> PlacementMap {
+        if self.can_see_all() {
+            return PlacementMap {
+                collections: map.collections.clone(),
+                aliases: map.aliases.clone(),
+                ..map.members()
+            };
+        }
+        let mut visible = map.members();
+        for collection in self.visible_collections(map, "", "") {
+            let name = &collection.spec.name;
+            map.aliases.of(name).for_each(|alias| visible.aliases.insert(alias.clone(), name.clone()));
+            visible.collections.insert_shared(collection.clone());
+        }
+        visible
+    }
+
+    /// Converts the names in a message of [`Scope::visible_map`].
+    pub(crate) fn localize_map(&self, mut map: v1::PlacementMap) -> v1::PlacementMap {
         map.aliases = self.visible_aliases(map.aliases);
         self.localize_response(map)
     }
@@ -452,6 +519,7 @@ impl Scope {
         let is_audited = self.call.as_ref().is_some_and(AuthorizedCall::is_audited);
         match message.target() {
             RequestTarget::Collection(name) if is_audited => Some(name.to_owned()),
+            RequestTarget::Tenant(tenant) if is_audited => Some(qualified_name(tenant, "")),
             _ => None,
         }
     }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE, SETTINGS_FILE};
+use flotilla_proto::server_files::{API_KEYS_FILE, CLUSTER_KEYS_FILE, ROUTER_SETTINGS_FILE, SETTINGS_FILE};
+use flotilla_security::cluster_keys;
 
 /// The settings and the hashes of the API keys. Neither contains secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,9 +23,10 @@ pub struct ServerFiles {
 
 impl ServerFiles {
     /// Returns the content of each file by its name in a backup.
-    pub(crate) fn read(&self) -> Result<BTreeMap<String, String>, ApiError> {
+    pub(crate) fn read(&self, map: &PlacementMap) -> Result<BTreeMap<String, String>, ApiError> {
         let mut files = BTreeMap::new();
         files.insert(SETTINGS_FILE.to_owned(), self.settings.clone());
+        files.extend(cluster_keys::to_key_file(map).map(|keys| (CLUSTER_KEYS_FILE.to_owned(), keys)));
         if let Some(path) = &self.api_keys_file {
             // Nodes and routers often share a configuration, but only the routers need the file.
             let keys = read_file(path, self.routers_folder.is_some())?;

@@ -36,8 +36,7 @@ impl RequestSteps {
     /// `NOT_FOUND` if that collection was deleted, or `ABORTED` if another collection has its name now.
     pub(crate) fn bind(&self, name: &mut String, map: &Arc<PlacementMap>) -> Result<(), Status> {
         let first_map = self.first_map.get_or_init(|| map.clone());
-        let Some(index) = first_map.resolve(name) else { return Ok(()) };
-        let bound = &first_map.collections[index];
+        let Some(bound) = first_map.resolve(name) else { return Ok(()) };
         if *name != bound.spec.name {
             name.clone_from(&bound.spec.name);
         }
@@ -45,7 +44,7 @@ impl RequestSteps {
             return Ok(());
         }
         match map.resolve(name) {
-            Some(index) if map.collections[index].id == bound.id => Ok(()),
+            Some(current) if current.id == bound.id => Ok(()),
             Some(_) => {
                 let reason = format!("collection `{name}` was deleted and recreated during the request");
                 Err(ApiError::Aborted(reason).into())

@@ -74,6 +74,10 @@ impl TenantIdentity {
             Some(tenant) => {
                 check_tenant("tenant", tenant)
                     .map_err(|violation| ApiError::PermissionDenied(format!("{name}: {violation}")))?;
+                if caller.class.is_custom() && !settings.classes.0.contains_key(&caller.class) {
+                    let reason = format!("{name}: hub.tenant_classes has no class `{}`", caller.class.name());
+                    return Err(ApiError::PermissionDenied(reason).into());
+                }
                 let tenant = tenant.clone();
                 Ok(Some(TenantIdentity { tenant, class: caller.class, isolation: settings.isolation }))
             }

@@ -1,7 +1,8 @@
 //! `flotilla.v1.Cluster`.
 
 use flotilla_proto::access::AuthorizedCall;
-use flotilla_proto::convert::map_to_wire;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::MapParts;
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_server::Cluster;
 use futures::StreamExt as _;
@@ -11,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{PublicApi, Reply};
 use crate::Router;
-use crate::admin::{cluster, requests};
+use crate::admin::{cluster, keys, requests};
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
@@ -21,11 +22,15 @@ use crate::request::scope::Scope;
 impl Cluster for PublicApi {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Reply<v1::DescribeResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("describe"), request, |_, _, deadline| async move {
-            let placement =
-                Some(scope.visible_map(map_to_wire(&*self.0.placement.wait_for_map(deadline).await?)));
-            Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
-        });
+        let response =
+            self.0.run(Operation::system("describe"), request, |_, request, deadline| async move {
+                let map = self.0.placement.wait_for_map(deadline).await?;
+                let visible =
+                    if request.without_collections { map.members() } else { scope.visible_map(&map) };
+                let mut parts = MapParts::new(&visible, None, request.accepts_parts).map_err(invalid)?;
+                let placement = parts.next().map(|part| scope.localize_map(part));
+                Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
+            });
         response.await
     }
 
@@ -50,6 +55,30 @@ impl Cluster for PublicApi {
         let scope = self.0.scope(&request)?;
         let cancellation = requests::cancel(&self.0, &scope, request.into_inner().id);
         self.0.metrics.measure("cancel_request", cancellation).await.map(Response::new)
+    }
+
+    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> Reply<v1::CreateKeyResponse> {
+        let scope = self.0.scope(&request)?;
+        let response = self.0.run(Operation::change("create_key"), request, |_, message, deadline| {
+            keys::create(&self.0, &scope, message, deadline)
+        });
+        response.await
+    }
+
+    async fn list_keys(&self, request: Request<v1::ListKeysRequest>) -> Reply<v1::ListKeysResponse> {
+        let scope = self.0.scope(&request)?;
+        let response = self.0.run(Operation::system("list_keys"), request, |_, _, deadline| {
+            keys::list(&self.0, &scope, deadline)
+        });
+        response.await
+    }
+
+    async fn revoke_key(&self, request: Request<v1::RevokeKeyRequest>) -> Reply<v1::RevokeKeyResponse> {
+        let scope = self.0.scope(&request)?;
+        let response = self.0.run(Operation::change("revoke_key"), request, |_, message, deadline| {
+            keys::revoke(&self.0, &scope, message.id, deadline)
+        });
+        response.await
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Reply<v1::PlanResponse> {
@@ -153,17 +182,19 @@ impl Cluster for PublicApi {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Reply<Self::WatchStream> {
         let scope = self.0.scope(&request)?;
-        let after = request.into_inner().after_epoch;
+        let v1::WatchRequest { after_epoch: after, accepts_parts, .. } = request.into_inner();
         let watching = MapWatch {
             installed: self.0.placement.installed(),
             draining: self.0.draining(),
             router: std::sync::Arc::downgrade(&self.0),
             after,
+            accepts_parts,
+            parts: None,
             scope,
         };
         Ok(Response::new(Box::pin(futures::stream::unfold(watching, |mut watching| async move {
             let map = watching.next().await?;
-            Some((Ok(map), watching))
+            Some((map, watching))
         }))))
     }
 }
@@ -174,17 +205,27 @@ struct MapWatch {
     installed: watch::Receiver<u64>,
     draining: watch::Receiver<bool>,
     after: u64,
+    accepts_parts: bool,
+    /// The remaining messages of the latest map.
+    parts: Option<MapParts>,
     scope: Scope,
 }
 
 impl MapWatch {
-    async fn next(&mut self) -> Option<v1::PlacementMap> {
+    async fn next(&mut self) -> Option<Result<v1::PlacementMap, Status>> {
         loop {
+            if let Some(part) = self.parts.as_mut().and_then(Iterator::next) {
+                return Some(Ok(self.scope.localize_map(part)));
+            }
             self.installed.borrow_and_update();
             let map = self.router.upgrade()?.placement.map();
             if let Some(map) = map.filter(|map| map.epoch.0 > self.after) {
                 self.after = map.epoch.0;
-                return Some(self.scope.visible_map(map_to_wire(&map)));
+                match MapParts::new(&self.scope.visible_map(&map), None, self.accepts_parts) {
+                    Ok(parts) => self.parts = Some(parts),
+                    Err(violation) => return Some(Err(invalid(violation))),
+                }
+                continue;
             }
             tokio::select! {
                 changed = self.installed.changed() => changed.ok()?,

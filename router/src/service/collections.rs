@@ -6,6 +6,7 @@ use tonic::Request;
 
 use super::{PublicApi, Reply};
 use crate::admin::{collections, compaction};
+use crate::records::read::restricted_status;
 use crate::request::router::Operation;
 use crate::request::tenant::TenantIdentity;
 
@@ -24,8 +25,12 @@ impl Collections for PublicApi {
     }
 
     async fn get(&self, request: Request<v1::GetCollectionRequest>) -> Reply<v1::GetCollectionResponse> {
+        let scope = self.0.identify(Operation::system("get_collection"), request.extensions()).await?;
         let response =
             self.0.run(Operation::system("get_collection"), request, |_, message, deadline| async move {
+                if let Some(restriction) = scope.restriction() {
+                    return restricted_status(&self.0, &message.name, restriction, deadline).await;
+                }
                 crate::records::fill::status_with_refusals(&self.0, &message.name, deadline).await
             });
         response.await
@@ -84,6 +89,12 @@ impl Collections for PublicApi {
         &self,
         request: Request<v1::DeleteCollectionRequest>,
     ) -> Reply<v1::DeleteCollectionResponse> {
+        if !request.get_ref().tenant.is_empty() {
+            return self
+                .0
+                .run(Operation::background("delete_tenant"), request, compaction::delete_tenant)
+                .await;
+        }
         self.0.run(Operation::change("delete_collection"), request, collections::delete).await
     }
 }

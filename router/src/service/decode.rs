@@ -4,10 +4,13 @@ mod aggregate;
 mod filter;
 mod search;
 
+use std::sync::Arc;
+
 use flotilla_model::Violation;
 use flotilla_model::action::{Change, Count, Get, PatchBatch, RecordContent, Scan, WriteMode};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::content_hash::{ReplacementHash, hash_message};
@@ -37,9 +40,16 @@ pub(super) trait Decode<T>: ScopedRequest {
 ///
 /// Every read and write of records passes this function once, from each API, and also within a batch or a
 /// stream. So rules for all requests belong here.
-pub(super) fn accept<T>(message: impl Decode<T>) -> Decoded<RecordRequest<T>> {
+pub(super) fn accept<T: Action>(
+    message: impl Decode<T>,
+    restriction: Option<&Arc<Restriction>>,
+) -> Decoded<RecordRequest<T>> {
     let mut filters = FilterDecoder::default();
-    Ok((message.decode(&mut filters)?, filters.memory))
+    let mut request = message.decode(&mut filters)?;
+    if let Some(restriction) = restriction {
+        request.restrict(restriction)?;
+    }
+    Ok((request, filters.memory))
 }
 
 /// Another API has decoded the request.
@@ -182,7 +192,10 @@ mod tests {
 
     fn deletion(target: delete_request::Target) -> Write {
         let request = Some(v1::RequestId { client: 1, serial: 1 });
-        accept(v1::DeleteRequest { target: Some(target), request, ..Default::default() }).unwrap().0.action
+        accept(v1::DeleteRequest { target: Some(target), request, ..Default::default() }, None)
+            .unwrap()
+            .0
+            .action
     }
 
     /// Older routers compute these hashes, and a retry can reach either version.

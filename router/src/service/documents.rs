@@ -84,16 +84,18 @@ impl PublicApi {
     /// # Errors
     /// Those of the upsert.
     pub fn derive(&self, request: Request<DeriveRequest>) -> BoxFuture<'_, Reply<DerivedRecords>> {
+        let mut options = ReadOptions::default();
+        // `run` rejects a caller without a scope.
+        options.restriction = self.0.scope(&request).ok().and_then(|scope| scope.restriction().cloned());
         let response =
             self.0.run(Operation::read("embed"), request, |router, message, deadline| async move {
                 let placement = router.placement.pinned(&message.collection, deadline).await?;
-                let context =
-                    ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
+                let context = ReadContext { router, placement: &placement, options: &options, deadline };
                 let mut records = message.records;
                 let mut derivation = Derivation { skipped: message.skipped, ..Derivation::default() };
                 derivation.add_to_records(context, &mut records).await?;
                 RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
-                Ok(DerivedRecords { records, warnings: derivation.warnings.sentences().collect() })
+                Ok(DerivedRecords { records, warnings: derivation.visible_warnings(context) })
             });
         Box::pin(response)
     }

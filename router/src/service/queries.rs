@@ -15,6 +15,7 @@ use crate::query::search::{Attempts, SharedWork};
 use crate::records::read::keys;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
+use crate::request::restriction::{denied, hide_in_hits, query_spec, restrict_query};
 use crate::request::unknown_fields::RequestFields;
 use crate::{Router, query};
 
@@ -40,9 +41,14 @@ pub(super) async fn search_with(
     let mut placement = placements.next().await?;
     let mut attempts = Attempts::default();
     loop {
-        let (growth, query) =
-            run_repeatable(|| (MemoryGrowth::start(), action.check(filter.as_ref(), &placement.spec))).await;
-        let query = query.map_err(invalid)?;
+        let (growth, query) = run_repeatable(|| {
+            (MemoryGrowth::start(), action.check(filter.as_ref(), &query_spec(read, &placement.spec)))
+        })
+        .await;
+        let mut query = query.map_err(invalid)?;
+        if let Some(restriction) = &read.restriction {
+            restrict_query(&mut query, restriction, &placement.spec).map_err(denied)?;
+        }
         // The query contains analyzed texts, and the compiled conditions of formulas.
         let _memory = growth.reserve()?;
         loop {
@@ -50,6 +56,9 @@ pub(super) async fn search_with(
             if let Some(mut response) =
                 attempts.run(context, &query, &action.output, shared, &mut placements).await?
             {
+                if let Some(restriction) = &read.restriction {
+                    Box::pin(hide_in_hits(&mut response, restriction, &placement.spec)).await?;
+                }
                 let fields = RequestFields::of_filter(filter.as_deref()).and(&query.named_fields);
                 context
                     .add_warnings(&mut response.coverage, action.add_fields(fields, &placement.spec))

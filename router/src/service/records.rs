@@ -128,7 +128,7 @@ impl Records for PublicApi {
             scope.authorize(&mut message)?;
             scope.label_request("scan_stream", &message);
             self.0.enter_tenant(&scope, deadline).await?;
-            let (request, filter_memory) = accept(message)?;
+            let (request, filter_memory) = accept(message, scope.restriction())?;
             Ok((scan::scan_stream(self.0.clone(), request).await?, filter_memory))
         };
         let result = self.0.metrics.measure("scan_stream", work).await;
@@ -180,17 +180,21 @@ fn scoped_messages<'a, A: Action, M: Decode<A> + 'a>(
     let state = (messages, Arrival::New, None);
     Box::pin(futures::stream::try_unfold(state, move |(mut messages, arrival, _)| async move {
         let Some(mut message) = messages.next().await.transpose()? else { return Ok(None) };
-        if check == ScopeCheck::EveryMessage || arrival == Arrival::New {
+        let names_collection = check == ScopeCheck::EveryMessage || arrival == Arrival::New;
+        if names_collection {
             scope.authorize(&mut message)?;
             scope.label_request(operation, &message);
         }
         router.count_message(scope, arrival).await?;
-        let (mut message, filter_memory) = accept(message)?;
+        let (mut message, filter_memory) = accept(message, scope.restriction())?;
         #[cfg(feature = "sim")]
         if crate::planted_bug::are_aliases_unbound() {
             return Ok(Some((message, (messages, Arrival::Admitted, filter_memory))));
         }
         router.bind(scope, &mut message, router.admission.within(None)).await?;
+        if names_collection {
+            router.create_if_missing(scope, &message, router.admission.within(None)).await?;
+        }
         Ok(Some((message, (messages, Arrival::Admitted, filter_memory))))
     }))
 }

@@ -57,6 +57,15 @@ pub trait HttpApi: std::fmt::Debug + Send + Sync {
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
 }
 
+/// The parts of a port that support a login with OpenID Connect.
+pub trait LoginRoutes: std::fmt::Debug + Send + Sync {
+    /// Returns the pages that describe the login. They need no credentials.
+    fn pages(self: Arc<Self>) -> axum::Router;
+
+    /// Adds a layer that runs before the authenticator. Unlike the authenticator, it can wait for a provider.
+    fn wrap(self: Arc<Self>, routes: axum::Router) -> axum::Router;
+}
+
 /// Returns the routes of optional features. They may call the given routes of the API with JSON.
 pub type FeatureRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
 
@@ -71,6 +80,8 @@ pub struct Options {
     pub drain_max: Duration,
     /// Authenticates callers. Default: none, callers need no credentials.
     pub authenticator: Option<Arc<dyn Authenticator>>,
+    /// Supports the issuers that the authenticator accepts. Default: none.
+    pub login: Option<Arc<dyn LoginRoutes>>,
     /// TLS for connections to the TCP port. Default: none, connections are not encrypted.
     pub tls: Option<TlsServer>,
     /// Whether `/metrics` is served without credentials, although other calls need them. Default false.
@@ -281,11 +292,15 @@ fn routes(
         let features = feature_routes(json_calls.clone(), options.authenticator.clone());
         routes = routes.merge(flotilla_http::allow_origins(features, &options.cors_origins));
     }
-    let routes = routes.merge(json_calls).merge(calls);
-    Ok(match &options.http_api {
-        Some(http_api) => routes.merge(http_api.routes(api, options.authenticator.clone())),
-        None => routes,
-    })
+    routes = routes.merge(json_calls).merge(calls);
+    if let Some(http_api) = &options.http_api {
+        routes = routes.merge(http_api.routes(api, options.authenticator.clone()));
+    }
+    if let Some(login) = options.login.clone() {
+        let pages = flotilla_http::allow_origins(login.clone().pages(), &options.cors_origins);
+        routes = login.wrap(routes.merge(pages));
+    }
+    Ok(routes)
 }
 
 /// Decoding the descriptors takes milliseconds, and each backup starts a server within the process.

@@ -367,8 +367,8 @@ async fn without_third_node() -> (Cluster, v1::ReadOptions) {
     let cluster = Cluster::new(3, 60).await;
     cluster.nodes[0].change(true, |map| {
         map.epoch.0 += 1;
-        map.collections[0].epoch = map.epoch;
-        for partition in &mut map.collections[0].partitions {
+        map.collections.first_mut().unwrap().epoch = map.epoch;
+        for partition in &mut map.collections.first_mut().unwrap().partitions {
             partition.replicas.truncate(1);
         }
     });

@@ -25,8 +25,8 @@ fn unavailable() -> Fault {
 fn concentrate(fake: &FakeNode) {
     fake.change(false, |map| {
         map.epoch.0 += 1;
-        map.collections[0].epoch = map.epoch;
-        map.collections[0].slots.fill(0);
+        map.collections.first_mut().unwrap().epoch = map.epoch;
+        map.collections.first_mut().unwrap().slots.fill(0);
     });
     fake.move_records_to_owners("vms");
 }
@@ -84,7 +84,7 @@ async fn scan_keeps_its_views_until_keys_move() {
             // A replacement begins a new epoch and moves no keys.
             1 => harness.fake.change(false, |map| {
                 map.epoch.0 += 1;
-                map.collections[0].epoch = map.epoch;
+                map.collections.first_mut().unwrap().epoch = map.epoch;
             }),
             3 => concentrate(&harness.fake),
             _ => {}
@@ -113,7 +113,7 @@ async fn stream_continues_if_a_partition_with_buffered_records_fails() {
     const LAST: u64 = 10_000;
     let mut harness = TestRouter::with_collection().await;
     let map = harness.fake.map();
-    let owner = |key: u64| map.collections[0].partition_of(&Key::Number(key)).unwrap().id;
+    let owner = |key: u64| map.collections.first().unwrap().partition_of(&Key::Number(key)).unwrap().id;
     // One partition contains only the last record, which the router reads with the first page.
     let keys: Vec<u64> = (0..3_000).filter(|key| owner(*key) != owner(LAST)).chain([LAST]).collect();
     for keys in keys.chunks(500) {
@@ -144,7 +144,7 @@ async fn stale_refusal_without_placement_triggers_refresh() {
     assert_eq!(harness.records.count(count()).await.unwrap().into_inner().count, 10);
     harness.fake.change(false, |map| {
         map.epoch.0 += 1;
-        map.collections.clear();
+        map.collections = Default::default();
     });
     assert_eq!(harness.records.count(count()).await.unwrap_err().code(), Code::NotFound);
 }
@@ -154,7 +154,7 @@ async fn moves_response_waits_for_its_map() {
     let mut harness = TestRouter::with_collection().await;
     concentrate(&harness.fake);
     let response = harness.cluster.moves(v1::MovesRequest {}).await.unwrap().into_inner();
-    let described = harness.cluster.describe(v1::DescribeRequest {}).await.unwrap().into_inner();
+    let described = harness.cluster.describe(v1::DescribeRequest::default()).await.unwrap().into_inner();
     assert_eq!(response.epoch, harness.fake.map().epoch.0);
     assert_eq!(described.placement.unwrap().epoch, response.epoch);
 }
@@ -310,7 +310,7 @@ async fn named_leader_is_cached() {
 #[tokio::test]
 async fn node_without_newer_placement_is_skipped() {
     let (fakes, mut records) = two_nodes().await;
-    let placement = fakes[0].map().collections[0].clone();
+    let placement = fakes[0].map().collections.first().unwrap().clone();
     let seen = placement.epoch.0;
     let current = placement.epoch.0;
     let placement = Some(Box::new(placement_to_wire(&placement)));
@@ -329,12 +329,15 @@ async fn map_epoch_never_decreases() {
     let current = placement.map().unwrap();
     placement.install(flotilla_model::placement::PlacementMap { epoch: Epoch(1), ..(*current).clone() });
     assert_eq!(placement.map().unwrap().epoch, current.epoch);
-    let mut newer = current.collections[0].clone();
+    let mut newer = current.collections.first().unwrap().clone();
     newer.epoch = Epoch(50);
     placement.install_collection(placement_to_wire(&newer)).unwrap();
     let mut newer_map = (*current).clone();
     newer_map.epoch = Epoch(current.epoch.0 + 1);
     placement.install(newer_map);
     let installed = placement.map().unwrap();
-    assert_eq!((installed.epoch.0, installed.collections[0].epoch.0), (current.epoch.0 + 1, 50));
+    assert_eq!(
+        (installed.epoch.0, installed.collections.first().unwrap().epoch.0),
+        (current.epoch.0 + 1, 50)
+    );
 }

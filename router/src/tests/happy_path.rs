@@ -23,7 +23,11 @@ async fn collection_lifecycle() {
     let coverage = response.status.unwrap().coverage.unwrap();
     assert_eq!((coverage.partitions_total, coverage.partitions_answered), (3, 3));
 
-    harness.collections.delete(v1::DeleteCollectionRequest { name: "vms".into() }).await.unwrap();
+    harness
+        .collections
+        .delete(v1::DeleteCollectionRequest { name: "vms".into(), ..Default::default() })
+        .await
+        .unwrap();
     assert_eq!(harness.collections.get(get()).await.unwrap_err().code(), Code::NotFound);
     let result =
         harness.records.count(v1::CountRequest { collection: "vms".into(), filter: None, read: None }).await;
@@ -235,9 +239,9 @@ async fn foreign_or_garbled_scan_token_is_rejected() {
 #[tokio::test]
 async fn watch_sends_each_newer_map() {
     let mut harness = TestRouter::new().await;
-    let response = harness.cluster.describe(v1::DescribeRequest {}).await.unwrap().into_inner();
+    let response = harness.cluster.describe(v1::DescribeRequest::default()).await.unwrap().into_inner();
     assert_eq!(response.placement.unwrap().epoch, 1);
-    let mut maps = harness.cluster.watch(v1::WatchRequest { after_epoch: 0 }).await.unwrap().into_inner();
+    let mut maps = harness.cluster.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert_eq!(maps.message().await.unwrap().unwrap().epoch, 1);
     let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
     harness.collections.create(request).await.unwrap();

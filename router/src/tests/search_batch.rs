@@ -51,7 +51,7 @@ async fn batch_fails_with_position_of_failed_search() {
 async fn searches_of_a_batch_share_calls_to_partitions() {
     let mut harness = TestRouter::with_records(60).await;
     let searches: Vec<v1::SearchRequest> = (0..16).map(|n| nearest(n as f32, 2)).collect();
-    let partitions = harness.fake.map().collections[0].partitions.len();
+    let partitions = harness.fake.map().collections.first().unwrap().partitions.len();
     let responses = harness.search_batch(searches.clone()).await.unwrap();
     // The fake node also records each search of a shared call.
     let calls = |harness: &TestRouter| {

@@ -52,7 +52,7 @@ async fn first_page_and_exact_search_need_one_search() {
 async fn later_page_has_no_hits_of_missing_partitions() {
     let mut harness = new_harness(3).await;
     let map = harness.fake.map();
-    let owner = |key: u64| map.collections[0].partition_of(&Key::Number(key)).unwrap().id;
+    let owner = |key: u64| map.collections.first().unwrap().partition_of(&Key::Number(key)).unwrap().id;
     // The first search finds this record for the second page. The second search lacks its partition.
     let missing = owner(7);
     harness.fake.refuse_views(missing);

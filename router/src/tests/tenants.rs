@@ -68,9 +68,17 @@ impl TestRouter {
     }
 
     async fn collection_names(&mut self, user: &str) -> Vec<String> {
-        let response =
-            self.collections.list(request_as(user, v1::ListCollectionsRequest::default())).await.unwrap();
-        response.into_inner().collections.into_iter().map(|c| c.spec.unwrap().name).collect()
+        let mut request = v1::ListCollectionsRequest { page_size: 1, ..Default::default() };
+        let mut names = Vec::new();
+        loop {
+            let page = self.collections.list(request_as(user, request.clone())).await.unwrap().into_inner();
+            assert!(page.collections.len() <= 1 && page.total == 0);
+            names.extend(page.collections.into_iter().map(|c| c.spec.unwrap().name));
+            if page.next_after.is_empty() {
+                return names;
+            }
+            request.after = page.next_after;
+        }
     }
 
     async fn count_records(&mut self, user: &str, name: &str) -> Result<u64, Status> {
@@ -98,6 +106,12 @@ async fn tenants_have_separate_namespaces() {
     assert_eq!(harness.collection_names("acme").await, ["vms"]);
     assert_eq!(harness.collection_names("beta").await, ["only", "vms"]);
     assert_eq!(harness.collection_names("ops").await, ["acme/vms", "beta/only", "beta/vms"]);
+    for (user, prefix, total) in [("ops", "", 3), ("ops", "beta/", 2), ("beta", "o", 1), ("acme", "beta", 0)]
+    {
+        let request = v1::ListCollectionsRequest { prefix: prefix.into(), limit: 1, ..Default::default() };
+        let page = harness.collections.list(request_as(user, request)).await.unwrap().into_inner();
+        assert_eq!((page.total, page.next_after.is_empty()), (total, total <= 1));
+    }
     assert_eq!(harness.count_records("ops", "acme/vms").await.unwrap(), 7);
 
     // An error contains the caller's own name, and does not depend on other tenants' collections.
@@ -124,14 +138,18 @@ async fn tenants_have_separate_namespaces() {
         );
     }
 
-    let map =
-        harness.cluster.describe(request_as("acme", v1::DescribeRequest {})).await.unwrap().into_inner();
+    let map = harness
+        .cluster
+        .describe(request_as("acme", v1::DescribeRequest::default()))
+        .await
+        .unwrap()
+        .into_inner();
     let placement = format!("{:?}", map.placement.unwrap().collections);
     assert!(
         placement.contains("\"vms\"") && !placement.contains("beta") && !placement.contains("acme/"),
         "{placement}"
     );
-    let request = v1::DeleteCollectionRequest { name: "vms".into() };
+    let request = v1::DeleteCollectionRequest { name: "vms".into(), ..Default::default() };
     harness.collections.delete(request_as("beta", request)).await.unwrap();
     assert_eq!(harness.count_records("acme", "vms").await.unwrap(), 7);
 }
@@ -187,12 +205,11 @@ async fn tenants_without_isolation_share_a_namespace() {
     harness.create_collection("acme", "vms").await.unwrap();
     assert_eq!(harness.count_records("beta", "vms").await.unwrap(), 0);
     harness.fake.change(true, |map| {
-        let mut tenant_collection = map.collections[0].clone();
+        let mut tenant_collection = map.collections.first().unwrap().clone();
         tenant_collection.id = uuid::Uuid::from_u128(77);
         tenant_collection.spec.name = "acme/own".into();
-        map.collections.push(tenant_collection);
+        map.collections.insert_shared(tenant_collection);
         map.epoch.0 += 1;
-        map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     });
     let epoch = harness.fake.map().epoch;
     harness.router.placement().wait_for(epoch, crate::nodes::deadline::Deadline::after(SOON)).await.unwrap();

@@ -44,7 +44,7 @@ impl TestQueue {
         padding: usize,
         timeout: Duration,
     ) -> Result<shard::WriteResponse, tonic::Status> {
-        let collection = self.fake.map().collections[0].clone();
+        let collection = self.fake.map().collections.first().unwrap().clone();
         let target = shard::Target {
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,
@@ -72,7 +72,7 @@ async fn concurrent_writes_share_a_message() {
 #[tokio::test]
 async fn failed_write_does_not_affect_others() {
     let node = TestQueue::new().await;
-    let placement = Some(Box::new(placement_to_wire(&node.fake.map().collections[0])));
+    let placement = Some(Box::new(placement_to_wire(node.fake.map().collections.first().unwrap())));
     let refusal = ApiError::StaleEpoch { seen: 1, current: 2, placement: placement.clone() };
     node.fake.fault("write", Fault::Refuse(refusal));
     let responses = join_all((1..=10).map(|n| node.write(n))).await;

@@ -20,7 +20,7 @@ use super::deployment::{Deployment, NODES};
 use super::endpoint::{DerivedVector, Gate};
 use super::model::{Edit, Item, KEYS, Model, Predicate, Row, Write};
 use super::requests::{self, TIMEOUT, is_transient, with_retries};
-use super::run::{DISTANT_MS, Run, StoredBackup, now_ms, vector_params};
+use super::run::{DISTANT_MS, Run, StoredBackup, TEMPLATE, now_ms, vector_params};
 use super::writes::Author;
 
 /// With this rate, a backup or a restore takes about a second.
@@ -112,7 +112,8 @@ pub async fn schema_change(run: &mut Run) -> Activity {
 async fn update(run: &mut Run, mut change: v1::UpdateCollectionRequest) {
     run.interruptions += 1;
     let serial = run.next_serial().to_string();
-    change.name = run.collection.clone();
+    let has_template = TEMPLATE.strip_suffix('*') == Some(&run.collection);
+    change.name = if has_template { TEMPLATE.to_owned() } else { run.collection.clone() };
     change.annotations.insert("update".to_owned(), serial.clone());
     let attempt = async || {
         if run.describe(&run.collection).await.0.annotations.get("update") != Some(&serial) {
@@ -304,7 +305,10 @@ pub async fn switch_to_restored(run: &mut Run) {
     run.model.rows = rows.unwrap_or_else(|| panic!("the backup equals no state:\n{}", errors.join("\n")));
     run.model.derived = derived;
 
-    let former = v1::DeleteCollectionRequest { name: std::mem::replace(&mut run.collection, name) };
+    let former = v1::DeleteCollectionRequest {
+        name: std::mem::replace(&mut run.collection, name),
+        ..Default::default()
+    };
     run.switch_alias().await;
     let delete = async || match run.client.drop_collection(former.clone()).await {
         Err(status) if status.code() != Code::NotFound => Err(status),

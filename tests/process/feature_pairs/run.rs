@@ -19,6 +19,8 @@ use super::model::{Arrival, Counts, KEYS, Model, Predicate, Row, TEXT_FIELDS, Wr
 use super::requests::{self, TIMEOUT, WriteRequest, filter_to_wire, key_from_wire, with_retries};
 use crate::backups::TestRepository;
 
+/// The template of the first collection. Restored ones have none.
+pub const TEMPLATE: &str = "c0*";
 /// Refers to the current collection.
 pub const ALIAS: &str = "live";
 /// The number of values of the field `group`.
@@ -99,10 +101,12 @@ impl Run {
             _folder: folder,
         };
         let fields = vec![("group", v1::FieldType::Integer), ("title", v1::FieldType::Text)];
-        let mut spec = v1::CollectionSpec { partitions: 2, ..api::collection(&run.collection, 0, fields) };
+        let mut spec = v1::CollectionSpec { partitions: 2, ..api::collection(TEMPLATE, 0, fields) };
         spec.vectors = ["plain", "extra"].map(|name| (name.to_owned(), vector_params(None))).into();
         spec.vectors.insert(first.name(), vector_params(Some(first)));
         run.client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        let first_write = v1::UpsertRequest { collection: run.collection.clone(), ..Default::default() };
+        run.client.upsert(first_write).await.unwrap();
         run.switch_alias().await;
         run
     }

@@ -66,7 +66,9 @@ fn names() -> Vec<InvalidCase> {
         "日本",
         "\u{202e}rtl",
         "a:b",
-        "*",
+        "**",
+        "*a",
+        "../*",
         "?",
         "'; drop",
         "~",
@@ -233,7 +235,9 @@ fn schemas() -> Vec<InvalidCase> {
 fn requests() -> Vec<InvalidCase> {
     let text: i32 = v1::FieldType::Text.into();
     let get = |name: &str| Request::Describe(v1::GetCollectionRequest { name: name.to_owned() });
-    let remove = |name: &str| Request::Drop(v1::DeleteCollectionRequest { name: name.to_owned() });
+    let remove = |name: &str| {
+        Request::Drop(v1::DeleteCollectionRequest { name: name.to_owned(), ..Default::default() })
+    };
     vec![
         failing_with("get of unknown", get("nope"), Code::NotFound, &["collection `nope` does not exist"]),
         failing_with(

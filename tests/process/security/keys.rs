@@ -28,14 +28,17 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Apply", ADMIN),
     ("flotilla.v1.Cluster/CancelRequest", ADMIN),
     ("flotilla.v1.Cluster/Control", ADMIN),
+    ("flotilla.v1.Cluster/CreateKey", ADMIN),
     ("flotilla.v1.Cluster/Describe", ALL),
     ("flotilla.v1.Cluster/Identify", ALL),
+    ("flotilla.v1.Cluster/ListKeys", ADMIN),
     ("flotilla.v1.Cluster/ListRequests", ALL),
     ("flotilla.v1.Cluster/Moves", ALL),
     ("flotilla.v1.Cluster/Nodes", ALL),
     ("flotilla.v1.Cluster/Operate", ADMIN),
     ("flotilla.v1.Cluster/Partitions", ALL),
     ("flotilla.v1.Cluster/Plan", ADMIN),
+    ("flotilla.v1.Cluster/RevokeKey", ADMIN),
     ("flotilla.v1.Cluster/Scale", ADMIN),
     ("flotilla.v1.Cluster/Status", ALL),
     ("flotilla.v1.Cluster/Summary", ALL),
@@ -102,8 +105,11 @@ const CLUSTER_METHODS: &[&str] = &[
     "flotilla.v1.Backups/Stage",
     "flotilla.v1.Cluster/Apply",
     "flotilla.v1.Cluster/Control",
+    "flotilla.v1.Cluster/CreateKey",
+    "flotilla.v1.Cluster/ListKeys",
     "flotilla.v1.Cluster/Operate",
     "flotilla.v1.Cluster/Plan",
+    "flotilla.v1.Cluster/RevokeKey",
     "flotilla.v1.Cluster/Scale",
 ];
 
@@ -113,7 +119,8 @@ fn request_message(method: &str) -> Vec<u8> {
     match method {
         // The collection does not exist, so that an authorized call deletes nothing.
         "flotilla.v1.Collections/Delete" => {
-            v1::DeleteCollectionRequest { name: "docs-no-more".to_owned() }.encode_to_vec()
+            v1::DeleteCollectionRequest { name: "docs-no-more".to_owned(), ..Default::default() }
+                .encode_to_vec()
         }
         "flotilla.v1.Collections/Create" => {
             let spec = Some(api::collection("docs", 4, vec![]));

@@ -368,8 +368,10 @@ impl<'a> BackupOperator<'a> {
     async fn delete_restored(&self) -> anyhow::Result<()> {
         let map = self.router.placement().await?;
         let names = map.collections.iter().filter_map(collection_name);
-        let delete =
-            |name: &str| self.router.drop_collection(v1::DeleteCollectionRequest { name: name.into() });
+        let delete = |name: &str| {
+            self.router
+                .drop_collection(v1::DeleteCollectionRequest { name: name.into(), ..Default::default() })
+        };
         try_join_all(names.filter(|name| name.starts_with(RESTORED_PREFIX)).map(delete)).await?;
         Ok(())
     }

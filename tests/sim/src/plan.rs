@@ -146,6 +146,9 @@ pub const ALIAS_SEEDS: std::ops::Range<u64> = 90_000..BACKUP_SEEDS.start;
 /// In these seeds, the cluster heals, balances and scales itself.
 pub const SELF_RUNNING_SEEDS: std::ops::Range<u64> = 80_000..ALIAS_SEEDS.start;
 
+/// In these seeds, the nodes close all idle replicas.
+const CLOSING_SEEDS: std::ops::Range<u64> = 70_000..SELF_RUNNING_SEEDS.start;
+
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
@@ -169,6 +172,7 @@ pub struct NodeSettings {
     fan_in: usize,
     slots: MoveLimits,
     is_self_running: bool,
+    closes_replicas: bool,
 }
 
 impl NodeSettings {
@@ -183,6 +187,7 @@ impl NodeSettings {
             fan_in: rng.random_range(2..=4),
             slots: MoveLimits::default(),
             is_self_running: false,
+            closes_replicas: false,
         }
     }
 
@@ -199,6 +204,7 @@ impl NodeSettings {
             fan_in: 2,
             slots: MoveLimits { rows: 6, tail_min: 2, ..MoveLimits::default() },
             is_self_running: false,
+            closes_replicas: false,
         }
     }
 
@@ -208,7 +214,7 @@ impl NodeSettings {
 
     pub fn apply(&self, options: &mut Options) {
         options.threads = 1;
-        options.idle_interval = Duration::from_millis(self.heartbeat_ms / 4);
+        options.open_limits.idle_after = Duration::from_millis(self.heartbeat_ms / 4);
         options.raft.heartbeat_ms = self.heartbeat_ms;
         options.raft.entries_kept = self.entries_kept;
         options.raft.hibernate_after_ms = self.hibernate_after_ms;
@@ -232,6 +238,12 @@ impl NodeSettings {
         options.slots = self.slots;
         options.divergence.every = Duration::from_secs(2);
         options.healing.balance_after = None;
+        if self.closes_replicas {
+            options.open_limits.replicas = 0;
+            // Both wake the groups.
+            options.worker.verify_every *= 4;
+            options.divergence.every *= 4;
+        }
         if self.is_self_running {
             options.healing = healing::Options { heal_after: HEAL_AFTER, balance_after: Some(BALANCE_AFTER) };
             options.autoscale.up_after = SCALE_AFTER;
@@ -282,6 +294,14 @@ impl Plan {
         let rng = &mut rng;
         if SELF_RUNNING_SEEDS.contains(&seed) {
             return Plan::of_self_running_cluster(seed, rng);
+        }
+        if CLOSING_SEEDS.contains(&seed) {
+            // Each of these seeds varies the plan of another one.
+            let first = [0, 1_000, SELF_RUNNING_SEEDS.start, BACKUP_SEEDS.start][seed as usize % 4];
+            let plan = Plan::from_seed(first + (seed - CLOSING_SEEDS.start) / 4);
+            let node_settings =
+                NodeSettings { heartbeat_ms: 100, closes_replicas: true, ..plan.node_settings };
+            return Plan { seed, node_settings, has_rests: true, ..plan };
         }
         let storm = Duration::from_millis(rng.random_range(3_000..=6_000));
         if seed % 16 == 14 {

@@ -133,16 +133,16 @@ impl Storm<'_> {
     /// Runs the phase with faults.
     fn inject(&mut self, plan: &Plan, state: &RunState) -> Result<(), String> {
         tracing::info!(elapsed = ?self.sim.elapsed(), "the fault storm starts");
-        let mut unused_before = BTreeMap::new();
+        let mut closed_before = BTreeMap::new();
         while self.elapsed() < plan.storm || self.self_running.as_ref().is_some_and(SelfRunning::is_busy) {
             self.step()?;
             let running = self.registry.running();
             let hibernating: u64 = running.iter().map(|(.., node)| node.hibernating_replicas()).sum();
             state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
-            for (name, process, node) in running.into_iter().filter(|_| plan.nodes == 1) {
-                let unused = node.unused_replicas();
-                let before = unused_before.insert((name, process), unused).unwrap_or(unused);
-                state.closed_replicas.fetch_add(unused.saturating_sub(before) as u64, Ordering::SeqCst);
+            for (name, process, node) in running {
+                let closed = node.closed_replicas().len();
+                let before = closed_before.insert((name, process), closed).unwrap_or(closed);
+                state.closed_replicas.fetch_add(closed.saturating_sub(before) as u64, Ordering::SeqCst);
             }
         }
         self.fault_injector.pause(true);

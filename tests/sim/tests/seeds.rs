@@ -18,6 +18,9 @@ const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };
 /// The first seed with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
 const ALIAS_SEEDS_START: u64 = 90_000;
 const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
+/// The first seed in which all idle replicas close: see `CLOSING_SEEDS` in `src/plan.rs`.
+const CLOSING_SEEDS_START: u64 = 70_000;
+const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 100 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
@@ -158,6 +161,14 @@ fn backups_contain_consistent_cuts() {
         println!("{name}: {mean:.1} per seed");
         assert!(mean >= mean_min, "only {mean:.1} {name} per seed");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_close_and_open_during_faults() {
+    let closed: u64 =
+        CLOSING_SEEDS.reports(CLOSING_SEEDS_START).iter().map(|report| count_in(report, "closed")).sum();
+    assert!(closed >= 5 * CLOSING_SEEDS.get(), "only {closed} replicas were closed");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use flotilla_proto::v1;
 
 use super::WARNINGS_MAX;
 use crate::connection::HeldCut;
-use crate::create::missing_uploads;
+use crate::create::StoredObjects;
 use crate::manifest::name_of;
 use crate::restore::plan_all;
 use crate::{Connection, CreateOptions, Manifest, Omissions, Repository, RestoreOptions, Restored};
@@ -19,12 +19,18 @@ pub(super) async fn plan_backup(
 ) -> anyhow::Result<v1::BackupPlan> {
     let cut = HeldCut::take(server, options.cut_request()).await?;
     let manifest = cut.describe(None).await?;
-    let missing = missing_uploads(&cut, repository, &manifest, options).await?;
+    let missing = StoredObjects::list(repository, options).await?.missing(&cut, &manifest);
     let mut plan = v1::BackupPlan {
         transfer_bytes: missing.iter().map(|(_, chunk)| chunk.bytes).sum(),
         warnings: omission_warnings(&Omissions::of(&manifest.cut)),
         ..Default::default()
     };
+    if !manifest.cut.next_page_after.is_empty() {
+        let count = manifest.cut.collections.len();
+        plan.warnings.push(format!(
+            "the backup needs several cuts; this plan covers only the first {count} collections"
+        ));
+    }
     for collection in &manifest.cut.collections {
         add_collection(&mut plan, name_of(collection), collection);
     }

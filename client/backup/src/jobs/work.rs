@@ -3,7 +3,7 @@
 use flotilla_env::{clock, random};
 use flotilla_model::Violation;
 use flotilla_model::schema::check_max;
-use flotilla_model::tenant::check_collection;
+use flotilla_model::tenant::check_name_or_pattern;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard::start_job_request::Work;
 use flotilla_proto::v1;
@@ -37,7 +37,7 @@ impl JobWork {
                 check_max("collections", "names", SELECTED_MAX, collections.len())?;
                 let name = Some(name).filter(|name| !name.is_empty());
                 if let Some(name) = &name {
-                    check_collection("name", name)?;
+                    check_name_or_pattern("name", name)?;
                 }
                 if backup.is_empty() {
                     return Err(Violation::new("backup", "is required: the id of a backup in the list"));

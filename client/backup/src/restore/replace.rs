@@ -25,7 +25,7 @@ pub(crate) async fn replace(
 ) -> anyhow::Result<Restored> {
     let (mut map, _) = server.short.describe().await?;
     ensure!(!map.aliases.contains_key(name), NameInUse(name.to_owned()));
-    let existing = map.position(name).map(|position| map.collections.remove(position));
+    let existing = map.collections.remove(name);
     let source = manifest.cut.collections.first_mut();
     let schema = source.and_then(|source| source.schema.as_mut()).context("the backup has no schema")?;
     schema.aliases.clear();

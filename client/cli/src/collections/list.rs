@@ -10,8 +10,8 @@ use super::vector_format::format_dims;
 use crate::output::{self, OutputFormat, counted, size_text, thousands};
 use crate::table::ItemTable;
 
-pub(super) async fn list(client: &Client, format: OutputFormat) -> anyhow::Result<()> {
-    let request = v1::ListCollectionsRequest { with_sizes: true, ..Default::default() };
+pub(super) async fn list(client: &Client, prefix: String, format: OutputFormat) -> anyhow::Result<()> {
+    let request = v1::ListCollectionsRequest { prefix, with_sizes: true, ..Default::default() };
     let page = client.find_collections(request).await?;
     let missing: u64 = page.sizes.values().map(|size| size.partitions_missing).sum();
     if missing > 0 {

@@ -40,7 +40,7 @@ impl IngestSession {
     /// Creates the collection, or checks an existing one.
     pub async fn prepare_collection(&self, model: Option<String>) -> anyhow::Result<()> {
         let name = &self.collection;
-        let spec = match self.client.get_collection(name).await {
+        let spec = match self.client.get_or_create_collection(name).await {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
                 let spec = new_spec(name, self.select_model(model).await?);
                 self.client.create_collection(&spec).await?;

@@ -77,6 +77,10 @@ export async function sendHttp(
   }
 }
 
+export function currentKey(): string {
+  return apiKey.value;
+}
+
 export function hasKey(): boolean {
   return apiKey.value !== "";
 }
@@ -104,6 +108,16 @@ export async function signIn(key: string): Promise<void> {
   current = candidate;
   apiKey.set(key);
   accept(identity);
+}
+
+/** Continues with a renewed token of the same user. */
+export function replaceKey(key: string): void {
+  current = createClient(key);
+  apiKey.set(key);
+  if (connection.value === "rejected") {
+    connection.set("connecting");
+    void probe();
+  }
 }
 
 export function signOut(): void {

@@ -5,6 +5,7 @@ import { Compass } from "lucide-preact";
 import { COLLECTION_TABS, CollectionPage } from "../pages/collection-page";
 import { CollectionList } from "../pages/collections/collection-list";
 import { ImportPage } from "../pages/collections/import/import-page";
+import { KeysPage } from "../pages/keys/keys-page";
 import { OperationsPage } from "../pages/operations/operations-page";
 import { OverviewPage } from "../pages/overview/overview-page";
 import { RequestsPage } from "../pages/requests/requests-page";
@@ -19,6 +20,7 @@ const PAGES = new Map([
   ["/requests", RequestsPage],
   ["/ring", RingPage],
   ["/operations", OperationsPage],
+  ["/keys", KeysPage],
 ]);
 
 export function Route({ path }: { path: string }) {

@@ -1,4 +1,15 @@
-import { CircleDashed, Database, Gauge, LogOut, Monitor, Moon, Send, Sun, Wrench } from "lucide-preact";
+import {
+  CircleDashed,
+  Database,
+  Gauge,
+  KeyRound,
+  LogOut,
+  Monitor,
+  Moon,
+  Send,
+  Sun,
+  Wrench,
+} from "lucide-preact";
 
 import { confirmLeave } from "../app/router";
 import { signOut, useCaller } from "../app/session";
@@ -11,6 +22,7 @@ const SECTIONS = [
   { label: "Requests", href: "#/requests", icon: Send, paths: /^\/requests\b/ },
   { label: "Ring", href: "#/ring", icon: CircleDashed, paths: /^\/(ring|partitions)\b/ },
   { label: "Operations", href: "#/operations", icon: Wrench, paths: /^\/operations\b/ },
+  { label: "Keys", href: "#/keys", icon: KeyRound, paths: /^\/keys\b/ },
 ];
 
 const THEMES = [

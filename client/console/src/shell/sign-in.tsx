@@ -2,6 +2,7 @@ import { FlotillaError } from "flotilla-db";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { useAction } from "../app";
+import { loadProviders, loginError, type Provider, startLogin } from "../app/login";
 import { connection, hasKey, isSignInOpen, probeError, signIn } from "../app/session";
 import { useStore } from "../app/store";
 import { Button, describeError, Dialog, Form, Input, Loading, Notice } from "../ui";
@@ -25,6 +26,7 @@ export function StartPage() {
                 : "The console runs with the rights of your key."}
             </p>
           </div>
+          <ProviderButtons />
           <KeyForm />
           <p class="small muted">
             An operator creates keys with <code>flotilla keys create</code>.
@@ -46,8 +48,32 @@ export function SignInDialog() {
   return (
     <Dialog title="Sign in again" onClose={() => isSignInOpen.set(false)}>
       <p>Your key has expired or was revoked. Unsaved edits remain: enter a valid key to continue.</p>
+      <ProviderButtons />
       <KeyForm />
     </Dialog>
+  );
+}
+
+function ProviderButtons() {
+  const [providers, setProviders] = useState<Provider[]>([]);
+  const action = useAction(startLogin);
+  const returnError = useStore(loginError);
+  const error = action.error ?? returnError;
+  // Without the list, the form for keys still works.
+  useEffect(() => void loadProviders().then(setProviders, () => {}), []);
+  return (
+    <>
+      {error !== undefined && (
+        <Notice tone="danger" title="The sign-in has failed.">
+          {describeError(error)}
+        </Notice>
+      )}
+      {providers.map(({ name }) => (
+        <Button key={name} variant="primary" busy={action.isRunning} onClick={() => action.run(name)}>
+          Sign in with {name}
+        </Button>
+      ))}
+    </>
   );
 }
 

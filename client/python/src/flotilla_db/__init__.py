@@ -50,6 +50,7 @@ from ._models import (
 )
 from ._results import Buckets, Hits, Records, Table
 from ._scan import AsyncScan, Scan
+from ._token import derive_token
 from ._values import PassageVectors, SparseVector
 
 __docformat__ = "google"
@@ -59,6 +60,7 @@ __all__ = [
     "open_async",
     "connect_async",
     "migrate",
+    "derive_token",
     "Client",
     "AsyncClient",
     "Collection",

@@ -27,13 +27,14 @@ _REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
 _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit list jobs",
-    cluster="describe plan moves status nodes summary partitions operate usage identify list_requests",
+    cluster="describe plan moves status nodes summary partitions operate usage identify list_requests "
+    "list_keys revoke_key",
     collections="get list list_models analyze",
 )
 TIMEOUT_S_MAX = 99_999
 _MODEL_WAIT_S = 600
 _TOKENS_MAX = 1024
-_COLLECTIONS_MAX = 10_000
+_COLLECTIONS_MAX = 1_000_000
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,8 @@ from ._schema import check_schema, fields_to_json, has_embedding, spec_from_json
 from ._transport import Transport
 from ._values import Key, present
 
+_LIST_PAGE_SIZE = 1_000
+
 
 class AsyncClient:
     """`Client` for asyncio. Use it in one event loop at a time. Each running call has its own connection."""
@@ -140,10 +142,25 @@ class AsyncClient:
             if not missing_ok:
                 raise
 
-    async def collections(self) -> list[str]:
-        """Returns the sorted names of the collections that the caller may read."""
-        response = await self._caller.call("collections/list", {})
-        return [collection["spec"]["name"] for collection in response["collections"]]
+    async def collections(self, *, prefix: str = "") -> list[str]:
+        """Returns the sorted names of all collections with this prefix that the caller may read."""
+        return (await self._list(prefix))[0]
+
+    async def _list(self, prefix: str) -> tuple[list[str], dict[str, str]]:
+        """Returns the names and the aliases of all pages."""
+        names: list[str] = []
+        aliases: dict[str, str] = {}
+        request = present(prefix=prefix or None, limit=_LIST_PAGE_SIZE)
+        while True:
+            page = await self._caller.call("collections/list", request)
+            if "next_after" not in page and page["total"] > _LIST_PAGE_SIZE:
+                # An older server has no cursor, and all its collections fit into one response.
+                page = await self._caller.call("collections/list", {})
+            names += [collection["spec"]["name"] for collection in page["collections"]]
+            aliases |= page["aliases"]
+            if not page.get("next_after"):
+                return names, aliases
+            request = {"prefix": prefix, "after": page["next_after"], "page_size": _LIST_PAGE_SIZE}
 
     async def models(self) -> list[str]:
         """Returns the sorted names of the models that the server allows for embeddings and reranking."""
@@ -151,7 +168,7 @@ class AsyncClient:
 
     async def aliases(self) -> dict[str, str]:
         """Returns the name of the collection of each alias."""
-        return (await self._caller.call("collections/list", {}))["aliases"]
+        return (await self._list(""))[1]
 
     async def update_aliases(self, aliases: Mapping[str, str | None]) -> None:
         """Atomically points each alias to a collection, or removes it with `None`."""

@@ -309,6 +309,57 @@ export type AnalyzeResponse = {
   tokens: TextToken[];
 };
 
+/** An API key without its secret. */
+export type ApiKey = {
+  /**
+   * milliseconds since 1970
+   */
+  created_ms: Int64;
+  /** the name in the audit log */
+  creator: string;
+  id: string;
+  is_revoked: boolean;
+  spec?: ApiKeySpec;
+};
+
+/** The owner and the rights of an API key. */
+export type ApiKeySpec = {
+  /**
+   * milliseconds since 1970; 0: with the key of the creator, or never
+   */
+  expires_ms: Int64;
+  /** a role such as `read`, or a role with collections: `write:orders,logs-*` */
+  grants: string[];
+  hidden_fields: string[];
+  /** name of the owner; several keys can have the same one */
+  name: string;
+  /** the key reads and writes only the records that match this filter */
+  row_filter?: string;
+  /** empty: that of the creator, if it has one */
+  tenant: string;
+  /** empty: that of the creator, or `default` */
+  tenant_class: string;
+};
+
+/** The owner and the rights of an API key. */
+export type ApiKeySpecInput = {
+  /**
+   * milliseconds since 1970; 0: with the key of the creator, or never
+   */
+  expires_ms?: Int64;
+  /** a role such as `read`, or a role with collections: `write:orders,logs-*` */
+  grants?: string[];
+  hidden_fields?: string[];
+  /** name of the owner; several keys can have the same one */
+  name?: string;
+  /** the key reads and writes only the records that match this filter */
+  row_filter?: string;
+  /** empty: that of the creator, if it has one */
+  tenant?: string;
+  /** empty: that of the creator, or `default` */
+  tenant_class?: string;
+};
+
 export type ApplyRequest = {
   /**
    * PlanResponse.epoch; 0: apply to whatever the placement map contains now
@@ -515,7 +566,7 @@ export type CollectionSchema = {
   aliases: string[];
   /** empty if no vector was ever added or dropped */
   columns: VectorColumn[];
-  /** as in CollectionPlacement */
+  /** as in CollectionPlacement; a cut of more than 10,000 collections omits initial owners */
   slots: number[];
   spec?: CollectionSpec;
   /** absent: the collection does not belong to a tenant */
@@ -527,7 +578,7 @@ export type CollectionSchemaInput = {
   aliases?: string[];
   /** empty if no vector was ever added or dropped */
   columns?: VectorColumnInput[];
-  /** as in CollectionPlacement */
+  /** as in CollectionPlacement; a cut of more than 10,000 collections omits initial owners */
   slots?: number[];
   spec?: CollectionSpecInput;
   /** absent: the collection does not belong to a tenant */
@@ -575,7 +626,11 @@ export type CollectionSpec = {
   };
   /** Declared fields that accept values of any type. Their index contains the values of the declared type; filters also find the others. */
   lenient_fields: string[];
-  /** 1 to 255 of A-Z a-z 0-9 _ - . and not starting with a dot */
+  /**
+   * A pattern such as customer-* makes the collection a template. It stays empty, the first upsert or replacement creates each
+   * collection with a matching name, and its updates apply to all of them.
+   * 1 to 255 of A-Z a-z 0-9 _ - . and not starting with a dot
+   */
   name: string;
   /**
    * 1 to 256; 0: the server's default, or else one per shard node
@@ -628,7 +683,11 @@ export type CollectionSpecInput = {
   };
   /** Declared fields that accept values of any type. Their index contains the values of the declared type; filters also find the others. */
   lenient_fields?: string[];
-  /** 1 to 255 of A-Z a-z 0-9 _ - . and not starting with a dot */
+  /**
+   * A pattern such as customer-* makes the collection a template. It stays empty, the first upsert or replacement creates each
+   * collection with a matching name, and its updates apply to all of them.
+   * 1 to 255 of A-Z a-z 0-9 _ - . and not starting with a dot
+   */
   name?: string;
   /**
    * 1 to 256; 0: the server's default, or else one per shard node
@@ -764,6 +823,8 @@ export type ConsistentCut = {
   cluster: string;
   collections: CutCollection[];
   id: Int64;
+  /** `page_after` for the next cut; empty: no collections follow */
+  next_page_after: string;
   omitted: OmittedCollection[];
   /** `settings.env` and `keys.json`; in automatic backups of a cluster also `router.env` */
   server_files: {
@@ -851,6 +912,16 @@ export type CreateCollectionResponse = {
   warnings: string[];
 };
 
+export type CreateKeyRequest = {
+  spec?: ApiKeySpecInput;
+};
+
+export type CreateKeyResponse = {
+  id: string;
+  /** the secret; the server does not store it */
+  key: string;
+};
+
 export type CutCollection = {
   /** Collection.id */
   id: string;
@@ -880,6 +951,8 @@ export type CutRequest = {
   collections?: string[];
   /** ids of the collections that the previous cut has omitted; the cut waits 1 s for them */
   omitted_before?: string[];
+  /** Allows a cut of only some collections after this name, if the nodes cannot open all at once. Starts empty. */
+  page_after?: string;
   /** also return the settings and the hashes of the API keys */
   with_server_files?: boolean;
 };
@@ -894,9 +967,14 @@ export type Datatype = "unspecified" | "f32" | "f16" | "i8" | "bit";
 
 export type DeleteCollectionRequest = {
   name?: string;
+  /** instead of name: all collections and stored keys of this tenant; only for operators */
+  tenant?: string;
 };
 
-export type DeleteCollectionResponse = { [key: string]: never };
+export type DeleteCollectionResponse = {
+  /** with tenant: descriptions of the remaining work; empty: no node has its records */
+  pending: string[];
+};
 
 export type DeleteRequest = {
   collection?: string;
@@ -937,7 +1015,16 @@ export type DescribeCutRequest = {
   partition?: Int64;
 };
 
-export type DescribeRequest = { [key: string]: never };
+export type DescribeRequest = {
+  /** return the first message that Watch would return */
+  accepts_parts?: boolean;
+  /**
+   * as in WatchRequest
+   */
+  known_epoch?: Int64;
+  /** return only the nodes; otherwise, more than 10,000 collections need `accepts_parts` */
+  without_collections?: boolean;
+};
 
 export type DescribeResponse = {
   placement?: PlacementMap;
@@ -1705,6 +1792,8 @@ export type ListBackupsResponse = {
 };
 
 export type ListCollectionsRequest = {
+  /** only names after this one: `next_after` of the previous page */
+  after?: string;
   /**
    * maximum number of collections to return; 0: all
    */
@@ -1715,6 +1804,12 @@ export type ListCollectionsRequest = {
    * number of matching collections to skip
    */
   offset?: number;
+  /**
+   * replaces `limit`, and omits `total`, which needs a pass over all matches
+   */
+  page_size?: number;
+  /** only names that start with this text; at most 255 bytes */
+  prefix?: string;
   /** also return `sizes`; wakes no partition */
   with_sizes?: boolean;
 };
@@ -1725,6 +1820,8 @@ export type ListCollectionsResponse = {
     [key: string]: string;
   };
   collections: Collection[];
+  /** `after` for the next page; empty: this is the last one */
+  next_after: string;
   /** with with_sizes: by the name of the collection */
   sizes: {
     [key: string]: CollectionSize;
@@ -1733,6 +1830,12 @@ export type ListCollectionsResponse = {
    * number of matching collections, before offset and limit
    */
   total: number;
+};
+
+export type ListKeysRequest = { [key: string]: never };
+
+export type ListKeysResponse = {
+  keys: ApiKey[];
 };
 
 export type ListModelsRequest = { [key: string]: never };
@@ -2425,14 +2528,28 @@ export type PlacementMap = {
   aliases: {
     [key: string]: string;
   };
+  /**
+   * The other fields occur only between nodes and routers.
+   * the map contains only the changes since this epoch; 0: it is complete
+   */
+  base_epoch: Int64;
   collections: CollectionPlacement[];
+  /** further replicated state */
+  entries: {
+    [key: string]: string;
+  };
   /**
    * version of the map; increases with each change
    */
   epoch: Int64;
+  /** only with `accepts_parts`: the next message of Watch continues this map */
+  has_more: boolean;
   /** nodes that vote in the meta group, the Raft group that owns this map */
   meta: Int64[];
   nodes: Node[];
+  removed_aliases: string[];
+  removed_collections: string[];
+  removed_entries: string[];
 };
 
 /** The goal of a plan. Without a goal: rebalance. */
@@ -2948,6 +3065,12 @@ export type RestoreBackupRequest = {
   /** a new name for a single collection, which then has no aliases */
   name?: string;
 };
+
+export type RevokeKeyRequest = {
+  id?: string;
+};
+
+export type RevokeKeyResponse = { [key: string]: never };
 
 /** A request, until its response is sent. */
 export type RunningRequest = {
@@ -3569,7 +3692,7 @@ export type SummaryResponse = {
 
 /** The tenant that owns a collection. */
 export type Tenancy = {
-  /** default | enterprise; selects the limits */
+  /** selects the limits */
   class: string;
   /** the tenant has reached max_storage_bytes: the server accepts only deletes */
   is_full: boolean;
@@ -3581,7 +3704,7 @@ export type Tenancy = {
 
 /** The tenant that owns a collection. */
 export type TenancyInput = {
-  /** default | enterprise; selects the limits */
+  /** selects the limits */
   class?: string;
   /** the tenant has reached max_storage_bytes: the server accepts only deletes */
   is_full?: boolean;
@@ -3632,7 +3755,7 @@ export type TenantLimitsInput = {
 };
 
 export type TenantUsage = {
-  /** default | enterprise */
+  /** default, enterprise, or one of hub.tenant_classes */
   class: string;
   collections: Int64;
   limits?: TenantLimits;
@@ -4149,10 +4272,16 @@ export type VerifyResponse = {
 };
 
 export type WatchRequest = {
+  /** a map may consist of several messages, and omit slots that have their initial owners */
+  accepts_parts?: boolean;
   /**
    * return only maps with a higher epoch; 0: also the current one
    */
   after_epoch?: Int64;
+  /**
+   * only for routers: the epoch of the map that the caller has
+   */
+  known_epoch?: Int64;
 };
 
 /** Each input contributes its weight times its score, scaled to 0 to 1: by the maximum for a text, else by minimum and maximum. */

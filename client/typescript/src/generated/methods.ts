@@ -103,6 +103,13 @@ export interface Methods {
     response: v1.ControlResponse;
     isResponseStream: false;
   };
+  /** Creates an API key for all routers. Needs the role admin on all collections, like ListKeys and RevokeKey. */
+  "cluster/create_key": {
+    request: v1.CreateKeyRequest;
+    isRequestStream: false;
+    response: v1.CreateKeyResponse;
+    isResponseStream: false;
+  };
   /** Returns the placement map. It contains only the collections that the caller may read. */
   "cluster/describe": {
     request: v1.DescribeRequest;
@@ -115,6 +122,13 @@ export interface Methods {
     request: v1.IdentifyRequest;
     isRequestStream: false;
     response: v1.IdentifyResponse;
+    isResponseStream: false;
+  };
+  /** Returns the keys of CreateKey, without those of the key file. A tenant gets only its own. */
+  "cluster/list_keys": {
+    request: v1.ListKeysRequest;
+    isRequestStream: false;
+    response: v1.ListKeysResponse;
     isResponseStream: false;
   };
   /** Returns the running requests of all routers: those of the caller, and those on collections that it administers. */
@@ -157,6 +171,13 @@ export interface Methods {
     request: v1.PlanRequest;
     isRequestStream: false;
     response: v1.PlanResponse;
+    isResponseStream: false;
+  };
+  /** Revokes a key of CreateKey, and all tokens that are derived from it. */
+  "cluster/revoke_key": {
+    request: v1.RevokeKeyRequest;
+    isRequestStream: false;
+    response: v1.RevokeKeyResponse;
     isResponseStream: false;
   };
   /** Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
@@ -227,7 +248,8 @@ export interface Methods {
     response: v1.CreateCollectionResponse;
     isResponseStream: false;
   };
-  /** Deletes a collection with all its records and aliases. */
+  /** Deletes a collection with all its records and aliases, or a tenant. For a tenant, repeat the call until pending is empty. It
+   * returns UNAVAILABLE with the node's id while a node does not respond. */
   "collections/delete": {
     request: v1.DeleteCollectionRequest;
     isRequestStream: false;

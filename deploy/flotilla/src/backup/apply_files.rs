@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::output::counted;
 use flotilla_node::env::fs;
-use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE, SETTINGS_FILE};
+use flotilla_proto::server_files::{ROUTER_SETTINGS_FILE, SETTINGS_FILE, key_files};
 use flotilla_security::credentials::KeyFile;
 use serde_json::json;
 
@@ -44,10 +44,11 @@ impl ApplyFilesArgs {
     pub fn prepare(&self, stored: &BTreeMap<String, String>) -> anyhow::Result<FileChanges<'_>> {
         let mut changes = FileChanges::default();
         if let Some(path) = &self.apply_keys {
-            let content =
-                stored.get(API_KEYS_FILE).context("--apply-keys: the backup contains no API keys")?;
+            let files = key_files(stored);
+            anyhow::ensure!(!files.is_empty(), "--apply-keys: the backup contains no API keys");
             let mut keys = KeyFile::load(path).context("--apply-keys")?;
-            let added = KeyFile::parse(content.as_bytes()).and_then(|stored| keys.merge(stored));
+            let added: Result<usize, String> =
+                files.iter().map(|content| keys.merge(KeyFile::parse(content.as_bytes())?)).sum();
             let added = added.map_err(anyhow::Error::msg).context("--apply-keys: the keys of the backup")?;
             changes.keys = Some((path, keys, added));
         }

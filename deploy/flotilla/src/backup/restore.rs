@@ -11,7 +11,7 @@ use flotilla_cli::output::{counted, time_text};
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
 use flotilla_model::schema::datetime_text_micros;
-use flotilla_proto::server_files::API_KEYS_FILE;
+use flotilla_proto::server_files::key_files;
 use flotilla_proto::v1::ConsistentCut;
 use serde_json::json;
 
@@ -175,7 +175,7 @@ impl RestoreArgs {
         let mut document = json!({ "time": time, "backup": point.backup, "markers": point.marker_count(), "collections": collections });
         // The files are read again, because a key may have been revoked during a long restore.
         self.files.prepare(&cut.server_files)?.apply(&mut text, &mut document)?;
-        if cut.server_files.contains_key(API_KEYS_FILE) && document.get("added_keys").is_none() {
+        if !key_files(&cut.server_files).is_empty() && document.get("added_keys").is_none() {
             eprintln!("note: the backup also contains API keys, which only --apply-keys restores");
         }
         self.source.print(&text, &document)?;

@@ -80,7 +80,10 @@ impl Parsed {
 /// Returns the value of `key`, or `None` for an empty value, which selects the default.
 fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
     let is_list = matches!(key.kind, ValueKind::Origins | ValueKind::Hosts | ValueKind::HubModels);
-    let is_map = matches!(key.kind, ValueKind::LocalModels | ValueKind::Endpoints);
+    let is_map = matches!(
+        key.kind,
+        ValueKind::LocalModels | ValueKind::Endpoints | ValueKind::TenantClasses | ValueKind::Issuers
+    );
     let text = match value {
         Yaml::Null => return Ok(None),
         Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),

@@ -33,7 +33,9 @@ pub fn config(bytes: &[u8]) {
                     | ValueKind::Hosts
                     | ValueKind::HubModels
                     | ValueKind::LocalModels
-                    | ValueKind::Endpoints,
+                    | ValueKind::TenantClasses
+                    | ValueKind::Endpoints
+                    | ValueKind::Issuers,
                 ),
                 Setting::Text(text),
             ) => !text.is_empty(),

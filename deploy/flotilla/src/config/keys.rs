@@ -107,6 +107,10 @@ pub enum ValueKind {
     LocalModels,
     /// The settings of endpoints by name, as JSON.
     Endpoints,
+    /// The limits of tenant classes by name, as JSON.
+    TenantClasses,
+    /// The settings of OpenID Connect issuers by name, as JSON.
+    Issuers,
 }
 
 impl ValueKind {
@@ -133,6 +137,8 @@ impl ValueKind {
             (_, Some("hub-models")) => ValueKind::HubModels,
             (_, Some("local-models")) => ValueKind::LocalModels,
             (_, Some("endpoints")) => ValueKind::Endpoints,
+            (_, Some("tenant-classes")) => ValueKind::TenantClasses,
+            (_, Some("issuers")) => ValueKind::Issuers,
             _ => ValueKind::Text,
         }
     }
@@ -154,6 +160,8 @@ impl ValueKind {
             ValueKind::HubModels => "a list of ORG/NAME or ORG/NAME@REVISION",
             ValueKind::LocalModels => "a map of names to {hub or folder, ...}",
             ValueKind::Endpoints => "a map of names to {url, model, api_key_file, ...}",
+            ValueKind::Issuers => "a map of names to {issuer, audiences, rules, ...}",
+            ValueKind::TenantClasses => "a map of names to {max_collections, ...}",
             ValueKind::Shards => {
                 "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between"
             }

@@ -4,11 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use flotilla_security::jwt;
+use flotilla_security::oidc::IssuerConfig;
 use flotilla_security::tls::{CertificatePair, CertificateRole, MemberCertificate, role_in_file};
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
+use super::named_entries::parse_entries;
 use super::problem_list::ProblemList;
 use super::units::{KIB, MIB, TIB};
 
@@ -21,6 +24,9 @@ pub struct Options {
     pub api_keys_file: Option<PathBuf>,
     /// Signed tokens.
     pub jwt: Jwt,
+    /// Providers of OpenID Connect, with the rules that map the claims of their tokens to rights.
+    #[schemars(extend("format" = "issuers"))]
+    pub oidc: Option<String>,
     /// File with the shared keys of nodes and routers. They send the first line and accept every line.
     #[schemars(extend("format" = "path"))]
     pub cluster_key_file: Option<PathBuf>,
@@ -46,10 +52,10 @@ pub struct Jwt {
     /// Shared secret for tokens with HS256 signature, at least 32 bytes.
     #[schemars(extend("format" = "path"))]
     pub hs_secret_file: Option<PathBuf>,
-    /// Public key (PEM) for tokens with RS256 signature.
+    /// Public keys (PEM) for tokens with RS256 signature.
     #[schemars(extend("format" = "path"))]
     pub rs_public_key_file: Option<PathBuf>,
-    /// Public key (PEM) for tokens with ES256 signature.
+    /// Public keys (PEM) for tokens with ES256 signature.
     #[schemars(extend("format" = "path"))]
     pub es_public_key_file: Option<PathBuf>,
     /// Required audience (aud) of tokens. Must be set if tokens are used.
@@ -96,7 +102,13 @@ impl Options {
 
     /// Whether the public API identifies its callers by keys or tokens.
     pub fn identifies_callers(&self) -> bool {
-        self.api_keys_file.is_some() || self.jwt().is_configured()
+        self.api_keys_file.is_some() || self.jwt().is_configured() || self.oidc.is_some()
+    }
+
+    /// Whether a rule of an issuer assigns a tenant.
+    pub(crate) fn assigns_tenants(&self) -> bool {
+        let issuers = self.oidc.as_deref().and_then(|text| parse_issuers(text).ok()).unwrap_or_default();
+        issuers.iter().flat_map(|(_, config)| &config.rules).any(|rule| rule.tenant.is_some())
     }
 
     /// Whether the ports of a node are protected by certificates.
@@ -157,6 +169,18 @@ impl Options {
             issuer: self.jwt.issuer.clone().unwrap_or_default(),
         }
     }
+}
+
+/// Parses `security.oidc`. Returns the issuers in the order of their names.
+pub(crate) fn parse_issuers(text: &str) -> Result<Vec<(String, IssuerConfig)>, String> {
+    let issuers = parse_entries(text, IssuerConfig::check)?;
+    if issuers.is_empty() {
+        return Err("must contain at least one issuer".to_owned());
+    }
+    if let Some(issuer) = issuers.iter().map(|(_, config)| &config.issuer).duplicates().next() {
+        return Err(format!("two entries have the issuer {issuer}: combine their audiences and rules"));
+    }
+    Ok(issuers)
 }
 
 impl TlsFiles {

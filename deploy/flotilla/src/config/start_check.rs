@@ -52,8 +52,12 @@ impl Config {
         let serves_api = matches!(role, MemberRole::Standalone | MemberRole::Router);
         if serves_api && self.hub.enabled && !self.security.identifies_callers() {
             problems.add(
-                "hub.enabled requires authentication: set security.api_keys_file, or a key of security.jwt",
+                "hub.enabled requires authentication: set security.api_keys_file, security.jwt or security.oidc",
             );
+        }
+        if serves_api && !self.hub.enabled && self.security.assigns_tenants() {
+            problems
+                .add("security.oidc: a rule with a tenant requires hub.enabled, which separates the tenants");
         }
         problems.record(self.security.check_keys(serves_api));
         problems.into_result()

@@ -74,6 +74,20 @@ fn check_rejects_configurations_that_cannot_start() {
         let error = check(text).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
+    for (settings, expected) in [
+        ("issuer: 'http://a.example'", "issuer: must be a URL with https://"),
+        ("issuer: 'https://a;b'", "issuer: must be a URL with https://"),
+        ("issuer: 'https://a', audiences: []", "audiences: must contain"),
+        ("issuer: 'https://a'}, b: {issuer: 'https://a'", "two entries have the issuer"),
+        ("issuer: 'https://a', rules: [{grants: [read]}]", "missing field `when`"),
+        ("issuer: 'https://a', rules: [{when: {}, grants: [root]}]", "rules[0]: role: must be"),
+        ("issuer: 'https://a', rules: [{when: {}, grants: [read], filter: a}]", "unknown field `filter`"),
+        ("issuer: 'https://a', rules: [{when: {}, grants: [read], row_filter: 'a ='}]", "rules[0]: "),
+        ("issuer: 'https://a', rules: [{when: {}, grants: [read], tenant: a}]", "requires hub.enabled"),
+    ] {
+        let error = check(&format!("security:\n  oidc: {{a: {{{settings}}}}}")).unwrap_err();
+        assert!(error.contains(expected), "{settings}: {error}");
+    }
     // Flags can complete these files.
     for (text, expected) in [
         ("server: {bind: 0.0.0.0}", "or --insecure-bind"),
@@ -304,4 +318,20 @@ fn autoscale_defaults_match_node() {
     let options = Config::from(&options).autoscale.options();
     assert_eq!((options.up_after, options.cpu_up, options.nodes_min), (Duration::from_secs(60), 0.5, 3));
     assert_eq!(options.p99, Duration::from_millis(10));
+}
+
+#[test]
+fn tenant_classes_inherit_the_default_limits() {
+    let hub = "hub:\n  enabled: true\n  tenant_limits: {default: {max_storage_bytes: 7}}\n  tenant_classes:";
+    let config = Config::from(&load(&format!("{hub} {{free: {{max_collections: 1}}}}")).unwrap());
+    let (class, limits) = config.hub.settings().unwrap().classes.0.pop_last().unwrap();
+    assert_eq!((class.name(), limits.max_collections, limits.max_storage_bytes), ("free", 1, 7));
+    for (classes, expected) in [
+        ("{free: {max_requests_per_minute: 0}}", "must be 1 to 1000000000, got 0"),
+        ("{free: {max: 1}}", "unknown limit `max`"),
+        ("{default: {}}", "hub.tenant_limits"),
+    ] {
+        let error = format!("{:?}", load(&format!("{hub} {classes}")).unwrap_err());
+        assert!(error.contains(expected), "{error}");
+    }
 }

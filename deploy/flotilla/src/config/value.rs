@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use itertools::Itertools as _;
 
 use super::keys::{Key, ValueKind};
-use super::sections::{is_hub_model, parse_endpoints, parse_local_models};
+use super::sections::{is_hub_model, parse_endpoints, parse_local_models, parse_tenant_classes};
+use super::security::parse_issuers;
 use super::shards::{self, Shard};
 
 /// The value of a key.
@@ -40,7 +41,9 @@ pub(super) fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String
         ValueKind::HubModels => entries.all(is_hub_model).then(|| single_line(text)),
         ValueKind::Shards => return shards::parse(text).map(Setting::Shards),
         ValueKind::LocalModels => return parse_local_models(text).map(|_| single_line(text)),
+        ValueKind::TenantClasses => return parse_tenant_classes(text).map(|_| single_line(text)),
         ValueKind::Endpoints => return parse_endpoints(text).map(|_| single_line(text)),
+        ValueKind::Issuers => return parse_issuers(text).map(|_| single_line(text)),
     };
     setting.ok_or_else(|| format!("must be {}, got {text}", key.allowed_values()))
 }

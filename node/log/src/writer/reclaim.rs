@@ -39,7 +39,7 @@ impl Writer {
         if self.must_keep_segments() || self.unreadable.is_some_and(|number| self.numbers.contains(&number)) {
             return Ok(Err(keeps_damage));
         }
-        // The addition is for the marks. A compaction that waits for space would also block the deletes that
+        // The addition is a margin. A compaction that waits for space would also block the deletes that
         // free it.
         let needed = self.lane.lock().live_bytes() + SMALL_FILE_BYTES;
         let free_bytes = self.free_bytes();

@@ -1,7 +1,7 @@
 //! Aliases: further names of collections. Routers resolve them when a call starts, so a change does not
 //! affect the partitions.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use flotilla_model::limits::ALIASES_MAX;
 use flotilla_model::placement::AliasChange;
@@ -11,6 +11,7 @@ use super::{Catalogue, ChangeError, Outcome};
 impl Catalogue {
     pub(super) fn update_aliases(&mut self, changes: Vec<AliasChange>) -> Result<Outcome, ChangeError> {
         let mut aliases = self.map.aliases.clone();
+        let mut targets = BTreeSet::new();
         for change in changes {
             let (alias, collection) = match change {
                 AliasChange::Set { alias, collection } => (alias, collection),
@@ -22,15 +23,15 @@ impl Catalogue {
                     continue;
                 }
             };
-            self.position(&collection)?;
+            self.collection(&collection)?;
             if self.map.collection(&alias).is_some() {
                 return Err(ChangeError::Exists(alias));
             }
+            targets.insert(collection.clone());
             aliases.insert(alias, collection);
         }
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        aliases.values().for_each(|collection| *counts.entry(collection).or_default() += 1);
-        if let Some((name, count)) = counts.into_iter().find(|(_, count)| *count > ALIASES_MAX) {
+        let mut counts = targets.iter().map(|name| (name, aliases.of(name).count()));
+        if let Some((name, count)) = counts.find(|(_, count)| *count > ALIASES_MAX) {
             let reason =
                 format!("collection `{name}` would have {count} aliases, the limit is {ALIASES_MAX}");
             return Err(ChangeError::Invalid("changes".to_owned(), reason));

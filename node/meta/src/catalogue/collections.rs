@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::limits::{
     CLUSTER_ANNOTATIONS_BYTES_MAX, CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX,
-    TENANT_ANNOTATIONS_BYTES_MAX, TENANT_LISTS_BYTES_MAX,
+    SMALL_MAP_COLLECTIONS_MAX, TENANT_ANNOTATIONS_BYTES_MAX, TENANT_LISTS_BYTES_MAX,
+    UNCOUNTED_SETTINGS_BYTES_MAX,
 };
 use flotilla_model::placement::{CollectionPlacement, Partition, initial_slots};
 use flotilla_model::record::Key;
@@ -17,8 +18,11 @@ use flotilla_model::tenant::Tenancy;
 use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 
-/// A limit on a part of the descriptions of all collections, because the placement map must fit into one
-/// message.
+/// The first command set with more than [`SMALL_MAP_COLLECTIONS_MAX`] collections. Until it is active, all
+/// nodes apply the limits of older versions, so that their catalogues stay equal.
+pub const LARGE_MAP_COMMAND_SET: u32 = 10;
+
+/// A limit on a part of the descriptions of all collections, because each process keeps them in memory.
 struct SpecQuota {
     field: &'static str,
     items: &'static str,
@@ -62,6 +66,12 @@ impl Catalogue {
         if self.map.resolve(&spec.name).is_some() {
             return Err(ChangeError::Exists(spec.name));
         }
+        if self.command_set < LARGE_MAP_COMMAND_SET && self.map.collections.len() >= SMALL_MAP_COLLECTIONS_MAX
+        {
+            return Err(ChangeError::LimitReached(format!(
+                "the limit of {SMALL_MAP_COLLECTIONS_MAX} collections is reached: upgrade all nodes, or delete one"
+            )));
+        }
         if self.map.collections.len() >= COLLECTIONS_MAX {
             return Err(ChangeError::LimitReached(format!(
                 "the limit of {COLLECTIONS_MAX} collections is reached: delete one first"
@@ -77,21 +87,27 @@ impl Catalogue {
         let replacements = Default::default();
         let placement =
             CollectionPlacement { id, spec, epoch, partitions, slots, slot_move, replacements, tenancy };
-        let position = self.map.collections.partition_point(|other| other.spec.name < placement.spec.name);
-        self.map.collections.insert(position, placement.clone().into());
+        self.map.collections.insert(placement.clone());
         Ok(Outcome::Placement(placement))
     }
 
     /// Rejects a new description if its tenant or the cluster would exceed one of the [`QUOTAS`].
     fn check_quotas(&self, spec: &CollectionSpec, tenancy: Option<&Tenancy>) -> Result<(), ChangeError> {
+        let table = &self.map.collections;
+        let counts_all = self.command_set < LARGE_MAP_COMMAND_SET;
+        let uncounted_bytes_max = if counts_all { 0 } else { UNCOUNTED_SETTINGS_BYTES_MAX };
         for SpecQuota { field, items, bytes_of, tenant_bytes_max, cluster_bytes_max } in QUOTAS {
             let mut cluster_bytes = bytes_of(spec);
-            if cluster_bytes == 0 {
+            if cluster_bytes <= uncounted_bytes_max {
                 continue;
             }
             let mut tenant_bytes = cluster_bytes;
-            for other in self.map.collections.iter().filter(|other| other.spec.name != spec.name) {
+            let others: Vec<_> = if counts_all { table.iter().collect() } else { table.large().collect() };
+            for other in others {
                 let bytes = bytes_of(&other.spec);
+                if bytes <= uncounted_bytes_max || other.spec.name == spec.name {
+                    continue;
+                }
                 cluster_bytes += bytes;
                 if tenancy.zip(other.tenancy.as_ref()).is_some_and(|(own, other)| own.tenant == other.tenant)
                 {
@@ -137,22 +153,26 @@ impl Catalogue {
     }
 
     pub(super) fn update(&mut self, name: &str, change: CollectionChange) -> Result<Outcome, ChangeError> {
-        let index = self.position(name)?;
-        let spec = self.map.collections[index].spec.changed(change)?;
-        self.check_quotas(&spec, self.map.collections[index].tenancy.as_ref())?;
-        let epoch = self.next_epoch();
-        let placement = &mut *self.map.collections[index];
+        let mut placement = self.collection(name)?.clone();
+        let spec = placement.spec.changed(change)?;
+        self.check_quotas(&spec, placement.tenancy.as_ref())?;
         placement.spec = spec;
-        placement.epoch = epoch;
         // Open replacements have staged records for the former schema.
         placement.replacements.open.clear();
-        Ok(Outcome::Placement(placement.clone()))
+        Ok(self.store(placement))
+    }
+
+    /// Stores a changed collection with a new epoch.
+    fn store(&mut self, mut placement: CollectionPlacement) -> Outcome {
+        placement.epoch = self.next_epoch();
+        self.map.collections.insert(placement.clone());
+        Outcome::Placement(placement)
     }
 
     /// Open replacements continue unless the vector is renamed, which changes the schema of their records.
     pub(super) fn complete_fill(&mut self, id: CollectionId, column: &str) -> Outcome {
         let epoch = self.next_epoch();
-        if let Some(placement) = self.map.collections.iter_mut().find(|collection| collection.id == id) {
+        if let Some(mut placement) = self.map.collections.by_id_mut(id) {
             let vectors = placement.spec.vectors.len();
             if placement.spec.complete_fill(column) {
                 placement.epoch = epoch;
@@ -165,22 +185,21 @@ impl Catalogue {
     }
 
     pub(super) fn set_replication_factor(&mut self, name: &str, factor: u32) -> Result<Outcome, ChangeError> {
-        let index = self.position(name)?;
+        let mut placement = self.collection(name)?.clone();
         replica_placement::check_replication_factor(&self.map, factor)?;
-        let epoch = self.next_epoch();
-        let placement = &mut *self.map.collections[index];
         placement.spec.replication_factor = factor;
-        placement.epoch = epoch;
-        Ok(Outcome::Placement(placement.clone()))
+        Ok(self.store(placement))
     }
 
     /// The epochs of the collections stay, because the order of the replicas affects no request.
     pub(super) fn set_preferred_leaders(&mut self, leaders: &BTreeMap<PartitionId, NodeId>) -> Outcome {
-        let collections = self.map.collections.iter_mut();
-        let affected = collections.filter(|c| c.partitions.iter().any(|p| leaders.contains_key(&p.id)));
-        for partition in affected.flat_map(|collection| &mut collection.partitions) {
-            let leader = leaders.get(&partition.id);
-            if let Some(position) = partition.replicas.iter().position(|node| Some(node) == leader) {
+        for (id, leader) in leaders {
+            if let Some(collection) = self.map.collections.by_partition(*id).map(|collection| collection.id)
+                && let Some(mut collection) = self.map.collections.by_id_mut(collection)
+                && let Some(partition) =
+                    collection.partitions.iter_mut().find(|partition| partition.id == *id)
+                && let Some(position) = partition.replicas.iter().position(|node| node == leader)
+            {
                 partition.replicas.swap(0, position);
             }
         }
@@ -188,10 +207,10 @@ impl Catalogue {
     }
 
     pub(super) fn delete(&mut self, name: &str) -> Result<Outcome, ChangeError> {
-        let index = self.position(name)?;
-        let deleted = self.map.collections.remove(index);
-        self.map.aliases.retain(|_, collection| collection != name);
-        self.moves.abort_collection(deleted.id);
+        let id = self.collection(name)?.id;
+        self.map.collections.remove(name);
+        self.map.aliases.remove_collection(name);
+        self.moves.abort_collection(id);
         Ok(Outcome::Epoch(self.next_epoch()))
     }
 
@@ -204,13 +223,13 @@ impl Catalogue {
         alive: &[NodeId],
         splits: Vec<Key>,
     ) -> Result<Outcome, ChangeError> {
-        let index = self.position(name)?;
-        let current = self.map.collections[index].partitions.len() as u32;
+        let mut placement = self.collection(name)?.clone();
+        let current = placement.partitions.len() as u32;
         if partitions < current || partitions > PARTITIONS_MAX {
             let reason = format!("must be {current} to {PARTITIONS_MAX}, got {partitions}");
             return Err(ChangeError::Invalid("partitions".into(), reason));
         }
-        let id = self.map.collections[index].id;
+        let id = placement.id;
         if !splits.is_empty()
             && self
                 .moves
@@ -222,24 +241,21 @@ impl Catalogue {
                 "ranges of the collection are still moving: retry when their moves have ended".into(),
             ));
         }
-        let replication_factor = self.map.collections[index].spec.replication_factor;
-        let mut spec = self.map.collections[index].spec.clone();
-        let mut slots = self.map.collections[index].slots.clone();
+        let replication_factor = placement.spec.replication_factor;
+        let mut spec = placement.spec.clone();
+        let mut slots = placement.slots.clone();
         let has_splits = !splits.is_empty();
         split(&mut spec, &mut slots, splits);
         spec.partitions = partitions;
         spec.check()?;
         let added = self.new_partitions(partitions - current, replication_factor, alive)?;
-        let epoch = self.next_epoch();
-        let placement = &mut *self.map.collections[index];
         placement.partitions.extend(added);
         if has_splits {
             placement.replacements.open.clear();
         }
         placement.spec = spec;
         placement.slots = slots;
-        placement.epoch = epoch;
-        Ok(Outcome::Placement(placement.clone()))
+        Ok(self.store(placement))
     }
 }
 

@@ -5,13 +5,15 @@
 //! no extension, and the same bytes as in 0.1.0. Older nodes would ignore an extension, so the leader
 //! proposes one only if all nodes are upgraded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::CollectionId;
+use flotilla_model::placement::MapEntries;
 use flotilla_model::schema::{Annotations, CollectionSpec, Embedding, TargetRecall, TextSettings};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::bulk_change::BulkChange;
 use super::restore::RestoredCollection;
 use super::{Catalogue, Change, ChangeError, Outcome};
 
@@ -40,7 +42,7 @@ pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
         // Older extensions have fewer parts. Each byte 0 is an empty further part, and is ignored otherwise.
-        value.set_extension(postcard::from_bytes(&[rest, &[0; 4]].concat())?);
+        value.set_extension(postcard::from_bytes(&[rest, &[0; 8]].concat())?);
     }
     Ok(value)
 }
@@ -133,6 +135,8 @@ impl Extended for Catalogue {
         BTreeMap<CollectionId, Annotations>,
         BTreeMap<CollectionId, Embeddings>,
         u32,
+        Option<BulkChange>,
+        MapEntries,
     );
 
     fn extension(&self) -> Self::Extension {
@@ -142,19 +146,26 @@ impl Extended for Catalogue {
             by_collection(self, |spec| &spec.annotations),
             by_collection(self, |spec| &spec.embeddings),
             self.command_set,
+            self.bulk_change.clone(),
+            self.map.entries.clone(),
         )
     }
 
     fn set_extension(
         &mut self,
-        (mut targets, mut text_settings, mut annotations, mut embeddings, command_set): Self::Extension,
+        (mut targets, mut text_settings, mut annotations, mut embeddings, command_set, bulk_change, entries): Self::Extension,
     ) {
         self.command_set = command_set;
-        for collection in &mut self.map.collections {
-            collection.spec.target_recalls = targets.remove(&collection.id).unwrap_or_default();
-            collection.spec.text_settings = text_settings.remove(&collection.id).unwrap_or_default();
-            collection.spec.annotations = annotations.remove(&collection.id).unwrap_or_default();
-            collection.spec.embeddings = embeddings.remove(&collection.id).unwrap_or_default();
+        self.bulk_change = bulk_change;
+        self.map.entries = entries;
+        let ids =
+            targets.keys().chain(text_settings.keys()).chain(annotations.keys()).chain(embeddings.keys());
+        for id in ids.copied().collect::<BTreeSet<_>>() {
+            let Some(mut collection) = self.map.collections.by_id_mut(id) else { continue };
+            collection.spec.target_recalls = targets.remove(&id).unwrap_or_default();
+            collection.spec.text_settings = text_settings.remove(&id).unwrap_or_default();
+            collection.spec.annotations = annotations.remove(&id).unwrap_or_default();
+            collection.spec.embeddings = embeddings.remove(&id).unwrap_or_default();
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{Catalogue, ChangeError, Outcome, replica_placement};
 
 /// Number of epochs that the removal skips. Routers and partitions can have epochs that only the lost nodes
 /// had stored, and would ignore a map with a lower one.
-const EPOCH_GAP: u64 = 1_000_000;
+pub const EPOCH_GAP: u64 = 1_000_000;
 
 /// Whether the voters of a partition have a quorum without the nodes in `lost`, before and after its running
 /// change.
@@ -37,11 +37,13 @@ impl Catalogue {
         let Some(first_survivor) = survivors.first().map(|node| node.id) else {
             return Err(ChangeError::Invalid("lost".into(), "at least one node must remain".into()));
         };
-        for partition in partitions_mut(&mut self.map).filter(|partition| !keeps_quorum(partition, lost)) {
-            // A replica that is being added votes in the forced membership, and may have the only copy.
-            let added = partition.change.and_then(|change| change.add);
-            partition.replicas.extend(added.filter(|node| !partition.replicas.contains(node)));
-        }
+        update_partitions(&mut self.map, |partition| {
+            if !keeps_quorum(partition, lost) {
+                // A replica that is being added votes in the forced membership, and may have the only copy.
+                let added = partition.change.and_then(|change| change.add);
+                partition.replicas.extend(added.filter(|node| !partition.replicas.contains(node)));
+            }
+        });
         self.control(MoveControl::Abort(None))?;
         for node in removed {
             self.removed_nodes.insert(node.uuid, node.id);
@@ -53,17 +55,17 @@ impl Catalogue {
             // Routers need an entry until the leader records the voters.
             self.map.meta.push(first_survivor);
         }
-        for partition in partitions_mut(&mut self.map) {
+        update_partitions(&mut self.map, |partition| {
             partition.replicas.retain(|node| !lost.contains(node));
             partition.learners.retain(|node| !lost.contains(node));
-        }
+        });
         while let Some(node) = needed_read_replica(&self.map) {
             make_shard_node(&mut self.map, node);
         }
         self.replace_empty_partitions();
         self.map.epoch.0 += EPOCH_GAP;
         let epoch = self.map.epoch;
-        self.map.collections.iter_mut().for_each(|collection| collection.epoch = epoch);
+        self.map.collections.update_all(|collection| collection.epoch = epoch);
         Ok(Outcome::Epoch(epoch))
     }
 
@@ -77,18 +79,21 @@ impl Catalogue {
         }
         let learners = self.read_replicas();
         let count = map.partitions().filter(|(_, partition)| partition.replicas.is_empty()).count();
-        let placed = replica_placement::place_replicas(&map, &nodes, count, 1);
-        let empty = partitions_mut(&mut self.map).filter(|partition| partition.replicas.is_empty());
-        for (partition, replicas) in empty.zip(placed) {
-            let id = PartitionId(self.next_partition);
-            self.next_partition += 1;
-            *partition = Partition { learners: learners.clone(), ..Partition::new(id, replicas) };
-        }
+        let mut placed = replica_placement::place_replicas(&map, &nodes, count, 1).into_iter();
+        update_partitions(&mut self.map, |partition| {
+            if partition.replicas.is_empty()
+                && let Some(replicas) = placed.next()
+            {
+                let id = PartitionId(self.next_partition);
+                self.next_partition += 1;
+                *partition = Partition { learners: learners.clone(), ..Partition::new(id, replicas) };
+            }
+        });
     }
 }
 
-fn partitions_mut(map: &mut PlacementMap) -> impl Iterator<Item = &mut Partition> {
-    map.collections.iter_mut().flat_map(|collection| &mut collection.partitions)
+fn update_partitions(map: &mut PlacementMap, mut change: impl FnMut(&mut Partition)) {
+    map.collections.update_all(|collection| collection.partitions.iter_mut().for_each(&mut change));
 }
 
 /// Returns a read replica that must become a shard node, because a partition or the whole cluster has no
@@ -103,10 +108,12 @@ fn needed_read_replica(map: &PlacementMap) -> Option<NodeId> {
 /// Turns a read replica into a shard node, and its learners into voters.
 fn make_shard_node(map: &mut PlacementMap, id: NodeId) {
     map.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = NodeKind::Shard);
-    for partition in partitions_mut(map).filter(|partition| partition.learners.contains(&id)) {
-        partition.learners.retain(|node| *node != id);
-        partition.replicas.push(id);
-    }
+    update_partitions(map, |partition| {
+        if partition.learners.contains(&id) {
+            partition.learners.retain(|node| *node != id);
+            partition.replicas.push(id);
+        }
+    });
 }
 
 #[cfg(test)]
@@ -134,7 +141,9 @@ mod tests {
         let spec =
             CollectionSpec { name: "a".into(), partitions, replication_factor: 1, ..Default::default() };
         catalogue.create(COLLECTION, spec, &[NodeId(1)], None).unwrap();
-        for (partition, nodes) in partitions_mut(&mut catalogue.map).zip(replicas) {
+        for (partition, nodes) in
+            catalogue.map.collections.get_mut("a").unwrap().partitions.iter_mut().zip(replicas)
+        {
             partition.replicas = nodes.iter().copied().map(NodeId).collect();
         }
         catalogue
@@ -156,7 +165,10 @@ mod tests {
         let before = catalogue.clone();
         remove(&mut catalogue, &[2, 3, 4]);
         assert_eq!(replicas(&catalogue), [(1, vec![1]), (4, vec![5]), (3, vec![1, 5])]);
-        assert_eq!(catalogue.map.collections[0].slots, before.map.collections[0].slots);
+        assert_eq!(
+            catalogue.map.collections.first().unwrap().slots,
+            before.map.collections.first().unwrap().slots
+        );
         assert_eq!((catalogue.map.nodes.len(), &catalogue.map.meta[..]), (2, &[NodeId(1)][..]));
         assert!(catalogue.map.epoch.0 >= before.map.epoch.0 + EPOCH_GAP);
         assert!(catalogue.is_removed(NodeId(2)) && catalogue.add_node(node(2)).is_err());

@@ -254,8 +254,7 @@ impl Catalogue {
         let nodes: Vec<NodeId> = self.map.nodes.iter().map(|node| node.id).collect();
         let learners = self.read_replicas();
         let epoch = Epoch(self.map.epoch.0 + 1);
-        let found = self.map.collections.iter_mut().find(|c| c.id == collection);
-        let placement = found.ok_or("the collection was deleted")?;
+        let mut placement = self.map.collections.by_id_mut(collection).ok_or("the collection was deleted")?;
         match kind {
             MoveKind::Replica { partition, add, remove } => {
                 let found = placement.partitions.iter_mut().find(|p| p.id == partition);
@@ -334,7 +333,7 @@ impl Catalogue {
         };
         let learner =
             learner.filter(|node| self.map.node(*node).is_some_and(|n| n.role == NodeKind::Replica));
-        let Some(placement) = self.map.collections.iter_mut().find(|c| c.id == collection) else { return };
+        let Some(mut placement) = self.map.collections.by_id_mut(collection) else { return };
         placement.epoch = epoch;
         for partition in &mut placement.partitions {
             if partition.change.is_some_and(|change| change.id == id) {

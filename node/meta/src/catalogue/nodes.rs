@@ -69,14 +69,14 @@ impl Catalogue {
         self.map.nodes.sort_by_key(|node| node.id);
         let epoch = self.next_epoch();
         if is_learner {
-            for collection in self.map.collections.iter_mut().map(|collection| &mut **collection) {
+            self.map.collections.update_all(|collection| {
                 for partition in &mut collection.partitions {
                     if !partition.learners.contains(&id) {
                         partition.learners.push(id);
                         collection.epoch = epoch;
                     }
                 }
-            }
+            });
         }
         Ok(Outcome::Node(id))
     }
@@ -117,14 +117,14 @@ impl Catalogue {
         self.removed_nodes.insert(uuid, node);
         self.scaling.node_left(node);
         let epoch = self.next_epoch();
-        for collection in self.map.collections.iter_mut().map(|collection| &mut **collection) {
+        self.map.collections.update_all(|collection| {
             for partition in &mut collection.partitions {
                 if partition.learners.contains(&node) {
                     partition.learners.retain(|learner| *learner != node);
                     collection.epoch = epoch;
                 }
             }
-        }
+        });
         Ok(Outcome::Epoch(epoch))
     }
 

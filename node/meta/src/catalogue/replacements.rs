@@ -22,7 +22,7 @@
 
 use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
-use flotilla_model::placement::{CommittedReplacement, OpenReplacement, ReplacementId};
+use flotilla_model::placement::{CommittedReplacement, OpenReplacement, PlacementMap, ReplacementId};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};
@@ -60,9 +60,9 @@ impl Catalogue {
         id: ReplacementId,
         phase: ReplacementPhase,
     ) -> Result<Outcome, ChangeError> {
-        let index = self.map.collections.iter().position(|placement| placement.id == collection);
-        let index = index.ok_or_else(|| ChangeError::NoCollection(collection.to_string()))?;
-        let placement = &mut self.map.collections[index];
+        let map: &mut PlacementMap = &mut self.map;
+        let found = map.collections.by_id_mut(collection);
+        let mut placement = found.ok_or_else(|| ChangeError::NoCollection(collection.to_string()))?;
         let is_moving = placement.slot_move.is_some();
         let epoch = placement.epoch;
         let replacements = &mut placement.replacements;
@@ -75,7 +75,7 @@ impl Catalogue {
         }
         match phase {
             ReplacementPhase::Open { .. } if replacements.is_open(id) => {
-                return Ok(Outcome::Replaced { epoch: self.map.epoch, committed: None });
+                return Ok(Outcome::Replaced { epoch: map.epoch, committed: None });
             }
             ReplacementPhase::Open { .. } if is_moving => {
                 let reason = "slots of the collection are moving; retry later";
@@ -115,12 +115,13 @@ impl Catalogue {
                 let generation = replacements.generation;
                 let committed = CommittedReplacement { generation, id, request, content_hash };
                 replacements.committed.push(committed);
-                let epoch = self.next_epoch();
-                self.map.collections[index].epoch = epoch;
-                return Ok(Outcome::Replaced { epoch, committed: Some(committed) });
+                map.epoch.0 += 1;
+                placement.epoch = map.epoch;
+                return Ok(Outcome::Replaced { epoch: map.epoch, committed: Some(committed) });
             }
             ReplacementPhase::Close => replacements.open.retain(|open| open.id != id),
         }
-        Ok(Outcome::Replaced { epoch: self.next_epoch(), committed: None })
+        map.epoch.0 += 1;
+        Ok(Outcome::Replaced { epoch: map.epoch, committed: None })
     }
 }

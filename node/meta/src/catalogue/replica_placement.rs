@@ -48,11 +48,11 @@ pub fn check_replication_factor(map: &PlacementMap, factor: u32) -> Result<(), V
 pub fn loads(map: &PlacementMap) -> BTreeMap<NodeId, PlacementLoad> {
     let mut loads: BTreeMap<NodeId, PlacementLoad> =
         map.nodes.iter().map(|node| (node.id, PlacementLoad::default())).collect();
-    for (_, partition) in map.partitions() {
-        for (n, node) in partition.target_replicas().into_iter().enumerate() {
+    for (layout, count) in map.collections.layouts() {
+        for (n, node) in layout.partition.target_replicas().into_iter().enumerate() {
             let load = loads.entry(node).or_default();
-            load.replicas += 1.0;
-            load.leaders += if n == 0 { 1.0 } else { 0.0 };
+            load.replicas += count as f64;
+            load.leaders += if n == 0 { count as f64 } else { 0.0 };
         }
     }
     loads

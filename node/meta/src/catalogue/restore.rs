@@ -37,8 +37,7 @@ impl Catalogue {
         if replaced != restored.id
             && self.map.collection_by_id(replaced).is_some_and(|old| old.spec.name == *name)
         {
-            let aliases = self.map.aliases.iter().filter(|(_, collection)| *collection == name);
-            restored.aliases = aliases.map(|(alias, _)| alias.clone()).collect();
+            restored.aliases = self.map.aliases.of(name).cloned().collect();
             next.delete(name)?;
         }
         let outcome = next.restore(restored)?;
@@ -65,14 +64,16 @@ impl Catalogue {
         let name = spec.name.clone();
         let replication_factor = spec.replication_factor;
         self.create(id, CollectionSpec { replication_factor: 1, ..spec }, &nodes, owner)?;
-        let index = self.position(&name)?;
-        let placement = &mut *self.map.collections[index];
+        let mut placement = self.collection(&name)?.clone();
         placement.spec.replication_factor = replication_factor;
-        placement.slots = slots;
+        // Equal slots stay shared with other collections.
+        if *placement.slots != slots {
+            placement.slots = slots.into();
+        }
         for (partition, node) in placement.partitions.iter_mut().zip(nodes) {
             partition.replicas = vec![node];
         }
-        let placement = placement.clone();
+        self.map.collections.insert(placement.clone());
         for alias in aliases {
             if self.map.resolve(&alias).is_none() {
                 // The collection exists already. The caller finds the aliases that exceed the limit in the

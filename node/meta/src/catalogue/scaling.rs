@@ -49,20 +49,20 @@ pub fn active_shard_nodes(map: &PlacementMap) -> u32 {
 /// Largest number of replicas of one partition.
 pub fn replicas_per_partition_max(map: &PlacementMap) -> u32 {
     // After a change of the replication factor, the replicas do not exist yet.
-    let replicas = map.partitions().map(|(collection, partition)| {
-        partition.target_replicas().len().max(collection.spec.replication_factor as usize)
-    });
+    let replicas = map
+        .collections
+        .layouts()
+        .map(|(layout, _)| layout.partition.target_replicas().len().max(layout.replication_factor as usize));
     u32::try_from(replicas.max().unwrap_or(0)).unwrap_or(u32::MAX)
 }
 
 /// Number of partitions with a voting replica on the node, including replicas that are being added or
 /// removed.
 pub fn voting_replicas(map: &PlacementMap, node: NodeId) -> usize {
-    let on_node = map.partitions().filter(|(_, partition)| {
+    map.count_partitions(|partition, _| {
         partition.replicas.contains(&node)
             || partition.change.is_some_and(|change| change.add == Some(node) || change.remove == Some(node))
-    });
-    on_node.count()
+    })
 }
 
 /// Whether the node can stop for good without data loss.
@@ -205,12 +205,12 @@ mod tests {
             spec: CollectionSpec::default(),
             epoch: Epoch(1),
             partitions: partitions.iter().enumerate().map(partition).collect(),
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
-        catalogue.map.collections.push(placement.into());
+        catalogue.map.collections.insert(placement);
         catalogue
     }
 
@@ -247,7 +247,7 @@ mod tests {
             (Some(3), 4),
             "node 4 still holds a replica"
         );
-        catalogue.map.collections[0].partitions[1].replicas = vec![NodeId(3), NodeId(1)];
+        catalogue.map.collections.first_mut().unwrap().partitions[1].replicas = vec![NodeId(3), NodeId(1)];
         assert_eq!((floor(&catalogue.map), is_scale_in_safe(&catalogue.map)), (3, true));
         catalogue.map.meta = vec![NodeId(4)];
         assert_eq!(floor(&catalogue.map), 4, "node 4 votes in the meta group");

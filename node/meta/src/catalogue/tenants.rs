@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use flotilla_model::ids::Epoch;
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::tenant::{ClassLimits, Tenancy, TenantClass, TenantLimit, split_qualified_name};
+use flotilla_model::tenant::{
+    ClassLimits, Tenancy, TenantClass, TenantLimit, WILDCARD, split_qualified_name,
+};
 
 use super::{Catalogue, ChangeError, Outcome, Owner};
 
@@ -16,7 +18,7 @@ impl Catalogue {
     pub(super) fn tenancy(&self, name: &str, owner: Option<Owner>) -> Result<Option<Tenancy>, ChangeError> {
         let Some(Owner { tenant, class, isolation }) = owner else {
             return match split_qualified_name(name).0 {
-                None => Ok(None),
+                None | Some(WILDCARD) => Ok(None),
                 Some(tenant) => {
                     let reason =
                         format!("`{name}` is reserved for tenant `{tenant}`: use a key of that tenant");
@@ -25,10 +27,10 @@ impl Catalogue {
             };
         };
         let limits = self.classes.limits(class);
-        let is_full = self.owned_by(&tenant).any(|tenancy| tenancy.is_full);
+        let is_full = self.map.collections.tenancies(&tenant).any(|(tenancy, _)| tenancy.is_full);
         let tenancy = Tenancy { tenant, class, isolation, limits, is_full };
         tenancy.check(name)?;
-        let count = self.owned_by(&tenancy.tenant).count() as u64;
+        let count: u64 = self.map.collections.tenancies(&tenancy.tenant).map(|(_, count)| count as u64).sum();
         if count >= limits.max_collections {
             let max = limits.max_collections;
             return Err(ChangeError::Limited {
@@ -40,43 +42,41 @@ impl Catalogue {
         Ok(Some(tenancy))
     }
 
-    /// Returns the tenant data of each collection of this tenant.
-    fn owned_by<'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Tenancy> {
-        self.map.collections.iter().filter_map(|c| c.tenancy.as_ref()).filter(move |t| t.tenant == tenant)
-    }
-
     pub(super) fn set_classes(&mut self, classes: ClassLimits) -> Outcome {
         self.classes = classes;
-        self.update_tenancies(|_| {})
+        self.update_tenancies(None, |_| {})
     }
 
     /// Changes the class of a tenant.
     pub(super) fn classify(&mut self, tenant: &str, class: TenantClass) -> Outcome {
-        self.update_tenancies(|tenancy| {
-            if tenancy.tenant == tenant {
-                tenancy.class = class;
-            }
-        })
+        self.update_tenancies(Some(tenant), |tenancy| tenancy.class = class)
     }
 
     /// Sets the tenants that have reached their storage limit.
     pub(super) fn set_full(&mut self, tenants: &BTreeSet<String>) -> Outcome {
-        self.update_tenancies(|tenancy| tenancy.is_full = tenants.contains(&tenancy.tenant))
+        self.update_tenancies(None, |tenancy| tenancy.is_full = tenants.contains(&tenancy.tenant))
     }
 
-    /// Changes the tenant data of collections and updates their limits. Changed collections get a new epoch.
-    fn update_tenancies(&mut self, change: impl Fn(&mut Tenancy)) -> Outcome {
+    /// Changes the data of one tenant or of all, and updates the limits. Changed collections get a new epoch.
+    fn update_tenancies(&mut self, tenant: Option<&str>, change: impl Fn(&mut Tenancy)) -> Outcome {
         let Catalogue { map, classes, .. } = self;
         let map: &mut PlacementMap = map;
-        let next = Epoch(map.epoch.0 + 1);
-        for placement in &mut map.collections {
-            let Some(tenancy) = placement.tenancy.as_mut() else { continue };
-            let former = tenancy.clone();
-            change(tenancy);
-            tenancy.limits = classes.limits(tenancy.class);
-            if *tenancy != former {
-                placement.epoch = next;
-                map.epoch = next;
+        let epoch = Epoch(map.epoch.0 + 1);
+        let former = map.collections.clone();
+        let tenants = tenant.map_or_else(|| former.tenants().collect(), |tenant| vec![tenant]);
+        for (old, _) in tenants.into_iter().flat_map(|tenant| former.tenancies(tenant)) {
+            let mut new = old.clone();
+            change(&mut new);
+            new.limits = classes.limits(new.class);
+            if new == *old {
+                continue;
+            }
+            map.epoch = epoch;
+            for collection in former.of_tenant(&old.tenant).filter(|c| c.tenancy.as_ref() == Some(old)) {
+                map.collections.update(&collection.spec.name, |collection| {
+                    collection.tenancy = Some(new.clone());
+                    collection.epoch = epoch;
+                });
             }
         }
         Outcome::Epoch(map.epoch)

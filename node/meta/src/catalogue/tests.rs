@@ -218,7 +218,7 @@ fn draining_node_votes_while_it_stores_replicas_and_no_other_node_can() {
     catalogue.add_node(node(4)).unwrap();
     assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [1, 3, 4]);
     catalogue.map.nodes.pop();
-    catalogue.map.collections.clear();
+    catalogue.map.collections = Default::default();
     assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [1], "the node is empty");
 }
 
@@ -380,7 +380,7 @@ fn split_ranges_keep_their_partition() {
     catalogue.grow("a", 3, &[NodeId(1)], vec!["f".into(), "m".into()]).unwrap();
     let after = catalogue.map.collection("a").unwrap();
     assert_eq!(after.spec.strategy, Strategy::Range { splits: vec!["f".into(), "m".into()] });
-    assert_eq!(after.slots, [0, 0, 1]);
+    assert_eq!(*after.slots, [0, 0, 1]);
     assert_eq!(after.partition_of(&"a".into()).unwrap().id, after.partition_of(&"g".into()).unwrap().id);
 }
 
@@ -412,9 +412,13 @@ fn replacement_ends_by_commit_close_or_layout_change() {
         (epoch + 1, 0),
         "opening twice has no effect"
     );
-    assert_eq!(catalogue.map.collections[0].epoch.0, epoch, "opening does not change the epoch");
+    assert_eq!(
+        catalogue.map.collections.first().unwrap().epoch.0,
+        epoch,
+        "opening does not change the epoch"
+    );
     assert_eq!(replaced(catalogue.replace(collection, (1, 1), commit(0))), (epoch + 2, 1));
-    assert_eq!(catalogue.map.collections[0].epoch.0, epoch + 2, "the commit changes the epoch");
+    assert_eq!(catalogue.map.collections.first().unwrap().epoch.0, epoch + 2, "the commit changes the epoch");
     for phase in [commit(0), open(1), ReplacementPhase::Close] {
         assert_eq!(replaced(catalogue.replace(collection, (1, 1), phase)), (epoch + 2, 1), "{phase:?}");
     }
@@ -436,7 +440,7 @@ fn replacements_open_only_while_no_slots_move() {
     let collection = create(&mut catalogue, CollectionSpec { partitions: 1, ..spec("a") }).id;
     replaced(catalogue.replace(collection, (1, 1), open(1)));
     catalogue.grow("a", 2, &[NodeId(1)], Vec::new()).unwrap();
-    let partitions = &catalogue.map.collections[0].partitions;
+    let partitions = &catalogue.map.collections.first().unwrap().partitions;
     let kind = MoveKind::Slots { from: partitions[0].id, to: partitions[1].id, slots: vec![3] };
     let new = PlannedMove { collection, kind, bytes: 0, reason: "grow".into() };
     catalogue.queue(catalogue.map.epoch, vec![new]).unwrap();
@@ -471,7 +475,7 @@ fn only_the_newest_attempt_of_a_request_is_committed() {
         Outcome::Replaced { committed, .. } => assert_eq!(committed, Some(expected)),
         other => panic!("{other:?}"),
     }
-    assert!(catalogue.map.collections[0].replacements.open.is_empty());
+    assert!(catalogue.map.collections.first().unwrap().replacements.open.is_empty());
 }
 
 #[test]
@@ -486,7 +490,7 @@ fn unapplied_replacements_are_kept() {
         assert_eq!(committed.is_ok(), n <= kept, "{n}");
     }
     catalogue.replace(collection, (1, kept + 1), commit(1)).unwrap();
-    let replacements = &catalogue.map.collections[0].replacements;
+    let replacements = &catalogue.map.collections.first().unwrap().replacements;
     assert_eq!((replacements.generation, replacements.committed.len() as u64), (kept + 1, kept));
     let generation_of = |id| replacements.committed_by_id(id).map(|committed| committed.generation);
     assert_eq!((generation_of((1, 1)), generation_of((1, 2))), (None, Some(2)));
@@ -498,6 +502,6 @@ fn unapplied_replacements_are_kept() {
     }
     // An old open replacement is dropped for a new one.
     catalogue.replace(collection, (2, count), open_at(3_601_000, count)).unwrap();
-    let opened = &catalogue.map.collections[0].replacements.open;
+    let opened = &catalogue.map.collections.first().unwrap().replacements.open;
     assert_eq!(opened.iter().map(|open| open.id).collect::<Vec<_>>(), [(2, count)]);
 }

@@ -18,6 +18,12 @@ const MEAN_REQUESTS_PER_SECOND_MIN: f64 = 10.0;
 const GAP_MIN: f64 = 1.5;
 /// The cluster moves replicas by itself if two nodes differ by more than this share of the mean.
 const IMBALANCE_MAX: f64 = 0.2;
+/// Maximum number of partitions that one plan examines. Each transfer examines all of them.
+const EXAMINED_MAX: usize = 10_000_000;
+
+pub(super) fn transfers_max(map: &PlacementMap) -> usize {
+    (EXAMINED_MAX / map.collections.partition_count().max(1)).clamp(1, MOVES_MAX)
+}
 
 /// The cost of each partition, and its sum on each node.
 struct Distribution {
@@ -32,7 +38,7 @@ fn relative(
     mean_min: f64,
 ) -> impl Fn(PartitionId) -> f64 {
     let sum: f64 = map.partitions().map(|(_, partition)| value_of(partition.id)).sum();
-    let mean = (sum / map.partitions().count().max(1) as f64).max(mean_min);
+    let mean = (sum / map.collections.partition_count().max(1) as f64).max(mean_min);
     move |partition| value_of(partition) / mean
 }
 
@@ -126,7 +132,7 @@ pub fn preferred_leaders(map: &PlacementMap, input: &PlanInput) -> BTreeMap<Part
     let replicas: BTreeMap<PartitionId, &[NodeId]> =
         map.partitions().map(|(_, partition)| (partition.id, partition.replicas.as_slice())).collect();
     let mut leaders = BTreeMap::new();
-    for _ in 0..MOVES_MAX {
+    for _ in 0..transfers_max(map) {
         let transfer = distribution.next_transfer(&nodes, |id, from, to| {
             let replicas = replicas.get(&id).copied().unwrap_or_default();
             leaders.get(&id).or(replicas.first()) == Some(&from.id) && replicas.contains(&to.id)

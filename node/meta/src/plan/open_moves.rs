@@ -1,6 +1,6 @@
 //! Plans behind the open moves: those that are queued or running.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
@@ -104,12 +104,18 @@ fn map_after(open: &[&Move], mut map: Arc<PlacementMap>) -> Arc<PlacementMap> {
             changes.entry(partition).or_default().push(ReplicaChange { id: m.id, add, remove });
         }
     }
-    for partition in Arc::make_mut(&mut map).collections.iter_mut().flat_map(|c| &mut c.partitions) {
-        for change in changes.remove(&partition.id).unwrap_or_default() {
-            partition.change = Some(change);
-            partition.replicas = partition.target_replicas();
+    let running = map.partitions_where(|partition, _| partition.change.is_some());
+    let affected = running.chain(changes.keys().filter_map(|id| map.partition(*id)));
+    let ids: BTreeSet<CollectionId> = affected.map(|(collection, _)| collection.id).collect();
+    for id in ids {
+        let Some(mut collection) = Arc::make_mut(&mut map).collections.by_id_mut(id) else { continue };
+        for partition in &mut collection.partitions {
+            for change in changes.remove(&partition.id).unwrap_or_default() {
+                partition.change = Some(change);
+                partition.replicas = partition.target_replicas();
+            }
+            partition.change = None;
         }
-        partition.change = None;
     }
     map
 }

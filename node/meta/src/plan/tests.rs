@@ -17,12 +17,12 @@ fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
         spec: CollectionSpec::default(),
         epoch: Epoch(1),
         partitions: partitions.iter().enumerate().map(partition).collect(),
-        slots: Vec::new(),
+        slots: Vec::new().into(),
         slot_move: None,
         replacements: Default::default(),
         tenancy: None,
     };
-    PlacementMap { nodes, collections: vec![collection.into()], ..Default::default() }
+    PlacementMap { nodes, collections: [collection].into(), ..Default::default() }
 }
 
 fn plan_input(map: &PlacementMap) -> PlanInput {
@@ -119,7 +119,7 @@ fn chosen_node_receives_the_replicas_or_is_rejected_with_the_reason() {
     input.free.insert(NodeId(4), 1_100);
     let error = replace(&map, &input, 4).unwrap_err().to_string();
     assert!(error.contains("they need 1000 bytes, and it has only 1100 free"), "{error}");
-    map.collections[0].partitions.remove(0);
+    map.collections.first_mut().unwrap().partitions.remove(0);
     let error = replace(&map, &input, 4).unwrap_err().to_string();
     assert!(error.contains("it already has a replica of the same partitions"), "{error}");
 }

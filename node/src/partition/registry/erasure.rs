@@ -10,7 +10,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_raft::snapshot_receiver::staging_folder;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::Registry;
+use super::{ClosedContent, Registry};
 use crate::partition::Replica;
 
 /// Time for which one call waits for replicas to open and to catch up. The next call continues with the
@@ -59,6 +59,9 @@ impl Registry {
         let mut former: BTreeSet<PartitionId> =
             if only.is_none() { on_disk.clone() } else { BTreeSet::new() };
         let mut steps = Vec::new();
+        let mut progress = ErasureProgress::default();
+        let has_many = self.has_many();
+        let mut waiting = 0;
         for (collection, partition) in map.partitions().filter(|(c, _)| only.is_none_or(|id| id == c.id)) {
             let id = partition.id;
             if !partition.replica_nodes().any(|node| node == self.node) {
@@ -66,8 +69,17 @@ impl Registry {
                 continue;
             }
             former.remove(&id);
-            if on_disk.contains(&id) || !self.is_unused(id) {
-                let log_index = log_indexes.get(&id.0).copied();
+            let log_index = log_indexes.get(&id.0).copied();
+            progress.log_indexes.extend(log_index.map(|index| (id.0, index)));
+            // Complete replicas must be able to close again.
+            if log_index.is_some() && self.erased.lock().get(&id).copied() == log_index
+                || self.closed(id).is_some_and(|closed| matches!(closed.content, ClosedContent::Blank))
+            {
+                continue;
+            }
+            if has_many && steps.len() >= self.kept_open().max(CONCURRENT_REPLICAS_MAX) {
+                waiting += 1;
+            } else {
                 steps.push(async move {
                     let step = self.erase_replica(collection, id, log_index, deadline).await;
                     step.map(|progress| (id, progress))
@@ -77,9 +89,13 @@ impl Registry {
         let replicas: Vec<(PartitionId, ReplicaProgress)> =
             futures::stream::iter(steps).buffered(CONCURRENT_REPLICAS_MAX).try_collect().await?;
         let with_snapshots = self.folders.with_temporary_folders();
-        let mut progress = ErasureProgress::default();
+        progress.pending.extend((waiting > 0).then(|| format!("{waiting} partitions wait for their turn")));
         for (id, ReplicaProgress { log_index, pending }) in replicas {
             let transfer = with_snapshots.contains(&id).then(|| "transfers a Raft snapshot".to_owned());
+            match log_index.filter(|_| has_many && pending.is_none() && transfer.is_none()) {
+                Some(log_index) => self.erased.lock().insert(id, log_index),
+                None => self.erased.lock().remove(&id),
+            };
             progress.log_indexes.extend(log_index.map(|index| (id.0, index)));
             progress.pending.extend(pending.or(transfer).map(|work| format!("partition {id} {work}")));
         }
@@ -87,6 +103,15 @@ impl Registry {
             .pending
             .extend(former.iter().map(|id| format!("the former replica of partition {id} is being removed")));
         Ok(progress)
+    }
+
+    /// Returns the progress of the removal of deleted collections. Opens no replica.
+    pub fn deleted_collections(&self, map: &PlacementMap) -> ErasureProgress {
+        let on_disk = task::block_in_place(|| self.folders.on_disk());
+        let count = on_disk.iter().filter(|id| map.partition(**id).is_none()).count();
+        let pending =
+            (count > 0).then(|| format!("{count} replicas of deleted collections are being removed"));
+        ErasureProgress { pending: pending.into_iter().collect(), ..Default::default() }
     }
 
     async fn erase_replica(
@@ -98,7 +123,7 @@ impl Registry {
     ) -> Result<ReplicaProgress, ApiError> {
         let replica = match self.replica(id, Epoch(0), deadline - clock::now()).await {
             Ok(Some(replica)) => replica,
-            Ok(None) | Err(ApiError::Unavailable(_)) => {
+            Ok(None) | Err(ApiError::Unavailable(_) | ApiError::Exhausted { .. }) => {
                 return Ok(ReplicaProgress::not_started("is being opened"));
             }
             Err(error) => return Err(error),

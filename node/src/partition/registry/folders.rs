@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use flotilla_env::fs;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::tenant::{Isolation, Tenancy, check_tenant};
+use flotilla_raft::snapshot_receiver;
 use parking_lot::RwLock;
 
 /// Suffix of a folder that is being removed.
@@ -90,6 +91,26 @@ impl ReplicaFolders {
             self.tenant_folders.write().insert(id, folder);
         }
         self.of(id)
+    }
+
+    /// Removes the Raft snapshots that an earlier process was sending.
+    pub fn remove_abandoned_links(&self) {
+        let interrupted = self.interrupted.read().clone();
+        for id in interrupted {
+            if let Err(error) = snapshot_receiver::remove_links(&self.of(id)) {
+                tracing::warn!(partition = id.0, %error, "could not remove an abandoned Raft snapshot");
+            }
+        }
+    }
+
+    /// Whether the partition may have a folder with a suffix.
+    pub fn is_interrupted(&self, id: PartitionId) -> bool {
+        self.interrupted.read().contains(&id)
+    }
+
+    /// Records that the removal of a partition's files has failed.
+    pub fn mark_interrupted(&self, id: PartitionId) {
+        self.interrupted.write().insert(id);
     }
 
     /// Records that all files of the partition were removed. If it is created again, its tenant determines

@@ -1,142 +1,227 @@
-//! Opens replicas on first use, and closes those without records when they are idle.
+//! Opens closed replicas: for a request, for a message of their Raft group, or for work that is due.
 //!
-//! A node that runs alone opens no replica without need. New partitions cost nothing until the first request:
-//! they have no files, no log entries and no Raft group. After a restart, requests open the replicas that
-//! they use, and the node opens the others with data in the background ([`Registry::open_used`]): it must
-//! delete their expired records and check their files. A replica without records is closed again when no
-//! request has used it for one to two idle intervals.
-//!
-//! Members of a cluster open all their replicas immediately, because other nodes may need their votes.
+//! A new partition has no files, no log entries and no Raft group until then. Only a member of a cluster with
+//! few replicas opens all of them immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::{clock, fs, task};
+use flotilla_env::{clock, task};
 use flotilla_model::ids::PartitionId;
-use flotilla_model::placement::{CollectionPlacement, PlacementMap, Replacements};
+use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::tenant::split_qualified_name;
+use flotilla_proto::api_error::ApiError;
+use flotilla_raft::handler::RaftHandler;
 use futures::StreamExt as _;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OnceCell, watch};
 
-use super::folders::removal_name;
-use super::{CONCURRENT_OPENS_MAX, Registry, ReplicaEntry};
+use super::table::{ClosedContent, ClosedReplica};
+use super::{CONCURRENT_OPENS_MAX, OpenMode, Registry, ReplicaEntry, opening_error};
 use crate::partition::Replica;
+use crate::partition::closing::{ClosingNote, can_stay_closed, is_filling, placement_hash};
+use crate::resources::PressureStep;
+use crate::resources::replica_capacity::open_capacity;
 
-/// Maximum time that the start of a node waits for its replicas with data.
-const START_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A replica that is not open.
-#[derive(Clone)]
-pub(super) struct ClosedReplica {
-    placement: Arc<CollectionPlacement>,
-    /// Whether the replica is known to have no records.
-    is_unused: bool,
-}
-
-/// Whether the map belongs to a node that runs alone. Such a node has no address for other nodes.
-pub(super) fn has_single_node(map: &PlacementMap) -> bool {
-    matches!(map.nodes.as_slice(), [node] if node.peer_address.is_empty())
-}
-
-/// Whether the partitions of the collection can stay closed. Slot moves and replacements also need partitions
-/// without requests.
-fn can_stay_closed(collection: &CollectionPlacement) -> bool {
-    collection.slot_move.is_none() && collection.replacements == Replacements::default()
-}
-
-/// Whether the entry must be replaced with a closed replica at this placement.
-fn is_outdated(entry: Option<&ReplicaEntry>, collection: &CollectionPlacement) -> bool {
-    match entry {
-        None => true,
-        Some(ReplicaEntry::Closed(closed)) => closed.placement.epoch != collection.epoch,
-        Some(_) => false,
-    }
-}
+/// Number of replicas that open for their own work in one round, with and without room for them.
+const DUE_OPENS_MAX: usize = 32;
+const CROWDED_DUE_OPENS_MAX: usize = 4;
+const CUT_PARTITIONS_MAX: usize = 256;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Registry {
-    /// Adds the partitions in the map of a node that runs alone, without opening them. Starts to open those
-    /// that cannot stay closed.
-    pub(super) fn add_closed(&self, map: &PlacementMap) {
-        for collection in &map.collections {
-            if !can_stay_closed(collection) {
-                collection.partitions.iter().for_each(|partition| self.open_closed(partition.id));
-                continue;
+    /// Applies a placement to a replica without opening it. Returns false if it is open or must open now.
+    pub(super) fn keep_closed(
+        &self,
+        id: PartitionId,
+        placement: &Arc<CollectionPlacement>,
+        mode: OpenMode,
+    ) -> bool {
+        let has_folder = self.strays.lock().remove(&id);
+        let may_stay = (mode.has_many || mode.is_alone) && can_stay_closed(placement, id);
+        let is_new = self.replicas.read().get(&id).is_none();
+        if is_new && may_stay && !has_folder && !mode.is_fresh {
+            return true;
+        }
+        // An interrupted removal must be completed, and a restored partition adopted.
+        if is_new
+            && (!may_stay
+                || self.folders.is_interrupted(id)
+                || !has_folder && !matches!(self.staged_data(placement, id), Ok(None)))
+        {
+            return false;
+        }
+        let mut replicas = self.replicas.write();
+        let (content, stopped_at) = match replicas.get(&id) {
+            Some(ReplicaEntry::Closed(closed)) => (closed.content.clone(), closed.stopped_at),
+            Some(_) => return false,
+            None => (self.stored_content(id, has_folder), clock::now()),
+        };
+        let is_outdated = match &content {
+            ClosedContent::Noted(note) => {
+                note.placement_hash != placement_hash(placement, id) || !mode.has_many && note.records > 0
             }
-            for id in collection.partitions.iter().map(|partition| partition.id) {
-                if !is_outdated(self.replicas.read().get(&id), collection) {
-                    continue;
-                }
-                let folder = self.folders.assign(id, collection.tenancy.as_ref());
-                if fs::exists(&removal_name(&folder)).unwrap_or(true) {
-                    // The interrupted removal must be completed first.
-                    continue;
-                }
-                if !matches!(self.staged_data(collection, id), Ok(None)) {
-                    // A restored partition has records, so it is opened now.
-                    continue;
-                }
-                let has_no_files = !fs::exists(&folder).unwrap_or(true) && !self.lanes.has_group(id.0);
-                let placement = collection.share();
-                let mut replicas = self.replicas.write();
-                let is_unused = match replicas.get(&id) {
-                    None => has_no_files,
-                    Some(ReplicaEntry::Closed(closed)) => closed.is_unused,
-                    // A request has opened the replica in the meantime.
-                    Some(_) => continue,
-                };
-                replicas.insert(id, ReplicaEntry::Closed(ClosedReplica { placement, is_unused }));
-            }
+            _ => placement.replacements.generation > 0 || !mode.is_alone && is_filling(placement),
+        };
+        let closed = ClosedReplica { placement: placement.clone(), content, is_outdated, stopped_at };
+        replicas.insert(id, ReplicaEntry::Closed(Arc::new(closed)));
+        drop(replicas);
+        if !may_stay {
+            self.open_for_work(id);
+        }
+        may_stay
+    }
+
+    fn stored_content(&self, id: PartitionId, has_folder: bool) -> ClosedContent {
+        match (has_folder, self.lanes.has_group(id.0)) {
+            (false, false) => ClosedContent::Blank,
+            (true, true) => ClosingNote::read(&self.lanes, id)
+                .map_or(ClosedContent::Unknown, |note| ClosedContent::Noted(Box::new(note))),
+            _ => ClosedContent::Unknown,
         }
     }
 
-    /// Starts to open all closed replicas.
-    pub(super) fn open_all_closed(&self) {
-        self.closed_ids(|_| true).into_iter().for_each(|id| self.open_closed(id));
+    /// Starts to open a replica if it is closed. The other members often do so at the same time, so only the
+    /// preferred leader starts an election immediately.
+    pub(in crate::partition) fn open_for_work(&self, id: PartitionId) {
+        if let Some(closed) = self.closed(id) {
+            self.open_closed(id, closed.preferred_leader(id) == Some(self.node));
+        }
     }
 
     /// Starts to open a replica if it is closed. The work continues if the caller is canceled.
-    pub(super) fn open_closed(&self, id: PartitionId) {
+    fn open_closed(&self, id: PartitionId, starts_election: bool) {
         let (opening, opened) = watch::channel(());
-        let placement = {
+        let closed = {
             let mut replicas = self.replicas.write();
-            let Some(ReplicaEntry::Closed(closed)) = replicas.get(&id).cloned() else { return };
+            let Some(closed) = replicas.closed(id).cloned() else { return };
             replicas.insert(id, ReplicaEntry::InTransition(opened));
-            closed.placement
+            closed
         };
-        let spec = self.shared_spec(&placement);
-        let start = self.start_mode(&placement, id);
+        let spec = self.shared_spec(&closed.placement);
+        let start = self.start_mode(&closed.placement, id);
         let replicas = self.replicas.clone();
-        let folder = self.folder_of(id);
+        let folder = self.folders.assign(id, closed.placement.tenancy.as_ref());
         let lanes = self.lanes.clone();
         let shared = self.shared.clone();
         let peers = shared.home.peers.clone();
         let open = task::spawn(async move {
-            let opened = Replica::open(id, start, placement.id, spec, folder, &lanes, &shared).await;
-            let entry = ReplicaEntry::of(id, opened);
-            if let ReplicaEntry::Serving(replica) = &entry {
-                replica.apply_placement(&placement);
+            let mut opened =
+                Replica::open(id, start, closed.placement.id, spec, folder, &lanes, &shared).await;
+            if let Ok(replica) = &mut opened {
+                replica.apply_placement(&closed.placement);
+                replica.group.count_quiet_from(closed.stopped_at);
+                if !replica.group.members().is_only_voter(replica.group.node()) {
+                    replica.leader_search = OnceCell::new();
+                }
             }
-            entry
+            ReplicaEntry::of(id, opened)
         });
         drop(task::spawn(async move {
             let entry = open.await.unwrap_or_else(|error| ReplicaEntry::Quarantined(error.to_string()));
-            replicas.write().insert(id, entry);
+            replicas.write().insert(id, entry.clone());
             peers.count_wakeup();
             // Wakes the callers that wait for the replica.
             drop(opening);
+            if starts_election && let ReplicaEntry::Serving(replica) = entry {
+                replica.find_leader().await;
+            }
         }));
     }
 
     /// Opens a replica if it is closed, and returns its entry.
-    pub(super) async fn open_on_use(&self, id: PartitionId) -> Option<ReplicaEntry> {
-        // One request can use 256 new partitions, each of which creates files and elects a leader.
-        let _turn = if self.is_unused(id) { Some(Box::pin(self.first_uses.acquire()).await) } else { None };
+    pub(super) async fn open_entry(&self, id: PartitionId) -> Option<ReplicaEntry> {
         loop {
-            self.open_closed(id);
+            self.open_closed(id, false);
             match self.opened_entry(id).await {
                 // It was just closed, because it was idle.
                 Some(ReplicaEntry::Closed(_)) => {}
                 entry => return entry,
             }
+        }
+    }
+
+    /// Returns the handler for Raft calls from the partition's other replicas. Opens a closed replica.
+    pub async fn raft_handler(&self, id: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
+        // The appends of all groups share a stream, which long waits must not fill.
+        let timeout = self.shared.home.options.lease();
+        let mut entry = self.replicas.read().get(&id).cloned();
+        if entry.is_none() && self.has_many() {
+            // The election for the first write to a collection can arrive before its map.
+            let mut epochs = self.applied_epoch.subscribe();
+            let added = epochs.wait_for(|_| self.replicas.read().get(&id).is_some());
+            let _ = Box::pin(tokio::time::timeout(timeout / 4, added)).await;
+            entry = self.replicas.read().get(&id).cloned();
+        }
+        if matches!(entry, Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_))) {
+            let opened = Box::pin(tokio::time::timeout(timeout, self.open_entry(id))).await;
+            entry = opened.map_err(|_| opening_error(id))?;
+        }
+        match entry {
+            Some(entry) => entry.serving(id).map(|replica| replica.group.clone() as _),
+            None => Err(ApiError::Unavailable(format!("this node has no replica of partition {id}"))),
+        }
+    }
+
+    /// Like [`Registry::open_entry`], within the limits for requests.
+    pub(super) async fn open_on_use(&self, id: PartitionId) -> Result<Option<ReplicaEntry>, ApiError> {
+        let Some(closed) = self.closed(id) else { return Ok(self.open_entry(id).await) };
+        // One request can use 256 partitions, each of which opens files and elects a leader.
+        let _turn = Box::pin(self.first_uses.acquire()).await;
+        if self.closed(id).is_some() {
+            self.check_room(split_qualified_name(&closed.placement.spec.name).0)?;
+        }
+        Ok(self.open_entry(id).await)
+    }
+
+    /// Returns the number of open replicas that the memory limit allows.
+    pub(super) fn open_capacity(&self) -> usize {
+        open_capacity(self.resources().memory_fraction(1))
+    }
+
+    /// Returns the number of replicas that may stay open while they are idle.
+    pub(super) fn kept_open(&self) -> usize {
+        self.shared.open_limits.replicas.min(self.open_capacity() / 4)
+    }
+
+    /// Rejects a further open replica if memory is short. A tenant gets one only while it has no more than
+    /// remain free, so that others find room.
+    fn check_room(&self, tenant: Option<&str>) -> Result<(), ApiError> {
+        let capacity = self.open_capacity();
+        let open = self.replicas.read().open.len();
+        let is_short =
+            self.resources().pressure_step() >= PressureStep::StopBuilds && open > self.kept_open();
+        if !is_short && open < capacity / 2 {
+            return Ok(());
+        }
+        let mut own = self.serving();
+        own.retain(|replica| tenant.is_some() && split_qualified_name(&replica.spec().name).0 == tenant);
+        if open + own.len() < capacity && (!is_short || tenant.is_some() && own.is_empty()) {
+            return Ok(());
+        }
+        let what = format!("{open} replicas are in use on this node, and memory.max_heap_mb allows no more");
+        Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER })
+    }
+
+    /// Returns the number of partitions for one cut, which keeps them open. `None` if it can contain all.
+    pub fn cut_partitions_max(&self) -> Option<usize> {
+        let capacity = self.open_capacity();
+        let is_large = self.applied_map.read().collections.len() > SMALL_MAP_COLLECTIONS_MAX;
+        let replicas = self.replicas.read();
+        let count = replicas.open.len() + replicas.totals.replicas as usize;
+        (is_large || count > capacity).then_some((capacity / 8).clamp(1, CUT_PARTITIONS_MAX))
+    }
+
+    /// Delays the opening of a replica for a cut while those of the earlier cuts have not closed yet.
+    pub async fn wait_for_room(&self, id: PartitionId, timeout: Duration) {
+        let Some(page) = self.cut_partitions_max() else { return };
+        let deadline = clock::now() + timeout;
+        let open_max = self.kept_open() + page * 3 / 2;
+        while self.closed(id).is_some()
+            && self.replicas.read().open.len() >= open_max
+            && clock::now() < deadline
+        {
+            clock::sleep(RETRY_AFTER / 10).await;
         }
     }
 
@@ -165,97 +250,33 @@ impl Registry {
         }
     }
 
-    /// Starts the task that opens the closed replicas with data, and then closes idle replicas. Returns when
-    /// the former are open, or after [`START_TIMEOUT`]. Only for a node that runs alone. `maps` receives the
-    /// maps that the registry follows.
-    pub async fn start_on_use_task(
-        self: &Arc<Registry>,
-        maps: watch::Receiver<Arc<PlacementMap>>,
-        idle_interval: Duration,
-    ) -> task::JoinHandle<()> {
-        let registry = self.clone();
-        let (opened, are_open) = oneshot::channel();
-        let task = task::spawn(async move {
-            registry.open_used().await;
-            // The start may no longer wait for it.
-            let _ = opened.send(());
-            registry.close_idle(&maps, idle_interval).await;
-        });
-        let _ = tokio::time::timeout(START_TIMEOUT, are_open).await;
-        task
-    }
-
-    /// Opens the closed replicas with data, a few at a time.
-    pub async fn open_used(&self) {
-        futures::stream::iter(self.closed_ids(|closed| !closed.is_unused))
-            .for_each_concurrent(CONCURRENT_OPENS_MAX, |id| async move { drop(self.open_on_use(id).await) })
+    /// Opens some of the closed replicas with work, or all of them on a node with few replicas. These are
+    /// replicas that are due, and those with entries for a node that answers again.
+    pub async fn open_due(&self) {
+        let has_many = self.has_many();
+        if has_many && self.check_room(None).is_err() {
+            return;
+        }
+        let unanswered = self.shared.home.peers.contacts().unanswered();
+        let ids: Vec<PartitionId> = {
+            let replicas = self.replicas.read();
+            let count = match replicas.open.len() {
+                _ if !has_many => usize::MAX,
+                open if open < self.kept_open() => DUE_OPENS_MAX,
+                _ => CROWDED_DUE_OPENS_MAX,
+            };
+            let due = replicas.due.range(..=(clock::unix_millis(), PartitionId(u64::MAX)));
+            let lagging = replicas.lagging.iter().filter(|(node, _)| !unanswered.contains(node));
+            let lagging = lagging.flat_map(|(_, ids)| ids).take(count);
+            // Expiries are at the end, and must not wait for a change of all schemas.
+            let due = due.clone().take(count / 2).chain(due.rev().take(count / 2));
+            due.map(|(_, id)| id).chain(lagging).copied().collect()
+        };
+        futures::stream::iter(ids)
+            .for_each_concurrent(CONCURRENT_OPENS_MAX, |id| async move {
+                self.open_for_work(id);
+                self.opened_entry(id).await;
+            })
             .await;
-    }
-
-    /// Repeatedly closes idle replicas without records. Never returns.
-    async fn close_idle(&self, maps: &watch::Receiver<Arc<PlacementMap>>, interval: Duration) {
-        loop {
-            clock::sleep(interval).await;
-            for replica in self.serving().into_iter().filter(|replica| !replica.take_was_used()) {
-                if replica.is_empty_and_quiet() {
-                    self.close(&replica, maps).await;
-                }
-            }
-        }
-    }
-
-    /// Closes a replica unless it was used. A request that still uses it fails, and its caller retries.
-    pub(crate) async fn close(&self, replica: &Arc<Replica>, maps: &watch::Receiver<Arc<PlacementMap>>) {
-        let id = replica.id();
-        let _guard = self.change_lock.lock().await;
-        let map = maps.borrow().clone();
-        let collection =
-            map.collections.iter().find(|c| c.id == replica.collection() && c.partition(id).is_some());
-        let Some(placement) = collection.filter(|c| can_stay_closed(c)).map(|c| c.share()) else { return };
-        let (closing, closed) = watch::channel(());
-        {
-            let mut replicas = self.replicas.write();
-            let is_current = matches!(
-                replicas.get(&id),
-                Some(ReplicaEntry::Serving(current)) if Arc::ptr_eq(current, replica)
-            );
-            if !is_current || replica.take_was_used() {
-                return;
-            }
-            replicas.insert(id, ReplicaEntry::InTransition(closed));
-        }
-        let replicas = self.replicas.clone();
-        let replica = replica.clone();
-        // The work continues if the caller is canceled.
-        drop(task::spawn(async move {
-            replica.stop().await;
-            let is_unused = replica.status().records == 0;
-            replicas.write().insert(id, ReplicaEntry::Closed(ClosedReplica { placement, is_unused }));
-            // Wakes the callers that wait for the replica.
-            drop(closing);
-        }));
-        self.opened_entry(id).await;
-        if !self.is_unused(id) {
-            // A write arrived before the group stopped.
-            self.open_closed(id);
-        }
-    }
-
-    /// Returns the partitions without records that are not open.
-    pub fn unused(&self) -> Vec<PartitionId> {
-        self.closed_ids(|closed| closed.is_unused)
-    }
-
-    /// Whether the partition is one of [`Registry::unused`].
-    pub fn is_unused(&self, id: PartitionId) -> bool {
-        matches!(self.replicas.read().get(&id), Some(ReplicaEntry::Closed(closed)) if closed.is_unused)
-    }
-
-    fn closed_ids(&self, is_wanted: impl Fn(&ClosedReplica) -> bool) -> Vec<PartitionId> {
-        let replicas = self.replicas.read();
-        let wanted = replicas
-            .iter()
-            .filter(|(_, entry)| matches!(entry, ReplicaEntry::Closed(closed) if is_wanted(closed)));
-        wanted.map(|(id, _)| *id).collect()
     }
 }

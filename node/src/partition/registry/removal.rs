@@ -27,24 +27,46 @@ use super::folders::{removal_name, rename_for_removal};
 use super::{CONCURRENT_OPENS_MAX, Registry, ReplicaEntry};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of removals at a time on a node with many replicas. Each one opens its group on all members.
+const DEPARTURES_MAX: usize = 64;
 
 impl Registry {
     /// Removes replicas that now belong to other nodes, and quarantined replicas that must be rebuilt, if
     /// their groups do not contain this node. Returns false if some remain.
     pub(crate) async fn remove_departed(&self, map: &PlacementMap) -> bool {
-        let mut local_ids: BTreeSet<PartitionId> = self.replicas.read().keys().copied().collect();
-        local_ids.extend(self.folders.on_disk());
+        let has_many = self.has_many();
+        let mut ids: BTreeSet<PartitionId> = self.strays.lock().clone();
+        ids.extend(self.quarantined().into_iter().map(|(id, _)| id));
         let mut departing = Vec::new();
-        for collection in &map.collections {
-            let partitions = collection.partitions.iter().filter(|partition| {
-                local_ids.contains(&partition.id)
-                    && (self.is_quarantined(partition.id)
-                        || !partition.replica_nodes().any(|node| node == self.node))
-            });
-            departing.extend(partitions.map(|partition| self.remove_if_departed(collection, partition)));
+        let mut is_complete = true;
+        for (collection, partition) in ids.into_iter().filter_map(|id| map.partition(id)) {
+            // Without its files, the only replica in the map would create the group again.
+            if partition.replicas == [self.node]
+                || has_many && self.is_member(partition) && partition.change.is_none()
+            {
+                continue;
+            }
+            if has_many && departing.len() == DEPARTURES_MAX {
+                is_complete = false;
+                break;
+            }
+            departing.push(self.remove_if_departed(collection, partition));
         }
         let removals = futures::stream::iter(departing).buffer_unordered(CONCURRENT_OPENS_MAX);
-        !removals.collect::<Vec<bool>>().await.contains(&false)
+        !removals.collect::<Vec<bool>>().await.contains(&false) && is_complete
+    }
+
+    /// Records the partitions that the map no longer assigns to this node. Requests do not open them.
+    pub(super) async fn add_strays(&self, ids: Vec<PartitionId>) {
+        for id in ids {
+            self.strays.lock().insert(id);
+            while let Some(ReplicaEntry::Closed(_)) = self.opened_entry(id).await {
+                let mut replicas = self.replicas.write();
+                if replicas.closed(id).is_some() {
+                    replicas.remove(&id);
+                }
+            }
+        }
     }
 
     async fn remove_if_departed(&self, collection: &CollectionPlacement, partition: &Partition) -> bool {
@@ -82,24 +104,13 @@ impl Registry {
         true
     }
 
-    fn is_quarantined(&self, id: PartitionId) -> bool {
-        match self.replicas.read().get(&id) {
-            Some(ReplicaEntry::Quarantined(_)) => true,
-            Some(ReplicaEntry::Serving(replica)) => replica.quarantine_reason().is_some(),
-            _ => false,
-        }
-    }
-
-    pub(super) async fn remove_unknown(&self, existing: &BTreeSet<PartitionId>) {
+    pub(super) async fn remove_unknown(&self, map: &PlacementMap) {
         let unwanted: Vec<PartitionId> =
-            self.replicas.read().keys().filter(|id| !existing.contains(id)).copied().collect();
+            self.strays.lock().iter().filter(|id| map.partition(**id).is_none()).copied().collect();
         for id in unwanted {
             if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {
                 replica.stop().await;
             }
-            self.remove_files(id).await;
-        }
-        for id in self.folders.on_disk().into_iter().filter(|id| !existing.contains(id)) {
             self.remove_files(id).await;
         }
     }
@@ -116,6 +127,9 @@ impl Registry {
             }
             Err(_) => {}
         }
+        if self.strays.lock().contains(&id) {
+            self.folders.mark_interrupted(id);
+        }
     }
 
     /// Removes the log, and then the renamed folder. The removal is incomplete while that folder exists.
@@ -126,15 +140,24 @@ impl Registry {
         }
         let folder = self.folder_of(id);
         let path = folder.clone();
+        // Links exist only after a failure or during a transfer, and the search for them lists all folders.
+        let seeks_links = !self.has_many() || self.folders.is_interrupted(id);
         let removed = task::spawn_cpu(move || {
-            snapshot_receiver::remove_auxiliary_folders(&path)?;
+            if seeks_links {
+                snapshot_receiver::remove_links(&path)?;
+            }
+            snapshot_receiver::remove_installation(&path)?;
             flotilla_env::removal::remove_folder(&removal_name(&path))
         });
         match removed.await {
             Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
                 tracing::warn!(folder = %folder.display(), %error, "could not remove the files of a dropped partition");
             }
-            Ok(_) => self.folders.mark_removed(id),
+            Ok(_) => {
+                self.folders.mark_removed(id);
+                self.strays.lock().remove(&id);
+                self.erased.lock().remove(&id);
+            }
             Err(_) => {}
         }
     }

@@ -78,7 +78,7 @@ async fn tenant_seals_during_a_foreign_backlog() {
     assert!(futures::poll!(&mut waiting).is_pending());
 
     let mut map = placement(1);
-    map.collections[0].spec.name = qualified_name("acme", "c");
+    map.collections.first_mut().unwrap().spec.name = qualified_name("acme", "c");
     node.registry.mark_map_current();
     node.registry.reconcile(&map, true).await;
     let replica = node.replica(1).await.unwrap();

@@ -146,7 +146,7 @@ impl SimulatedPartition {
         if self.map.epoch < caller.epoch {
             self.map = newest.clone();
         }
-        let placement = &self.map.collections[0];
+        let placement = self.map.collections.first().unwrap();
         let ownership = Ownership::of(placement, self.id);
         if placement.epoch > caller.epoch { Err(ownership.stale()) } else { Ok(ownership) }
     }
@@ -191,12 +191,12 @@ impl SimulatedCluster {
             spec: spec.clone(),
             epoch: Epoch(1),
             partitions,
-            slots,
+            slots: slots.into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
-        let map = PlacementMap { epoch: Epoch(1), collections: vec![placement.into()], ..Default::default() };
+        let map = PlacementMap { epoch: Epoch(1), collections: [placement].into(), ..Default::default() };
         let partitions = (1..=3).map(|id| SimulatedPartition::new(id, &spec, &map)).collect();
         Arc::new(SimulatedCluster {
             rng: Mutex::new(SmallRng::seed_from_u64(seed)),
@@ -223,7 +223,7 @@ impl SimulatedCluster {
         let mut map = self.map.lock();
         map.epoch.0 += 1;
         let epoch = map.epoch;
-        let placement = &mut map.collections[0];
+        let placement = &mut map.collections.first_mut().unwrap();
         placement.epoch = epoch;
         change(placement);
     }
@@ -243,7 +243,7 @@ impl SimulatedCluster {
 
     /// Begins to move some slots of a random partition to another one.
     pub fn start_move(&self, id: u64) {
-        let slots = self.map.lock().collections[0].slots.clone();
+        let slots = self.map.lock().collections.first().unwrap().slots.clone();
         let from = slots[self.random_below(slots.len() as u64) as usize];
         let to = (u64::from(from) + 1 + self.random_below(2)) % 3;
         let owned = slots.iter().zip(0_u16..).filter(|(owner, _)| **owner == from).map(|(_, slot)| slot);
@@ -261,7 +261,7 @@ impl SimulatedCluster {
     }
 
     fn commit(&self, id: u64) -> Result<(), ApiError> {
-        if self.map.lock().collections[0].slot_move.as_ref().is_none_or(|m| m.id != id) {
+        if self.map.lock().collections.first().unwrap().slot_move.as_ref().is_none_or(|m| m.id != id) {
             return Err(ApiError::Aborted("the move does not exist".into()));
         }
         self.change(|placement| {
@@ -332,7 +332,7 @@ impl SimulatedCluster {
         let map = self.map.lock().clone();
         let model = self.model.lock();
         for partition in &mut *self.partitions.lock() {
-            let area = map.collections[0].owned_keys(partition.id);
+            let area = map.collections.first().unwrap().owned_keys(partition.id);
             let expected = model.keys().filter(|key| area.contains(&key.to_bytes())).count();
             assert_eq!(partition.view().live(), expected as u64, "partition {}", partition.id);
         }

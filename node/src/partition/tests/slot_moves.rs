@@ -21,7 +21,7 @@ async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_on
             let partitions = &mut cluster.partitions.lock();
             let is_settled =
                 partitions.iter_mut().all(|partition| partition.published_state().moves().is_settled());
-            if is_settled && map.collections[0].slot_move.is_none() {
+            if is_settled && map.collections.first().unwrap().slot_move.is_none() {
                 break;
             }
             partitions[index].published_state().moves()
@@ -31,7 +31,7 @@ async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_on
         }
         if abort_one_in > 0
             && cluster.random_below(abort_one_in) == 0
-            && cluster.map.lock().collections[0].slot_move.is_some()
+            && cluster.map.lock().collections.first().unwrap().slot_move.is_some()
         {
             cluster.abort();
         }
@@ -93,11 +93,11 @@ fn slot_move_begins_after_open_replacements() {
     let cluster = SimulatedCluster::new(1, false);
     cluster.start_move(1);
     let mut map = cluster.map.lock().clone();
-    let source = map.collections[0].slot_move.as_ref().unwrap().from;
+    let source = map.collections.first().unwrap().slot_move.as_ref().unwrap().from;
     let moves = SlotMoves::default();
     assert_eq!(next_task(&map, source, &moves), Some(MoveTask::Run));
     let open = OpenReplacement { id: (1, 1), request: (1, 1), opened_ms: 0 };
-    map.collections[0].replacements.open.push(open);
+    map.collections.first_mut().unwrap().replacements.open.push(open);
     assert_eq!(next_task(&map, source, &moves), None);
 }
 

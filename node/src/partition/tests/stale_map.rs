@@ -38,7 +38,7 @@ async fn tenant_determines_the_folder_after_an_interrupted_removal() {
     let isolation = Isolation::Storage;
     let tenancy = Tenancy { tenant: "acme".into(), class, isolation, limits: class.limits(), is_full: false };
     let mut map = placement(1);
-    map.collections[0].tenancy = Some(tenancy);
+    map.collections.first_mut().unwrap().tenancy = Some(tenancy);
     node.registry.reconcile(&map, true).await;
     assert_eq!(node.registry.folder_of(PartitionId(1)), dir.path().join("tenants/acme/1"));
     assert!(dir.path().join("tenants/acme/1").exists() && !dir.path().join("partitions/1.dropped").exists());

@@ -150,12 +150,12 @@ impl MetaGroupModel {
             spec: CollectionSpec::default(),
             epoch: Epoch(1),
             partitions: vec![Partition::new(PartitionId(1), with_replicas.iter().copied().collect())],
-            slots: Vec::new(),
+            slots: Vec::new().into(),
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
         };
-        catalogue.map.collections.push(placement.into());
+        catalogue.map.collections.insert(placement);
         let stopped = BTreeSet::new();
         MetaGroupModel { catalogue, members: members(&[1, 2, 3], &[4]), leader: NodeId(1), stopped }
     }

@@ -14,6 +14,8 @@ use super::{LeaderState, MetaController};
 
 /// Time constant of the smoothed request rates. A short burst does not move replicas.
 const RATE_SMOOTHING: Duration = Duration::from_secs(120);
+/// Minimum pause between two plans for each partition, so that their CPU share does not grow with the map.
+const BALANCE_PAUSE_PER_PARTITION: Duration = Duration::from_millis(2);
 
 /// The smoothed number of requests per second of each partition.
 #[derive(Debug, Default)]
@@ -82,9 +84,10 @@ impl MetaController {
             state.available = nodes;
             state.available_since = clock::now();
         }
+        let pause = BALANCE_PAUSE_PER_PARTITION * map.collections.partition_count() as u32;
         let mut others = map.nodes.iter().filter(|node| !state.available.contains(&node.id));
         if state.available.len() < 2
-            || state.available_since.elapsed() < balance_after
+            || state.available_since.elapsed() < balance_after.max(pause)
             || self
                 .node
                 .meta

@@ -15,6 +15,8 @@ use super::MovePlanner;
 
 /// Maximum number of moves that balancing queues at once. The next plan uses newer sizes and loads.
 const BALANCING_MOVES_MAX: usize = 64;
+/// An evacuation queues further moves only while fewer than this number are open.
+const EVACUATION_MOVES_MAX: usize = 1_000;
 
 impl MovePlanner {
     /// Queues the remaining moves away from the nodes in `failed`, and from those that a scale-in request
@@ -27,14 +29,22 @@ impl MovePlanner {
         let leaving = self.node.meta.read_catalogue(|catalogue| catalogue.scaling.leaving.clone());
         let mut obstacle = String::new();
         for node in failed.union(&leaving) {
+            let moving = self.partitions_with_open_moves();
+            let has_backlog = self.node.meta.read_catalogue(|catalogue| {
+                let relocations = catalogue.moves.open().filter_map(|m| m.planned.kind.relocation());
+                relocations.filter(|(_, from, _)| from == node).count() >= EVACUATION_MOVES_MAX
+            });
+            if has_backlog {
+                continue;
+            }
             let (epoch, mut planned) = self.plan_replicas(&Goal::Drain(*node), input)?;
             if let Some(warning) = planned.warnings.pop().filter(|_| failed.contains(node)) {
                 obstacle = warning;
             }
-            let moving = self.partitions_with_open_moves();
             planned
                 .moves
                 .retain(|m| m.kind.relocation().is_some_and(|(partition, ..)| !moving.contains(&partition)));
+            planned.moves.truncate(EVACUATION_MOVES_MAX);
             let reason = if leaving.contains(node) { SCALE_REASON } else { HEAL_REASON };
             self.queue_as(reason, epoch, planned.moves).await?;
         }

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::v1::{ReplicaDetail, ReplicaRole, ReplicaState};
 use flotilla_proto::{shard, v1};
 use flotilla_storage::store::SegmentSummary;
 
 use crate::partition::Replica;
-use crate::partition::registry::Registry;
+use crate::partition::registry::{ClosedContent, Registry};
 
 const SEGMENTS_MAX: usize = 1_000;
 
@@ -18,15 +19,8 @@ pub(super) fn describe(registry: &Registry, request: &shard::ReportRequest) -> B
         return details;
     }
     let requested: BTreeSet<u64> = request.partitions.iter().copied().collect();
-    for partition in registry.unused().into_iter().filter(|partition| requested.contains(&partition.0)) {
-        let empty = ReplicaDetail {
-            role: ReplicaRole::Leader.into(),
-            state: ReplicaState::Idle.into(),
-            index_progress: 1.0,
-            ..Default::default()
-        };
-        details.insert(partition.0, empty);
-    }
+    details
+        .extend(requested.iter().filter_map(|id| Some((*id, describe_closed(registry, PartitionId(*id))?))));
     for replica in registry.serving().iter().filter(|replica| requested.contains(&replica.id().0)) {
         let mut detail = describe_replica(replica);
         if request.with_segments {
@@ -42,6 +36,29 @@ pub(super) fn describe(registry: &Registry, request: &shard::ReportRequest) -> B
         }
     }
     details
+}
+
+fn describe_closed(registry: &Registry, id: PartitionId) -> Option<ReplicaDetail> {
+    let closed = registry.closed(id)?;
+    let mut detail =
+        ReplicaDetail { state: ReplicaState::Idle.into(), index_progress: 1.0, ..Default::default() };
+    let leader = match &closed.content {
+        ClosedContent::Unknown => return None,
+        ClosedContent::Blank => closed.preferred_leader(id)?,
+        ClosedContent::Noted(note) => {
+            detail.term = note.position.term;
+            detail.log_index = note.position.log_index;
+            detail.applied_index = note.position.log_index;
+            detail.records = note.records;
+            detail.disk_bytes = note.disk_bytes;
+            detail.stored_bytes = note.stored_bytes;
+            note.position.leader
+        }
+    };
+    if leader == registry.node() {
+        detail.set_role(ReplicaRole::Leader);
+    }
+    Some(detail)
 }
 
 fn describe_replica(replica: &Replica) -> ReplicaDetail {

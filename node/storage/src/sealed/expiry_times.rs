@@ -25,9 +25,9 @@ impl ExpiryTimes {
         ExpiryTimes { times, earliest: AtomicU64::new(earliest) }
     }
 
-    /// Whether a live row may have an expiry time.
-    pub fn has_expiring_rows(&self) -> bool {
-        self.earliest.load(Ordering::Relaxed) != u64::MAX
+    /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.
+    pub fn next_expiry(&self) -> Option<u64> {
+        Some(self.earliest.load(Ordering::Relaxed)).filter(|time| *time != u64::MAX)
     }
 
     /// Returns the live rows that expire at or before `until`.

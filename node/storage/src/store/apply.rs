@@ -158,11 +158,11 @@ impl Store {
         Ok(state.find(key)?.and_then(|live| state.expires_at_ms(&live.location)))
     }
 
-    /// Whether a record may have an expiry time.
-    pub fn has_expiring_records(&self) -> bool {
+    /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.
+    pub fn next_expiry(&self) -> Option<u64> {
         let state = self.state.lock();
-        state.in_memory().any(|rows| rows.has_expiring_rows())
-            || state.sealed.iter().any(|sealed| sealed.has_expiring_rows())
+        let sealed = state.sealed.iter().filter_map(|sealed| sealed.next_expiry());
+        state.in_memory().filter_map(|rows| rows.next_expiry()).chain(sealed).min()
     }
 
     /// Returns the sorted keys of records that expire at or before `until` and are writable here: at most

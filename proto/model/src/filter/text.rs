@@ -86,17 +86,26 @@ pub use printer::{print, print_start};
 
 use super::Filter;
 use crate::limits::FILTER_TEXT_BYTES_MAX;
+use crate::record::Value;
 use crate::schema::check_max;
 
 /// Number of characters that [`SyntaxError::snippet`] shows on each side of the error.
 const SNIPPET_CHARS: usize = 48;
 
+/// Returns the value of `$token.name`, given the name.
+pub type ClaimLookup<'a> = dyn Fn(&str) -> Option<Value> + 'a;
+
 /// Parses a filter. Errors contain the line and column.
 pub fn parse(text: &str) -> Result<Filter, SyntaxError> {
+    parse_with_claims(text, None)
+}
+
+/// With `claims`, `$token.name` can replace a value or a list of values.
+pub(crate) fn parse_with_claims(text: &str, claims: Option<&ClaimLookup<'_>>) -> Result<Filter, SyntaxError> {
     let checked = check_max("the text", "bytes", FILTER_TEXT_BYTES_MAX, text.len());
     let parsed = checked
         .map_err(|violation| ParseError::at(0, format!("the text has {}", violation.description)))
-        .and_then(|()| parser::filter(text));
+        .and_then(|()| parser::filter(text, claims));
     parsed.map_err(|error| SyntaxError::new(text, error))
 }
 

@@ -38,6 +38,8 @@ struct AuditLine<'a> {
     method: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     collection: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     outcome: String,
 }
 
@@ -172,12 +174,15 @@ impl AuditRecorder {
             _ => {}
         }
         let Some(audit) = &self.audit else { return };
+        let is_key =
+            matches!(record.method, "flotilla.v1.Cluster/CreateKey" | "flotilla.v1.Cluster/RevokeKey");
         let line = AuditLine {
             time: OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default(),
             caller: record.caller.map(|caller| caller.name.as_str()),
             tenant: record.caller.and_then(|caller| caller.tenant.as_deref()),
             method: truncate(record.method),
-            collection: record.collection.map(truncate),
+            collection: record.collection.filter(|_| !is_key).map(truncate),
+            key: record.collection.filter(|_| is_key).map(truncate),
             outcome: format!("{:?}", record.outcome),
         };
         match serde_json::to_string(&line) {

@@ -13,7 +13,9 @@ use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{Extensions, HeaderMap};
 
 use crate::audit::AuditRecorder;
-use crate::credentials::Keys;
+use crate::cluster_keys::ClusterKeys;
+use crate::credentials::{Keys, split_key};
+use crate::derived_token;
 use crate::jwt::TokenValidator;
 use crate::reload::Reloaded;
 use crate::tls::Connection;
@@ -24,8 +26,10 @@ pub const API_KEY: &str = "api-key";
 /// Checks the API key, token or certificate of each call from a client.
 #[derive(Debug)]
 pub struct ClientAuthenticator {
-    /// The API keys.
+    /// The API keys of the file.
     pub keys: Option<Arc<Reloaded<Keys>>>,
+    /// The API keys of the cluster. They apply only if the file or tokens are configured.
+    pub cluster_keys: ClusterKeys,
     /// The token validation.
     pub tokens: Option<TokenValidator>,
     /// Whether every connection needs a client certificate.
@@ -48,18 +52,28 @@ fn unauthenticated(reason: impl std::fmt::Display) -> ApiError {
 }
 
 impl ClientAuthenticator {
+    fn file_keys(&self) -> Arc<Keys> {
+        self.keys.as_ref().map(|keys| keys.get()).unwrap_or_default()
+    }
+
     fn find_caller(&self, credential: &str) -> Result<Arc<Caller>, ApiError> {
-        let no_keys = Keys::default();
-        let loaded_keys = self.keys.as_ref().map(|keys| keys.get());
-        let keys = loaded_keys.as_deref().unwrap_or(&no_keys);
+        let mut keys = self.file_keys();
+        let now = crate::unix_seconds();
+        if let Some(id) = derived_token::key_id(credential) {
+            let keys = self.cluster_keys.select(&id, keys)?;
+            return derived_token::validate(credential, &id, &keys, now).map_err(unauthenticated);
+        }
         if credential.contains('.') {
             let tokens = self
                 .tokens
                 .as_ref()
                 .ok_or_else(|| unauthenticated("tokens are not enabled on this server: send an API key"))?;
-            return tokens.validate(credential, keys).map_err(unauthenticated);
+            return tokens.validate(credential, &keys).map_err(unauthenticated);
         }
-        keys.find(credential, crate::unix_seconds()).map_err(unauthenticated)
+        if let Some((id, _)) = split_key(credential) {
+            keys = self.cluster_keys.select(id, keys)?;
+        }
+        keys.find(credential, now).map_err(unauthenticated)
     }
 }
 
@@ -82,6 +96,18 @@ impl Authenticator for ClientAuthenticator {
             ))),
             (_, None) => Ok(Arc::new(Caller::with_all_collections(Caller::ANONYMOUS, Rights::DATA))),
         }
+    }
+
+    fn check_still_valid(&self, caller: &Caller) -> Result<(), ApiError> {
+        let Some(id) = caller.key_id() else { return Ok(()) };
+        let now = crate::unix_seconds();
+        let keys = self.cluster_keys.select(id, self.file_keys())?;
+        let entry = keys.entry(id).ok_or_else(|| unauthenticated("the API key is revoked"))?;
+        entry.caller_at(now).map_err(unauthenticated)?;
+        if caller.expires.is_some_and(|expires| expires <= now) {
+            return Err(unauthenticated("the token has expired"));
+        }
+        Ok(())
     }
 
     fn record(&self, record: &AuditRecord<'_>) {

@@ -7,18 +7,21 @@
 //!
 //! `flotilla keys` writes the file ([`KeyFile`]). Servers read it ([`Keys`]) and reload it when it changes.
 
+mod wire;
+
 use std::collections::{HashMap, HashSet};
 use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use flotilla_model::restriction::RestrictionRule;
 use flotilla_model::tenant::{TenantClass, check_collection, check_tenant};
 use flotilla_proto::access::{Caller, Collections, Grant, Role};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
-use crate::reload::read_bounded;
+use crate::reload::{FILE_BYTES_MAX, read_bounded};
 use crate::secret::hex;
 use crate::{FileError, Secret};
 
@@ -32,7 +35,7 @@ pub const REVOKED_TOKENS_MAX: usize = 100_000;
 pub const GRANTS_MAX: usize = 64;
 /// Maximum size of a name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
-const PREFIX: &str = "fl_";
+pub(crate) const PREFIX: &str = "fl_";
 const ID_BYTES: usize = 8;
 const SECRET_BYTES: usize = 32;
 
@@ -59,6 +62,13 @@ pub struct KeyRow {
     pub name: String,
     /// SHA-256 of the secret part, in hexadecimal.
     sha256: String,
+    /// Verifies [derived tokens](crate::derived_token); in hexadecimal. Only keys of a cluster have one, so
+    /// that older servers can still read the files that `flotilla keys` writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) public_key: Option<String>,
+    /// The caller that has created a key of a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) creator: Option<String>,
     /// Roles, each with the collections that it covers.
     pub grants: Vec<GrantRow>,
     /// The tenant of the owner.
@@ -67,6 +77,12 @@ pub struct KeyRow {
     /// The class of the tenant; absent: `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
+    /// The condition for the records that the key may use. Its claims are `name` and `tenant`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_filter: Option<String>,
+    /// Dotted paths of the fields that the key may neither read nor write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden_fields: Vec<String>,
     /// Creation time, in seconds since 1970.
     pub created: u64,
     /// Expiry time, in seconds since 1970; absent: never.
@@ -88,8 +104,38 @@ pub struct NewKey {
     pub tenant: Option<String>,
     /// The class of the tenant; `None`: `default`.
     pub class: Option<String>,
+    /// See [`KeyRow::row_filter`].
+    pub row_filter: Option<String>,
+    /// See [`KeyRow::hidden_fields`].
+    pub hidden_fields: Vec<String>,
     /// Expiry time, in seconds since 1970; `None`: never.
     pub expires: Option<u64>,
+}
+
+impl NewKey {
+    /// Checks the properties, and returns the entry and the whole key.
+    pub(crate) fn generate(self) -> Result<(KeyRow, Secret), String> {
+        let NewKey { name, grants, tenant, class, row_filter, hidden_fields, expires } = self;
+        let id = Secret::random(ID_BYTES)?.expose().to_owned();
+        let secret = Secret::random(SECRET_BYTES)?;
+        let row = KeyRow {
+            sha256: hex(&sha256(secret.expose())),
+            public_key: None,
+            creator: None,
+            id: id.clone(),
+            name,
+            grants,
+            tenant,
+            class,
+            row_filter,
+            hidden_fields,
+            created: crate::unix_seconds(),
+            expires,
+            revoked: false,
+        };
+        row.to_entry()?;
+        Ok((row, Secret::new(format!("{PREFIX}{id}_{}", secret.expose()))))
+    }
 }
 
 /// A grant in the file.
@@ -154,7 +200,7 @@ fn check_pattern(pattern: &str) -> Result<(), String> {
     check_collection("collections", &shortest_match).map_err(|error| error.to_string())
 }
 
-fn check_text(field: &str, name: &str) -> Result<(), String> {
+pub(crate) fn check_text(field: &str, name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(format!(
             "{field}: must be 1 to {NAME_BYTES_MAX} printable bytes, got {} bytes",
@@ -216,6 +262,11 @@ impl KeyFile {
     /// Writing fails.
     pub fn save(&self, path: &Path) -> Result<(), FileError> {
         let text = serde_json::to_string_pretty(self).map_err(|error| FileError::new(path, error))?;
+        if text.len() as u64 >= FILE_BYTES_MAX {
+            let reason =
+                format!("would have {} bytes, but servers read at most {FILE_BYTES_MAX}", text.len() + 1);
+            return Err(FileError::new(path, reason));
+        }
         let mode = std::fs::metadata(path).map_or(0o600, |old| old.permissions().mode() & 0o777);
         replace_file(path, &text, mode).map_err(|error| FileError::new(path, error))
     }
@@ -225,24 +276,10 @@ impl KeyFile {
     /// # Errors
     /// The properties are invalid, or there are too many keys.
     pub fn create(&mut self, key: NewKey) -> Result<Secret, String> {
-        let NewKey { name, grants, tenant, class, expires } = key;
         check_count("keys", self.keys.len() + 1, KEYS_MAX)?;
-        let id = Secret::random(ID_BYTES)?.expose().to_owned();
-        let secret = Secret::random(SECRET_BYTES)?;
-        let row = KeyRow {
-            sha256: hex(&sha256(secret.expose())),
-            id: id.clone(),
-            name,
-            grants,
-            tenant,
-            class,
-            created: crate::unix_seconds(),
-            expires,
-            revoked: false,
-        };
-        row.to_entry()?;
+        let (row, secret) = key.generate()?;
         self.keys.push(row);
-        Ok(Secret::new(format!("{PREFIX}{id}_{}", secret.expose())))
+        Ok(secret)
     }
 
     /// Adds the keys of `other` that this file lacks, and returns their number. Existing keys keep their
@@ -294,22 +331,39 @@ impl KeyRow {
         let class = tenant_class(self.tenant.as_deref(), self.class.as_deref())?;
         check_count("grants", self.grants.len(), GRANTS_MAX)?;
         let grants = self.grants.iter().map(GrantRow::grant).collect::<Result<_, _>>()?;
-        let hash = parse_sha256(&self.sha256).ok_or("sha256: must be 64 hexadecimal digits")?;
+        let hash = parse_hex(&self.sha256).ok_or("sha256: must be 64 hexadecimal digits")?;
+        let rule = RestrictionRule {
+            row_filter: self.row_filter.clone(),
+            hidden_fields: self.hidden_fields.clone(),
+        };
+        let claims =
+            [("name".into(), self.name.clone().into()), ("tenant".into(), self.tenant.clone().into())];
+        let restriction = crate::restriction::narrow(&rule, None, &serde_json::Map::from_iter(claims))?;
         let name = format!("key {} ({})", self.id, self.name);
-        let caller =
-            Arc::new(Caller { name, tenant: self.tenant.clone(), class, grants, expires: self.expires });
-        Ok(KeyEntry { hash, caller, is_revoked: self.revoked })
+        let caller = Arc::new(Caller {
+            name,
+            tenant: self.tenant.clone(),
+            class,
+            grants,
+            expires: self.expires,
+            restriction,
+        });
+        let public_key = self
+            .public_key
+            .as_deref()
+            .map(|text| parse_hex(text).ok_or("public_key: must be 64 hexadecimal digits"));
+        Ok(KeyEntry { hash, public_key: public_key.transpose()?, caller, is_revoked: self.revoked })
     }
 }
 
-fn sha256(text: &str) -> [u8; 32] {
+pub(crate) fn sha256(text: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
     let mut hash = [0; 32];
     hash.copy_from_slice(digest.as_ref());
     hash
 }
 
-fn parse_sha256(text: &str) -> Option<[u8; 32]> {
+fn parse_hex(text: &str) -> Option<[u8; 32]> {
     let mut hash = [0; 32];
     if text.len() != 64 || !text.is_ascii() {
         return None;
@@ -328,10 +382,29 @@ pub struct Keys {
 }
 
 #[derive(Debug)]
-struct KeyEntry {
+pub(crate) struct KeyEntry {
     hash: [u8; 32],
+    pub(crate) public_key: Option<[u8; 32]>,
     caller: Arc<Caller>,
     is_revoked: bool,
+}
+
+impl KeyEntry {
+    /// Returns the caller if the key is valid at `now`, in seconds since 1970.
+    pub(crate) fn caller_at(&self, now: u64) -> Result<Arc<Caller>, &'static str> {
+        if self.is_revoked {
+            return Err("the API key is revoked");
+        }
+        if self.caller.expires.is_some_and(|expires| expires <= now) {
+            return Err("the API key has expired");
+        }
+        Ok(self.caller.clone())
+    }
+}
+
+/// Returns the id and the secret part of a key.
+pub(crate) fn split_key(key: &str) -> Option<(&str, &str)> {
+    key.strip_prefix(PREFIX)?.split_once('_')
 }
 
 impl Keys {
@@ -343,7 +416,7 @@ impl Keys {
         Keys::new(&KeyFile::parse(bytes)?)
     }
 
-    fn new(file: &KeyFile) -> Result<Keys, String> {
+    pub(crate) fn new(file: &KeyFile) -> Result<Keys, String> {
         if file.keys.len() > KEYS_MAX || file.revoked_tokens.len() > REVOKED_TOKENS_MAX {
             return Err(format!(
                 "may contain at most {KEYS_MAX} keys and {REVOKED_TOKENS_MAX} revoked tokens, got {} and {}",
@@ -367,20 +440,17 @@ impl Keys {
     /// The key is invalid. Only callers with the right secret get a more specific reason than "unknown".
     pub fn find(&self, key: &str, now: u64) -> Result<Arc<Caller>, &'static str> {
         const UNKNOWN: &str = "the API key is unknown";
-        let (id, secret) = key.strip_prefix(PREFIX).and_then(|rest| rest.split_once('_')).ok_or(UNKNOWN)?;
+        let (id, secret) = split_key(key).ok_or(UNKNOWN)?;
         let hash = sha256(secret);
         let entry = self.entries.get(id);
         // Compare also for an unknown id, so that the response time does not reveal it.
         let expected = entry.map_or([0; 32], |entry| entry.hash);
         let is_match: bool = expected.ct_eq(&hash).into();
-        match entry.filter(|_| is_match) {
-            None => Err(UNKNOWN),
-            Some(entry) if entry.is_revoked => Err("the API key is revoked"),
-            Some(entry) if entry.caller.expires.is_some_and(|expires| expires <= now) => {
-                Err("the API key has expired")
-            }
-            Some(entry) => Ok(entry.caller.clone()),
-        }
+        entry.filter(|_| is_match).ok_or(UNKNOWN)?.caller_at(now)
+    }
+
+    pub(crate) fn entry(&self, id: &str) -> Option<&KeyEntry> {
+        self.entries.get(id)
     }
 
     /// Returns whether the token with this id is revoked.

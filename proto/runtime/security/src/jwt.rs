@@ -1,29 +1,32 @@
 //! Validates signed tokens (JWT) and returns their caller.
 //!
-//! Supports HS256, RS256 and ES256, each with its own configured key. The algorithm in the token selects the
-//! key, so an attacker cannot use a public key as a shared secret. Other algorithms, `none` and keys within
-//! the token are rejected. The claims `exp` and `aud` are required. `nbf` is checked if present, and `iss` if
-//! an issuer is configured. Further claims: `sub`, `role`, `collections` (all if absent), `tenant`, `class`,
-//! `jti`.
+//! The keys are in files (HS256, RS256, ES256), or an [issuer](crate::oidc) publishes them. Each key has one
+//! algorithm, so an attacker cannot use a public key as a shared secret. Other algorithms, `none` and keys
+//! within the token are rejected. The claims `exp` and `aud` are required. `nbf` is checked if present, and
+//! `iss` if an issuer is configured.
+//!
+//! A token for a key in a file states its own rights. The rules of an issuer determine those of its tokens.
 //!
 //! The library parses and validates the tokens. *ring* verifies the signatures, as for TLS.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use flotilla_model::restriction::RestrictionRule;
 use flotilla_proto::access::Caller;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::{Algorithm, DecodingKey, Validation, signature};
+use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, signature};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde::Deserialize;
 
-use crate::credentials::{GrantRow, Keys, NAME_BYTES_MAX, tenant_class};
+use crate::claims::{TokenClaims, missing_claim};
+use crate::credentials::{GrantRow, Keys, tenant_class};
+use crate::oidc::{TokenIssuer, find_issuer};
+pub use crate::verification_key::TOKEN_BYTES_MAX;
+use crate::verification_key::{VERIFICATION_KEYS_MAX, VerificationKey, read_header};
 use crate::{FileError, Reloaded, Secret, der};
 
-/// Maximum size of a token, in bytes.
-pub const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// Minimum size of the secret for HS256, in bytes: the size of the hash.
 const SECRET_BYTES_MIN: usize = 32;
 /// Tolerated clock difference, in seconds.
@@ -38,9 +41,9 @@ const ELLIPTIC_CURVE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
 pub struct JwtOptions {
     /// File with the shared secret for HS256.
     pub hs_secret_file: Option<PathBuf>,
-    /// PEM file with the public key for RS256.
+    /// PEM file with the public keys for RS256.
     pub rs_public_key_file: Option<PathBuf>,
-    /// PEM file with the public key for ES256.
+    /// PEM file with the public keys for ES256.
     pub es_public_key_file: Option<PathBuf>,
     /// Required audience (`aud`).
     pub audience: String,
@@ -69,25 +72,13 @@ impl JwtOptions {
     }
 }
 
-#[derive(Deserialize)]
-struct Claims {
-    sub: String,
-    role: String,
-    collections: Option<Vec<String>>,
-    tenant: Option<String>,
-    class: Option<String>,
-    jti: Option<String>,
-    /// Only for display. The library validates it, and accepts fractions.
-    #[serde(default)]
-    exp: serde_json::Value,
-}
-
 /// Validates tokens.
 #[derive(Debug)]
 pub struct TokenValidator {
-    keys: Arc<Reloaded<Vec<(Algorithm, DecodingKey)>>>,
+    keys: Arc<Reloaded<Vec<VerificationKey>>>,
     audience: String,
     issuer: String,
+    oidc_issuers: Vec<Arc<TokenIssuer>>,
 }
 
 impl TokenValidator {
@@ -107,13 +98,24 @@ impl TokenValidator {
         let (algorithms, files): (Vec<Algorithm>, Vec<PathBuf>) =
             configured.into_iter().filter_map(|(algorithm, file)| Some((algorithm, file.clone()?))).unzip();
         let keys = Reloaded::open("tokens", files, move |bytes| {
-            algorithms
-                .iter()
-                .zip(bytes)
-                .map(|(algorithm, bytes)| Ok((*algorithm, parse_key(*algorithm, bytes)?)))
-                .collect()
+            let mut keys = Vec::new();
+            for (&algorithm, bytes) in algorithms.iter().zip(bytes) {
+                let parsed = parse_keys(algorithm, bytes)?;
+                keys.extend(parsed.into_iter().map(|key| VerificationKey { id: None, algorithm, key }));
+            }
+            Ok(keys)
         })?;
-        Ok(TokenValidator { keys, audience: options.audience.clone(), issuer: options.issuer.clone() })
+        Ok(TokenValidator {
+            keys,
+            audience: options.audience.clone(),
+            issuer: options.issuer.clone(),
+            oidc_issuers: Vec::new(),
+        })
+    }
+
+    /// Also accepts the tokens of these issuers.
+    pub fn with_issuers(self, oidc_issuers: Vec<Arc<TokenIssuer>>) -> TokenValidator {
+        TokenValidator { oidc_issuers, ..self }
     }
 
     /// Returns the keys, for reloading them when their files change.
@@ -126,52 +128,73 @@ impl TokenValidator {
     /// # Errors
     /// Why the token is invalid. Never contains content of the token.
     pub fn validate(&self, token: &str, revoked: &Keys) -> Result<Arc<Caller>, String> {
-        if token.len() > TOKEN_BYTES_MAX {
-            return Err(format!("the token is longer than {TOKEN_BYTES_MAX} bytes: {}", token.len()));
-        }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| "the token is malformed".to_owned())?;
-        if header.crit.is_some() {
-            return Err("the token has critical headers that are not supported".to_owned());
-        }
-        let keys = self.keys.get();
-        let key = keys.iter().find(|(algorithm, _)| *algorithm == header.alg);
-        let (algorithm, key) =
-            key.ok_or_else(|| "no key is set for the algorithm of the token".to_owned())?;
-        let claims = jsonwebtoken::decode::<Claims>(token, key, &self.validation(*algorithm));
-        let claims = claims.map_err(|error| error_text(error.kind()).to_owned())?.claims;
-        if claims.jti.as_ref().is_some_and(|id| revoked.is_revoked(id)) {
+        let header = read_header(token)?;
+        let issuer = find_issuer(&self.oidc_issuers, token);
+        let claims = match issuer {
+            Some(issuer) => {
+                let validation = validation(header.alg, &issuer.config.audiences, &issuer.config.issuer);
+                verify(token, &header, &issuer.keys_for(&header)?, &validation)?
+            }
+            None => {
+                let validation = validation(header.alg, std::slice::from_ref(&self.audience), &self.issuer);
+                verify(token, &header, &self.keys.get(), &validation)?
+            }
+        };
+        if claims.text("jti")?.is_some_and(|id| revoked.is_revoked(&id)) {
             return Err("the token is revoked".to_owned());
         }
-        let grant = GrantRow { role: claims.role, collections: claims.collections }.grant();
-        let grant = grant.map_err(|error| format!("invalid token: {error}"))?;
-        if claims.sub.is_empty() || claims.sub.len() > NAME_BYTES_MAX {
-            return Err(format!(
-                "invalid token: sub must be 1 to {NAME_BYTES_MAX} bytes, got {}",
-                claims.sub.len()
-            ));
-        }
-        let name = format!("token of {}", claims.sub);
-        let class = tenant_class(claims.tenant.as_deref(), claims.class.as_deref());
-        let class = class.map_err(|error| format!("invalid token: {error}"))?;
-        let expires = claims.exp.as_f64().map(|seconds| seconds as u64);
-        Ok(Arc::new(Caller { name, tenant: claims.tenant, class, grants: vec![grant], expires }))
+        let caller = issuer.map_or_else(|| stated_caller(&claims), |issuer| issuer.caller(&claims));
+        caller.map(Arc::new).map_err(|error| format!("invalid token: {error}"))
     }
+}
 
-    fn validation(&self, algorithm: Algorithm) -> Validation {
-        let mut validation = Validation::new(algorithm);
-        validation.leeway = LEEWAY;
-        validation.validate_exp = true;
-        validation.validate_nbf = true;
-        validation.validate_aud = true;
-        validation.set_audience(&[&self.audience]);
-        let mut required = vec!["exp", "aud"];
-        if !self.issuer.is_empty() {
-            validation.set_issuer(&[&self.issuer]);
-            required.push("iss");
+fn verify(
+    token: &str,
+    header: &Header,
+    keys: &[VerificationKey],
+    validation: &Validation,
+) -> Result<TokenClaims, String> {
+    let mut reason = "no key is set for the issuer (iss) and the algorithm of the token";
+    for key in keys.iter().filter(|key| key.fits(header)) {
+        match jsonwebtoken::decode(token, &key.key, validation).map_err(Error::into_kind) {
+            Ok(decoded) => return Ok(decoded.claims),
+            Err(ErrorKind::InvalidSignature) => reason = "the signature of the token is invalid",
+            Err(ErrorKind::MissingRequiredClaim(name)) => return Err(missing_claim(&name)),
+            Err(kind) => return Err(error_text(&kind).to_owned()),
         }
-        validation.set_required_spec_claims(&required);
-        validation
     }
+    Err(reason.to_owned())
+}
+
+/// Returns the caller of a token that states its own rights.
+fn stated_caller(claims: &TokenClaims) -> Result<Caller, String> {
+    let grant = GrantRow { role: claims.required_text("role")?, collections: claims.texts("collections")? };
+    let tenant = claims.text("tenant")?;
+    Ok(Caller {
+        name: format!("token of {}", claims.required_text("sub")?),
+        class: tenant_class(tenant.as_deref(), claims.text("class")?.as_deref())?,
+        tenant,
+        grants: vec![grant.grant()?],
+        expires: claims.expires(),
+        restriction: claims.restriction(&RestrictionRule::default())?,
+    })
+}
+
+/// An empty `issuer` accepts any.
+fn validation(algorithm: Algorithm, audiences: &[String], issuer: &str) -> Validation {
+    let mut validation = Validation::new(algorithm);
+    validation.leeway = LEEWAY;
+    validation.validate_exp = true;
+    validation.validate_nbf = true;
+    validation.validate_aud = true;
+    validation.set_audience(audiences);
+    let mut required = vec!["exp", "aud"];
+    if !issuer.is_empty() {
+        validation.set_issuer(&[issuer]);
+        required.push("iss");
+    }
+    validation.set_required_spec_claims(&required);
+    validation
 }
 
 fn error_text(kind: &ErrorKind) -> &'static str {
@@ -180,13 +203,11 @@ fn error_text(kind: &ErrorKind) -> &'static str {
         ErrorKind::ImmatureSignature => "the token is not valid yet (nbf is in the future)",
         ErrorKind::InvalidAudience => "the token has a different audience (aud)",
         ErrorKind::InvalidIssuer => "the token has a different issuer (iss)",
-        ErrorKind::MissingRequiredClaim(_) => "the token lacks exp, aud or iss",
-        ErrorKind::InvalidSignature => "the signature of the token is invalid",
         _ => "the token is malformed",
     }
 }
 
-fn parse_key(algorithm: Algorithm, bytes: &[u8]) -> Result<DecodingKey, String> {
+fn parse_keys(algorithm: Algorithm, bytes: &[u8]) -> Result<Vec<DecodingKey>, String> {
     if algorithm == Algorithm::HS256 {
         let secret = Secret::lines(bytes)?.into_iter().next().ok_or("contains no secret")?;
         if secret.expose().len() < SECRET_BYTES_MIN {
@@ -195,10 +216,24 @@ fn parse_key(algorithm: Algorithm, bytes: &[u8]) -> Result<DecodingKey, String> 
                 secret.expose().len()
             ));
         }
-        return Ok(DecodingKey::from_secret(secret.expose().as_bytes()));
+        return Ok(vec![DecodingKey::from_secret(secret.expose().as_bytes())]);
     }
-    let file = SubjectPublicKeyInfoDer::from_pem_slice(bytes).map_err(|_| "has no PEM block PUBLIC KEY")?;
-    let (kind, raw) = der::public_key(&file).ok_or("its PUBLIC KEY is damaged")?;
+    let blocks = SubjectPublicKeyInfoDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
+    let blocks = blocks.map_err(|_| "has a damaged PEM block")?;
+    if blocks.is_empty() {
+        return Err("has no PEM block PUBLIC KEY".to_owned());
+    }
+    if blocks.len() > VERIFICATION_KEYS_MAX {
+        return Err(format!("must contain at most {VERIFICATION_KEYS_MAX} keys, got {}", blocks.len()));
+    }
+    if String::from_utf8_lossy(bytes).matches("-----BEGIN ").count() > blocks.len() {
+        tracing::warn!(?algorithm, "security.jwt: the server ignores PEM blocks other than PUBLIC KEY");
+    }
+    blocks.iter().map(|block| parse_public_key(algorithm, block)).collect()
+}
+
+fn parse_public_key(algorithm: Algorithm, block: &[u8]) -> Result<DecodingKey, String> {
+    let (kind, raw) = der::public_key(block).ok_or("its PUBLIC KEY is damaged")?;
     match algorithm {
         Algorithm::RS256 if kind == RSA => Ok(DecodingKey::from_rsa_der(raw)),
         // The key is an uncompressed point of the curve P-256.
@@ -210,31 +245,35 @@ fn parse_key(algorithm: Algorithm, bytes: &[u8]) -> Result<DecodingKey, String> 
 /// Signature verification with *ring*. Signing and keys within tokens are not supported.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(Error::from(ErrorKind::InvalidAlgorithm)),
-    verifier_factory: |algorithm, key| {
-        let key = key.try_get_as_bytes()?.to_vec();
-        Ok(Box::new(RingVerifier { algorithm: *algorithm, key }))
-    },
+    verifier_factory: |algorithm, key| Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() })),
     key_utils: KeyUtils::new_unimplemented(),
 };
 
 struct RingVerifier {
     algorithm: Algorithm,
-    key: Vec<u8>,
+    key: DecodingKey,
 }
 
 impl signature::Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature_bytes: &Vec<u8>) -> Result<(), signature::Error> {
         use ring::signature::{ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
-        let result = match self.algorithm {
-            Algorithm::HS256 => ring::hmac::verify(
-                &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.key),
+        let result = match (self.algorithm, self.key.kind()) {
+            (Algorithm::HS256, DecodingKeyKind::SecretOrDer(key)) => ring::hmac::verify(
+                &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key),
                 message,
                 signature_bytes,
             ),
-            Algorithm::RS256 => UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, &self.key)
-                .verify(message, signature_bytes),
-            Algorithm::ES256 => {
-                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &self.key).verify(message, signature_bytes)
+            (Algorithm::RS256, DecodingKeyKind::SecretOrDer(key)) => {
+                UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key).verify(message, signature_bytes)
+            }
+            (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
+                // Some providers publish a leading zero (RFC 7518, 6.3.1.1).
+                let n = n.strip_prefix(&[0]).unwrap_or(n);
+                let key = ring::signature::RsaPublicKeyComponents { n, e: e.as_slice() };
+                key.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature_bytes)
+            }
+            (Algorithm::ES256, DecodingKeyKind::SecretOrDer(key)) => {
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key).verify(message, signature_bytes)
             }
             _ => Err(ring::error::Unspecified),
         };

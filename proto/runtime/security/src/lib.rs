@@ -14,16 +14,22 @@
 
 pub mod audit;
 pub mod authenticated_channel;
+mod claims;
 pub mod client_auth;
+pub mod cluster_keys;
 pub mod cluster_trust;
 pub mod connection_probe;
 pub mod credentials;
 mod der;
+pub mod derived_token;
 pub mod jwt;
 pub mod metrics;
+pub mod oidc;
 pub mod reload;
+pub mod restriction;
 pub mod secret;
 pub mod tls;
+mod verification_key;
 
 use std::path::PathBuf;
 

@@ -22,7 +22,7 @@ impl SecurityMetrics {
         let metrics = SecurityMetrics {
             reloads_failed: labelled(
                 "flotilla_security_reload_failures_total",
-                "Failed reloads of changed key or certificate files; the previous content remains in use",
+                "Failed reloads of changed key or certificate files, or of the keys of an issuer; the previous content remains in use",
                 "file",
             )?,
             rejected: labelled(
@@ -42,7 +42,7 @@ impl SecurityMetrics {
         for reason in ["unauthenticated", "denied"] {
             metrics.rejected.with_label_values(&[reason]);
         }
-        for file in ["keys", "tokens", "cluster key", "certificates"] {
+        for file in ["keys", "tokens", "oidc", "cluster key", "certificates"] {
             metrics.reloads_failed.with_label_values(&[file]);
         }
         Ok(metrics)

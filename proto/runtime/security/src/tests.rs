@@ -1,6 +1,7 @@
 //! Shared test fixtures: temporary files, and certificates of generated authorities.
 
 mod certificates;
+mod derived_tokens;
 mod files;
 mod member_certificate;
 mod tls_connections;
@@ -79,7 +80,8 @@ fn metrics() -> SecurityMetrics {
 
 fn callers() -> ClientAuthenticator {
     let recorder = AuditRecorder::new(None, metrics());
-    ClientAuthenticator { keys: None, tokens: None, needs_certificate: false, recorder }
+    let cluster_keys = crate::cluster_keys::ClusterKeys::default();
+    ClientAuthenticator { keys: None, cluster_keys, tokens: None, needs_certificate: false, recorder }
 }
 
 /// Returns the name of the caller for a call with this header, or the error.

@@ -33,6 +33,9 @@ pub struct ListCollections {
     /// Only collections with this text in their names.
     #[serde(default)]
     name_contains: String,
+    /// Only names that start with this text.
+    #[serde(default)]
+    prefix: String,
     /// `next_offset` of the previous result.
     #[serde(default)]
     offset: usize,
@@ -41,7 +44,8 @@ pub struct ListCollections {
 impl Tool for ListCollections {
     async fn run(self, api: &Api) -> Result<Output, Status> {
         let request = json!({
-            "name_contains": self.name_contains, "offset": self.offset, "limit": PAGE_COLLECTIONS, "with_sizes": true,
+            "name_contains": self.name_contains, "prefix": self.prefix, "offset": self.offset,
+            "limit": PAGE_COLLECTIONS, "with_sizes": true,
         });
         let response = api.call("collections/list", &request).await?;
         let mut output = Output::default();

@@ -52,7 +52,10 @@ pub(super) async fn read_vectors(
             .ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
         located.push((partition, key));
     }
-    let parts = shard::GetRequest { with_vectors: true, ..Default::default() };
+    let restriction = execution.views.context.options.row_restriction();
+    let row_filter = restriction.map(|restriction| restriction.compile(&placement.spec)).transpose()?;
+    let parts =
+        shard::GetRequest { with_vectors: true, with_payload: row_filter.is_some(), ..Default::default() };
     let records = read(execution, &parts, &located).await?;
     if let Some(status) = located.iter().find_map(|(partition, _)| execution.views.error_of(*partition)) {
         return Err(status.clone().into());
@@ -63,10 +66,15 @@ pub(super) async fn read_vectors(
         let vector = match example {
             Example::Vector(vector) => vector.clone(),
             Example::Key(key) => {
-                let record = records
+                let mut record = records
                     .get(key)
+                    .map(decode)
+                    .transpose()?
+                    .filter(|record| {
+                        row_filter.as_ref().is_none_or(|filter| filter.matches(key, &record.payload))
+                    })
                     .ok_or_else(|| Status::from(ApiError::NotFound("record", key.to_string())))?;
-                decode(record)?.vectors.remove(&field.name).ok_or_else(|| {
+                record.vectors.remove(&field.name).ok_or_else(|| {
                     Violation::new(name, format!("record `{key}` has no vector `{}`", field.name))
                         .with_prefix(&examples.path)
                 })?

@@ -28,6 +28,10 @@ const WORDS_WEIGHT: f32 = 1.5;
 const SCORE_RANGE_MIN: f32 = 0.01;
 const HEADING_BYTES_MAX: usize = 256;
 
+fn is_hidden(execution: &Execution<'_>, field: &str) -> bool {
+    execution.views.context.options.restriction.as_ref().is_some_and(|restriction| restriction.hides(field))
+}
+
 /// The parts of a query that rank the passages of a record.
 pub(super) struct PassageQuery<'a> {
     name: &'a str,
@@ -70,6 +74,9 @@ impl<'a> PassageQuery<'a> {
             None => (spec.default_derived_vector().ok()?, Vec::new()),
         };
         let fields = &spec.embeddings.get(name)?.fields;
+        if fields.iter().any(|field| is_hidden(execution, field)) {
+            return None;
+        }
         spec.vectors[name].form.has_passages().then_some(PassageQuery { name, fields, vector, words })
     }
 
@@ -103,7 +110,10 @@ impl<'a> PassageQuery<'a> {
         let scored = vector.clone().into_passages().into_iter();
         let scored = scored.map(|passage| (passage.bytes_in(&text), passage.values.iter().sum()));
         let scored: Vec<_> = scored.filter(|(bytes, _)| !bytes.is_empty()).collect();
-        let origin = part_delimiter(execution).and_then(|_| origin(&record.payload)).unwrap_or_default();
+        let origin = part_delimiter(execution)
+            .filter(|_| !is_hidden(execution, ORIGIN_FIELD))
+            .and_then(|_| origin(&record.payload))
+            .unwrap_or_default();
         run_repeatable(|| self.select(&text, origin, scored.clone(), limit)).await
     }
 

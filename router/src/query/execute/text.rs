@@ -11,12 +11,14 @@
 //! reports the list as cut, like any other shortened list.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::{Clause, FieldTotals, TermQuery, bm25};
 use flotilla_model::query::text::FieldCounts;
 use flotilla_model::query::{Text, VectorField};
+use flotilla_model::restriction::Restriction;
 use flotilla_proto::convert::{expansion_to_wire, filter_to_wire, word_to_wire};
 use flotilla_proto::{legacy_text, shard, v1};
 
@@ -35,8 +37,23 @@ pub(super) async fn count_words(
         ..Default::default()
     });
     let sources: Vec<_> = sources.collect();
-    let (mut counts, has_cut_list) =
+    let (mut counts, mut has_cut_list) =
         call_partitions(views, sources.clone(), text.statistics_filter.as_deref()).await?;
+    let restriction = views.context.options.row_restriction();
+    if let Some(rows) = restriction.and_then(Restriction::filter)
+        && query.has_expansions()
+        && text.statistics_filter.as_ref() != Some(rows)
+    {
+        // The statistics cover fewer records than the caller may find, and the lists lack the other words.
+        let (permitted, is_cut) = call_partitions(views, sources.clone(), Some(rows.as_ref())).await?;
+        has_cut_list |= is_cut;
+        let lists = counts.iter_mut().flat_map(|counts| &mut counts.expansions);
+        for (list, words) in lists.zip(permitted.into_iter().flat_map(|counts| counts.expansions)) {
+            for word in words.into_keys() {
+                list.entry(word).or_default();
+            }
+        }
+    }
     let (terms, is_cut) = query.with_counts(counts.clone());
     let is_cut = is_cut || has_cut_list;
     let Some(filter) = (is_cut && !views.has_older_node).then(|| query.filter_of_complete_words()).flatten()
@@ -44,7 +61,11 @@ pub(super) async fn count_words(
         return Ok((terms, is_cut));
     };
     // `lord of the r` needs only the few words with `r` in the records with `lord`, however rare they are.
-    let (selected, has_cut_list) = call_partitions(views, sources, Some(&filter)).await?;
+    let mut filter = Some(Arc::new(filter));
+    if let Some(restriction) = restriction {
+        filter = restriction.and(filter);
+    }
+    let (selected, has_cut_list) = call_partitions(views, sources, filter.as_deref()).await?;
     counts.iter_mut().zip(selected).for_each(|(counts, selected)| counts.narrow_expansions(selected));
     let (terms, is_cut) = query.with_counts(counts);
     Ok((terms, is_cut || has_cut_list))
@@ -84,6 +105,7 @@ async fn call_partitions(
     if views.has_older_node {
         legacy_text::downgrade_stats_request(&mut request);
     }
+    let has_row_filter = views.context.options.row_restriction().is_some();
     let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, shard, call| {
         shard.text_stats(call, shard::TextStatsRequest { view, ..(*request).clone() })
@@ -91,12 +113,23 @@ async fn call_partitions(
     let mut sums: Vec<FieldCounts> = request.sources.iter().map(zero_counts).collect();
     let mut is_cut = false;
     for response in responses.await?.into_iter().flatten() {
-        for (sum, stats) in sums.iter_mut().zip(legacy_text::upgrade_stats_response(response)) {
+        for (sum, mut stats) in sums.iter_mut().zip(legacy_text::upgrade_stats_response(response)) {
+            if has_row_filter {
+                stats.expansions.iter_mut().for_each(keep_counted_words);
+            }
             is_cut |= stats.expansions.iter().any(|list| list.truncated);
             add_counts(sum, stats);
         }
     }
     Ok((sums, is_cut))
+}
+
+/// Removes the words that only the records outside the filter contain.
+fn keep_counted_words(list: &mut shard::ExpandedTerms) {
+    let listed = list.words.len();
+    list.words.retain(|word| word.records > 0);
+    // A partition omits the rarest words first, so a list with such a word has all counted ones.
+    list.truncated &= list.words.len() == listed;
 }
 
 fn zero_counts(source: &shard::StatsSource) -> FieldCounts {

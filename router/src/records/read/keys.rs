@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_meter as meter;
+use flotilla_model::Violation;
 use flotilla_model::action::{Count, Get, RecordContent, Scan};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_model::record::Key;
+use flotilla_model::restriction::Restriction;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{decode_key, with_key};
@@ -162,15 +164,28 @@ pub(crate) fn visit_records(records: &mut [Bytes], visit: &mut KeyVisitor<'_>) {
     }
 }
 
-impl Action for Count {}
+impl Action for Count {
+    fn check_fields(&mut self, _: &Restriction) -> Result<(), Violation> {
+        Ok(())
+    }
+}
 
 impl Action for Get {
+    fn check_fields(&mut self, restriction: &Restriction) -> Result<(), Violation> {
+        restriction.check_projection(&self.content.fields)
+    }
+
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         self.keys.iter_mut().for_each(|key| visit_key(key, KeyRole::Record, visit));
     }
 }
 
 impl Action for Scan {
+    fn check_fields(&mut self, restriction: &Restriction) -> Result<(), Violation> {
+        restriction.check_fields(self.order.fields())?;
+        restriction.check_projection(&self.content.fields)
+    }
+
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         self.from_key.iter_mut().for_each(|key| visit_key(key, KeyRole::ScanStart, visit));
     }

@@ -54,6 +54,7 @@ use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
+use crate::request::restriction::hide_fields;
 use crate::request::unknown_fields::RequestFields;
 
 /// Maximum number of records in one page of a stream.
@@ -212,6 +213,11 @@ impl ScanState {
             };
         }
         let mut page = self.read_page(router, limit, deadline).await?;
+        if let Some(restriction) = &self.request.read.restriction {
+            let cursors =
+                self.cursors.as_ref().ok_or_else(|| Status::internal("the page has no placement"))?;
+            Box::pin(hide_fields(&mut page.records, restriction, &cursors.placement.spec)).await?;
+        }
         if std::mem::take(&mut self.is_first)
             && let Some(Cursors { placement, .. }) = &self.cursors
         {

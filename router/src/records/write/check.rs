@@ -21,6 +21,7 @@ use super::Write;
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::datetime_warning::{find_in_change, find_in_payload, find_in_record};
 use crate::request::record_request::RecordRequest;
+use crate::request::restriction::query_spec;
 
 /// The work to check one key or patch, and to compile one condition, which can be a pattern.
 const ITEM_WORK: usize = 1_000;
@@ -56,8 +57,11 @@ pub(super) fn check(
     let spec = &placement.spec;
     let Write { ref change, allows_zero_vectors, .. } = request.action;
     if let Some(filter) = &request.filter {
-        debug_assert!(!matches!(change, Change::Delete(_)), "nodes apply no filter to a deletion by key");
-        CompiledFilter::new(filter, spec)?;
+        debug_assert!(
+            !matches!(change, Change::Delete(_)) || request.read.restriction.is_some(),
+            "nodes apply no filter to a deletion by key"
+        );
+        CompiledFilter::new(filter, &query_spec(&request.read, spec))?;
     }
     let warning = match change {
         Change::Upsert { records, mode, ttl_ms } => {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::Violation;
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_proto::convert::value_from_wire;
 use flotilla_proto::v1;
@@ -15,7 +17,16 @@ use crate::request::unknown_fields::RequestFields;
 #[derive(Debug)]
 pub struct Aggregate(pub BTreeMap<String, v1::Aggregation>);
 
-impl Action for Aggregate {}
+impl Action for Aggregate {
+    fn check_fields(&mut self, restriction: &Restriction) -> Result<(), Violation> {
+        let mut pending: Vec<_> = self.0.values().collect();
+        while let Some(aggregation) = pending.pop() {
+            restriction.check_fields([&aggregation.field])?;
+            pending.extend(aggregation.aggregations.values());
+        }
+        Ok(())
+    }
+}
 
 impl Aggregate {
     /// Adds the fields of the aggregations, which must be valid, and the warning about their bounds.

@@ -9,6 +9,7 @@ use flotilla_model::filter::Filter;
 use flotilla_model::limits::FORMULA_CONDITIONS_MAX;
 use flotilla_model::projection::Projection;
 use flotilla_model::query::Query;
+use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{CheckedAggregations, QueryDraft, StageDraft, in_statistics_filter};
@@ -61,6 +62,13 @@ pub(crate) struct SearchAction {
 }
 
 impl Action for SearchAction {
+    /// The fields of the stages depend on the schema, so `restrict_query` checks them.
+    fn check_fields(&mut self, restriction: &Restriction) -> Result<(), Violation> {
+        self.draft.filters_mut().into_iter().try_for_each(|filter| restriction.check_filter(filter))?;
+        self.aggregate.check_fields(restriction)?;
+        restriction.check_projection(&self.output.content.fields)
+    }
+
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         self.draft.filters_mut().into_iter().for_each(|filter| keys::visit_filter(filter, visit));
         self.draft.visit_examples(&mut |key| key.uuid().and_then(|_| visit(key, KeyRole::Record)));

@@ -89,7 +89,7 @@ impl Meta for FakeNode {
         r: Request<shard::CreateRequest>,
     ) -> Result<Response<v1::CreateCollectionResponse>, Status> {
         self.apply_fault("create").await?;
-        let shard::CreateRequest { spec, tenancy } = r.into_inner();
+        let shard::CreateRequest { spec, tenancy, .. } = r.into_inner();
         let spec = spec_from_wire(spec.unwrap()).map_err(invalid)?;
         let tenancy = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?;
         let old_map = self.map();
@@ -105,7 +105,7 @@ impl Meta for FakeNode {
             Partition::new(PartitionId(epoch.0 * 100 + u64::from(n)), replicas)
         };
         let partitions: Vec<Partition> = (0..spec.partitions).map(partition).collect();
-        let slots = ring::assign_slots(&partitions.iter().map(|p| (p.id.0, 1.0)).collect::<Vec<_>>());
+        let slots = ring::assign_slots(&partitions.iter().map(|p| (p.id.0, 1.0)).collect::<Vec<_>>()).into();
         let id = uuid::Uuid::from_u128(epoch.0.into());
         let slot_move = None;
         let replacements = Default::default();
@@ -114,8 +114,7 @@ impl Meta for FakeNode {
         let collection = Some(collection_to_wire(&placement));
         self.change(true, |map| {
             map.epoch = epoch;
-            map.collections.push(placement.into());
-            map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+            map.collections.insert(placement);
         });
         Ok(Response::new(v1::CreateCollectionResponse { warnings: Vec::new(), collection }))
     }
@@ -130,10 +129,10 @@ impl Meta for FakeNode {
         self.change(true, |map| {
             map.epoch.0 += 1;
             let epoch = map.epoch;
-            if let Some(c) = map.collections.iter_mut().find(|c| c.spec.name == message.name) {
+            if let Some(mut c) = map.collections.get_mut(&message.name) {
                 c.spec.fields.extend(collection_change_from_wire(message.clone()).unwrap().add_fields);
                 c.epoch = epoch;
-                updated = Ok(collection_to_wire(c));
+                updated = Ok(collection_to_wire(&c));
             }
         });
         updated.map(|c| Response::new(v1::UpdateCollectionResponse { collection: Some(c) }))
@@ -144,6 +143,13 @@ impl Meta for FakeNode {
         _: Request<shard::CompleteFillRequest>,
     ) -> Result<Response<shard::CompleteFillResponse>, Status> {
         Err(Status::unimplemented("complete_fill"))
+    }
+
+    async fn update_key(
+        &self,
+        _: Request<shard::UpdateKeyRequest>,
+    ) -> Result<Response<shard::UpdateKeyResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no API keys"))
     }
 
     async fn update_aliases(
@@ -164,9 +170,9 @@ impl Meta for FakeNode {
         }
         self.change(true, |map| {
             map.epoch.0 += 1;
-            map.collections.retain(|c| c.spec.name != name);
+            map.collections.remove(&name);
         });
-        Ok(Response::new(v1::DeleteCollectionResponse {}))
+        Ok(Response::new(v1::DeleteCollectionResponse::default()))
     }
 
     async fn lease(&self, r: Request<shard::LeaseRequest>) -> Result<Response<shard::LeaseResponse>, Status> {

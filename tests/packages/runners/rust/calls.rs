@@ -203,6 +203,16 @@ pub async fn cluster(client: &Client, method: &str, request: &Json) -> Result<Js
             json!({"requests": array(&client.list_requests().await?.requests, |r| json!(r.id))})
         }
         "cancel_request" => json!({"was_running": client.cancel_request(text(&request["id"])).await?}),
+        "create_key" => {
+            let name = text(&request["spec"]["name"]).to_owned();
+            let grants = serde_json::from_value(request["spec"]["grants"].clone()).unwrap_or_default();
+            json!({"id": client.create_key(v1::ApiKeySpec { name, grants, ..Default::default() }).await?.0})
+        }
+        "list_keys" => {
+            let keys = client.list_keys().await?;
+            json!({"keys": array(&keys, |key| json!({"id": key.id, "is_revoked": key.is_revoked}))})
+        }
+        "revoke_key" => json!(client.revoke_key(text(&request["id"])).await?),
         "usage" => {
             let tenants = client.usage(request["tenant"].as_str()).await?;
             json!({"tenants": array(&tenants, |t| json!({"tenant": t.tenant, "collections": t.collections}))})

@@ -99,8 +99,9 @@ export function CollectionList() {
   const [isCreating, setCreating] = useState(false);
   const offset = Number(offsetText) || 0;
   const setOffset = (next: number) => setParams({ offset: next || undefined });
+  const text = useDebounced(query.trim(), 150);
   const request = {
-    name_contains: useDebounced(query.trim(), 150),
+    ...(text.endsWith("*") ? { prefix: text.slice(0, -1) } : { name_contains: text }),
     offset,
     limit: PAGE_SIZE,
     with_sizes: true,
@@ -135,7 +136,7 @@ export function CollectionList() {
         type="search"
         class="collections-search"
         aria-label="Find a collection"
-        placeholder="Find a collection"
+        placeholder="Find a collection, or a prefix*"
         value={query}
         onValue={(name) => setParams({ name, offset: undefined })}
       />

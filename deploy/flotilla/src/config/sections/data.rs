@@ -109,6 +109,10 @@ pub struct Memory {
     #[default(2_048)]
     #[schemars(range(max = 1 << 30), extend("unit" = "MiB"))]
     pub cache_size_mb: u64,
+    /// A node with more replicas closes the idle ones, and the least recently used beyond this number.
+    #[default(512)]
+    #[schemars(range(max = 1_000_000))]
+    pub open_replicas: usize,
 }
 
 /// `cache.*`

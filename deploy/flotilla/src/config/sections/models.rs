@@ -1,16 +1,14 @@
 //! The section for models. Its maps of named models are single keys, with JSON as their text form.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use flotilla_models::EndpointConfig;
 use schemars::JsonSchema;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
 use smart_default::SmartDefault;
 
-const NAME_BYTES_MAX: usize = 200;
+use crate::config::named_entries::{is_name, parse_entries};
 
 /// `models.*`
 #[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -117,41 +115,10 @@ pub(crate) fn is_hub_model(text: &str) -> bool {
         && parts.all(|part| !part.is_empty() && !part.starts_with('.'))
 }
 
-fn is_name(text: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&text.len())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./@:".contains(c))
-}
-
 pub(crate) fn parse_local_models(text: &str) -> Result<Vec<(String, LocalModelConfig)>, String> {
     parse_entries(text, LocalModelConfig::check)
 }
 
 pub(crate) fn parse_endpoints(text: &str) -> Result<Vec<(String, EndpointConfig)>, String> {
     parse_entries(text, EndpointConfig::check)
-}
-
-fn parse_entries<T: DeserializeOwned>(
-    text: &str,
-    check: fn(&T) -> Result<(), String>,
-) -> Result<Vec<(String, T)>, String> {
-    // The message of the parser can quote the text, which may contain a misplaced key.
-    let entries: BTreeMap<String, serde_json::Map<String, Json>> = serde_json::from_str(text)
-        .map_err(|_| "must be a map of names to settings, in a variable as JSON")?;
-    let mut parsed = Vec::new();
-    for (name, settings) in entries {
-        if !is_name(&name) {
-            return Err(format!(
-                "a name must be 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 - _ . / @ :, got {name:?}"
-            ));
-        }
-        // Errors of types do not name their field, so each field is first converted alone.
-        for (field, value) in &settings {
-            T::deserialize(serde_json::json!({field: value}))
-                .map_err(|error| format!("{name}: {field}: {error}"))?;
-        }
-        let entry = T::deserialize(Json::Object(settings)).map_err(|error| format!("{name}: {error}"))?;
-        check(&entry).map_err(|error| format!("{name}: {error}"))?;
-        parsed.push((name, entry));
-    }
-    Ok(parsed)
 }

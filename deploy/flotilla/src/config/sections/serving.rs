@@ -1,5 +1,6 @@
 //! Sections for ports, requests and tenants.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
@@ -7,6 +8,7 @@ use flotilla_model::tenant::{self, ClassLimits, Isolation, TenantClass};
 use flotilla_router::TenantSettings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value as Json, json};
 use smart_default::SmartDefault;
 
 use crate::config::units::{GIB, MIB, TIB, UNLIMITED};
@@ -101,6 +103,9 @@ pub struct Hub {
     pub(crate) tenant_isolation: TenantIsolation,
     /// Limits by class of tenant.
     pub tenant_limits: TenantClasses,
+    /// Further classes of tenants, each with the limits in which it differs from the class default.
+    #[schemars(extend("format" = "tenant-classes"))]
+    pub tenant_classes: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -162,24 +167,57 @@ impl Hub {
             TenantIsolation::Collection => Isolation::Collection,
             TenantIsolation::Storage => Isolation::Storage,
         };
-        let classes = TenantClass::ALL.map(|class| (class, self.tenant_limits.of(class)));
+        let TenantClasses { default, enterprise } = &self.tenant_limits;
+        let mut classes =
+            vec![(TenantClass::Default, default.clone()), (TenantClass::Enterprise, enterprise.clone())];
+        // The loader has checked the text.
+        let custom = self.tenant_classes.as_deref().and_then(|text| parse_tenant_classes(text).ok());
+        for (class, overrides) in custom.unwrap_or_default() {
+            let mut limits = json!(default);
+            overrides.into_iter().for_each(|(name, value)| limits[name] = value);
+            classes.extend(serde_json::from_value(limits).ok().map(|limits| (class, limits)));
+        }
         self.enabled.then(|| TenantSettings {
             isolation,
-            classes: ClassLimits(classes.map(|(class, limits)| (class, limits.into())).into()),
+            classes: ClassLimits(classes.iter().map(|(class, limits)| (*class, limits.into())).collect()),
             model_tokens_per_minute: classes
-                .map(|(class, limits)| (class, limits.max_model_tokens_per_minute))
-                .into(),
+                .iter()
+                .map(|(class, limits)| (*class, limits.max_model_tokens_per_minute))
+                .collect(),
         })
     }
 }
 
-impl TenantClasses {
-    fn of(&self, class: TenantClass) -> &TenantLimits {
-        match class {
-            TenantClass::Default => &self.default,
-            TenantClass::Enterprise => &self.enterprise,
-        }
+/// The limits in which a class differs from the class `default`, by name.
+type LimitOverrides = BTreeMap<String, Json>;
+
+const TENANT_CLASSES_MAX: usize = 1_000;
+
+/// Parses `hub.tenant_classes`. The names and bounds of the limits are those of [`TenantLimits`].
+pub(crate) fn parse_tenant_classes(text: &str) -> Result<Vec<(TenantClass, LimitOverrides)>, String> {
+    let entries: BTreeMap<String, LimitOverrides> =
+        serde_json::from_str(text).map_err(|_| "must be a map of names to limits, in a variable as JSON")?;
+    if entries.len() > TENANT_CLASSES_MAX {
+        return Err(format!("must have at most {TENANT_CLASSES_MAX} classes, got {}", entries.len()));
     }
+    let schema = schemars::schema_for!(TenantLimits);
+    let mut classes = Vec::new();
+    for (name, overrides) in entries {
+        let class = TenantClass::from_name(&name, &name).map_err(|error| error.to_string())?;
+        if !class.is_custom() {
+            return Err(format!("{name}: set this class in hub.tenant_limits"));
+        }
+        for (limit, value) in &overrides {
+            let bounds = &schema.as_value()["properties"][limit];
+            let max = bounds["maximum"].as_u64().ok_or_else(|| format!("{name}: unknown limit `{limit}`"))?;
+            let min = bounds["minimum"].as_u64().unwrap_or(0);
+            if !value.as_u64().is_some_and(|value| (min..=max).contains(&value)) {
+                return Err(format!("{name}: {limit}: must be {min} to {max}, got {value}"));
+            }
+        }
+        classes.push((class, overrides));
+    }
+    Ok(classes)
 }
 
 impl From<&TenantLimits> for tenant::Limits {

@@ -21,7 +21,7 @@ fn key_schema(key: &Key) -> Json {
         ValueKind::Origins | ValueKind::Hosts | ValueKind::HubModels => {
             json!({"type": ["array", "string"], "items": {"type": "string"}})
         }
-        ValueKind::LocalModels | ValueKind::Endpoints => {
+        ValueKind::LocalModels | ValueKind::Endpoints | ValueKind::TenantClasses | ValueKind::Issuers => {
             json!({"type": "object", "additionalProperties": {"type": "object"}})
         }
         ValueKind::Path => json!({"$ref": "#/$defs/path"}),

@@ -126,7 +126,7 @@ impl SimulatedCluster {
     fn send(&self, caller: &PlacementMap, index: usize, pending: &mut PendingWrite) -> bool {
         let newest = self.map.lock().clone();
         let partition = &mut self.partitions.lock()[index];
-        let placement = &caller.collections[0];
+        let placement = caller.collections.first().unwrap();
         let area = placement.owned_keys(partition.id);
         let is_owned = |key: &Key| area.contains(&key.to_bytes());
         let write = if let Some(below) = pending.below {

@@ -21,6 +21,8 @@ pub(super) enum TokenKind<'a> {
     Keyword(Keyword),
     /// A dotted path without its backquotes.
     Path(String),
+    /// The path after `$token.`.
+    Claim(String),
     Number,
     /// The raw text between two quotes.
     Text(&'a str),
@@ -80,6 +82,8 @@ pub(super) enum Symbol {
     Close,
     Comma,
 }
+
+const CLAIM_PREFIX: &str = "$token.";
 
 /// The symbols. A longer symbol precedes its prefixes.
 const SYMBOLS: [(&str, Symbol); 14] = [
@@ -151,6 +155,7 @@ impl<'a> Lexer<'a> {
             Some('"') => self.quoted('"')?,
             Some('\'') => self.quoted('\'')?,
             Some('-' | '0'..='9') => self.number()?,
+            Some('$') if self.rest().starts_with(CLAIM_PREFIX) => self.claim()?,
             Some(char) if char == '`' || char == '.' || starts_path(char) => self.path()?,
             Some(char) => self.symbol(char)?,
         };
@@ -271,6 +276,16 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    fn claim(&mut self) -> Result<TokenKind<'a>, ParseError> {
+        self.at += CLAIM_PREFIX.len();
+        let start = self.at;
+        Ok(TokenKind::Claim(match self.path()? {
+            TokenKind::Path(path) => path,
+            // The name of a claim may equal a keyword.
+            _ => self.since(start).to_owned(),
+        }))
+    }
+
     fn backquoted(&mut self) -> Result<String, ParseError> {
         let open = self.at;
         self.take('`');
@@ -310,7 +325,7 @@ impl FilterToken<'_> {
         match self.kind {
             TokenKind::End => "the end".to_owned(),
             TokenKind::Text(_) | TokenKind::Number => shorten(self.text),
-            TokenKind::Keyword(_) | TokenKind::Path(_) | TokenKind::Symbol(_) => {
+            TokenKind::Keyword(_) | TokenKind::Path(_) | TokenKind::Claim(_) | TokenKind::Symbol(_) => {
                 format!("`{}`", shorten(self.text))
             }
         }

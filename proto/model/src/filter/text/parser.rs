@@ -4,13 +4,14 @@
 //! for its size only if it compares a datetime field with many dates without a time, which are a condition
 //! each. The recursion depth equals the nesting of brackets and `not`s, which is limited, too.
 
+mod claims;
 mod functions;
 
 use std::mem;
 
 use super::lexer::{FilterToken, Keyword, Lexer, Symbol, TokenKind, shorten};
 use super::printer::path_text;
-use super::{ParseError, line_and_column, literal};
+use super::{ClaimLookup, ParseError, line_and_column, literal};
 use crate::filter::{Bounds, Filter, Glob};
 use crate::fulltext::{Analyzer, MatchMode, query_runs, query_words};
 use crate::geo::Region;
@@ -19,10 +20,10 @@ use crate::record::{Key, Value};
 use crate::schema::{check_key, check_max};
 
 /// Parses the whole `text` as a filter.
-pub(super) fn filter(text: &str) -> Result<Filter, ParseError> {
+pub(super) fn filter<'a>(text: &'a str, claims: Option<&'a ClaimLookup<'a>>) -> Result<Filter, ParseError> {
     let mut lexer = Lexer::new(text);
     let token = lexer.next()?;
-    let mut parser = Parser { text, lexer, token, conditions: 0, nested: 0 };
+    let mut parser = Parser { text, claims, lexer, token, conditions: 0, nested: 0 };
     if parser.token.kind == TokenKind::End {
         return Err(ParseError::at(parser.token.at, "expected a condition, for example cpu >= 8"));
     }
@@ -36,6 +37,7 @@ pub(super) fn filter(text: &str) -> Result<Filter, ParseError> {
 
 struct Parser<'a> {
     text: &'a str,
+    claims: Option<&'a ClaimLookup<'a>>,
     lexer: Lexer<'a>,
     /// The next token.
     token: FilterToken<'a>,
@@ -110,7 +112,7 @@ impl<'a> Parser<'a> {
                 self.add_condition(start, 1, if is_true { Filter::All(vec![]) } else { Filter::Any(vec![]) })
             }
             TokenKind::Text(_) | TokenKind::Number => self.parse_chain(),
-            TokenKind::Keyword(_) | TokenKind::Symbol(_) | TokenKind::End => {
+            TokenKind::Claim(_) | TokenKind::Keyword(_) | TokenKind::Symbol(_) | TokenKind::End => {
                 Err(self.expected("a condition"))
             }
         }
@@ -333,7 +335,7 @@ impl<'a> Parser<'a> {
     }
 
     fn parse_in(&mut self, field: String) -> Result<Filter, ParseError> {
-        let values = self.parse_list("values", |parser| parser.parse_value(&field))?;
+        let values = self.parse_values(&field)?;
         Ok(Filter::In(field, values))
     }
 
@@ -411,6 +413,7 @@ impl<'a> Parser<'a> {
         let value = match kind {
             TokenKind::Number => literal::number(start, text)?,
             TokenKind::Text(content) => Value::Text(literal::text(start + 1, content)?),
+            TokenKind::Claim(name) => self.single_claim(name)?,
             TokenKind::Keyword(Keyword::True) => Value::Bool(true),
             TokenKind::Keyword(Keyword::False) => Value::Bool(false),
             TokenKind::Keyword(Keyword::Null) => {

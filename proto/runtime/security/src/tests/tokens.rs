@@ -1,6 +1,8 @@
 //! Tests with valid and hostile tokens. The tests sign them manually, because libraries refuse to create most
 //! of them.
 
+mod issuers;
+
 use flotilla_proto::access::Right;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
 use serde_json::{Value, json};
@@ -30,7 +32,7 @@ struct TokenFixture {
     rsa: Option<RsaKeyPair>,
     rsa_pem: String,
     tokens: TokenValidator,
-    _folder: TestFolder,
+    folder: TestFolder,
 }
 
 fn pem(kind: &str, der: &[u8]) -> String {
@@ -59,13 +61,7 @@ impl TokenFixture {
         };
         let ec =
             EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &ec.serialize_der(), &random).unwrap();
-        TokenFixture {
-            ec,
-            rsa: Some(rsa),
-            rsa_pem,
-            tokens: TokenValidator::open(&options).unwrap(),
-            _folder: folder,
-        }
+        TokenFixture { ec, rsa: Some(rsa), rsa_pem, tokens: TokenValidator::open(&options).unwrap(), folder }
     }
 
     /// Signs both parts with the algorithm `signer`, independent of the header.
@@ -200,6 +196,22 @@ fn invalid_tokens_are_rejected_without_revealing_content() {
     assert!(fixture.find(&good).is_ok());
     let any = TokenFixture::new("");
     assert!(any.find(&any.sign("hs", &head("HS256"), &without("iss"))).is_ok());
+}
+
+#[test]
+fn every_key_of_a_pem_file_verifies() {
+    let signers = [(); 3].map(|()| TokenFixture::new(""));
+    let files =
+        signers[..2].iter().map(|signer| std::fs::read_to_string(signer.folder.0.path().join("es.pem")));
+    let both = signers[0].folder.put("both.pem", files.collect::<Result<String, _>>().unwrap());
+    let options = JwtOptions {
+        es_public_key_file: Some(both),
+        audience: "flotilla".to_owned(),
+        ..JwtOptions::default()
+    };
+    let validator = TokenValidator::open(&options).unwrap();
+    let tokens = signers.map(|signer| signer.sign("es", &head("ES256"), &claims(|_| ())));
+    assert_eq!(tokens.map(|token| validator.validate(&token, &Keys::default()).is_ok()), [true, true, false]);
 }
 
 fn nested(depth: usize) -> Value {

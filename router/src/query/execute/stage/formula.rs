@@ -44,6 +44,10 @@ pub(super) async fn score(
                 // Its partition no longer responds.
                 Some(None) => continue,
             };
+            // A path with positions in lists has notations that the check of the query does not recognize.
+            if let Some(restriction) = &execution.views.context.options.restriction {
+                restriction.remove_hidden(&mut record.payload);
+            }
             let vectors = record
                 .vectors
                 .into_iter()

@@ -30,7 +30,7 @@ impl Parser<'_> {
             }
             "except" => {
                 let field = self.parse_first_field()?;
-                let values = self.parse_list("values", |parser| parser.parse_value(&field))?;
+                let values = self.parse_values(&field)?;
                 Filter::Except(field, values)
             }
             "value_count" => {

@@ -1,0 +1,169 @@
+//! Decides whether a replica can close, and describes it for the time without it.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use flotilla_env::clock;
+use flotilla_log::Lanes;
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_proto::convert::spec_to_wire;
+use flotilla_raft::closing::{IdlePosition, read_note};
+use parking_lot::Mutex;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::Replica;
+use crate::worker::write_pause::WritePause;
+
+/// Time after which a replica opens again, if its derived vectors wait for a model that fails.
+const FILL_RETRY_MS: u64 = 600_000;
+
+/// When the replicas of a node close.
+#[derive(Clone, Copy, Debug, SmartDefault)]
+pub struct OpenLimits {
+    /// A node with more replicas closes the idle ones, and the least recently used beyond this number.
+    #[default(512)]
+    pub replicas: usize,
+    /// Time without requests after which a small replica is idle.
+    #[default(Duration::from_secs(60))]
+    pub idle_after: Duration,
+}
+
+/// The progress of an open replica towards its closing.
+#[derive(SmartDefault)]
+pub(super) struct ClosingState {
+    #[default(WritePause::new())]
+    pause: WritePause,
+    /// Whether the leader has decided to close the group.
+    pub is_requested: AtomicBool,
+    /// On the leader: the log index at which all other members have closed, except for these silent ones.
+    pub agreement: Mutex<Option<(LogIndex, Vec<NodeId>)>>,
+}
+
+/// The description of a closed replica. A note that a version cannot decode only causes an opening.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ClosingNote {
+    pub position: IdlePosition,
+    /// See [`Replica::digest_hash`].
+    pub digest_hash: u64,
+    /// See [`placement_hash`].
+    pub placement_hash: u64,
+    pub records: u64,
+    pub disk_bytes: u64,
+    pub stored_bytes: u64,
+    /// When the replica has work without a request, in milliseconds since 1970.
+    pub due_ms: Option<u64>,
+    /// The members that may lack entries. Only the note of the leader lists them.
+    pub lagging: Vec<NodeId>,
+}
+
+impl ClosingNote {
+    pub fn read(lanes: &Lanes, id: PartitionId) -> Option<ClosingNote> {
+        postcard::from_bytes(&read_note(&lanes.group(id.0).ok()?)?).ok()
+    }
+}
+
+fn member_nodes(collection: &CollectionPlacement, id: PartitionId) -> BTreeSet<NodeId> {
+    collection.partition(id).into_iter().flat_map(|partition| partition.replica_nodes()).collect()
+}
+
+/// Hashes the parts of a placement whose changes cause work in a replica.
+pub(super) fn placement_hash(collection: &CollectionPlacement, id: PartitionId) -> u64 {
+    let mut bytes = spec_to_wire(&collection.spec).encode_to_vec();
+    // A vector that was dropped and added again has the same description.
+    bytes.extend(postcard::to_stdvec(&collection.spec.vector_slots).unwrap_or_default());
+    bytes.extend(member_nodes(collection, id).into_iter().flat_map(|node| node.0.to_le_bytes()));
+    xxh3_64_with_seed(&bytes, collection.replacements.generation)
+}
+
+/// Returns false during moves and replacements, which also need replicas without requests.
+pub(super) fn can_stay_closed(collection: &CollectionPlacement, id: PartitionId) -> bool {
+    collection.slot_move.is_none()
+        && collection.replacements.open.is_empty()
+        && collection.partition(id).is_some_and(|partition| partition.change.is_none())
+}
+
+/// Whether a leader must still end the fill of a new derived vector.
+pub(super) fn is_filling(collection: &CollectionPlacement) -> bool {
+    collection.spec.embeddings.values().any(|embedding| embedding.is_filling)
+}
+
+impl Replica {
+    /// Returns the time since a call has noticed a request or a write.
+    pub(super) fn idle_time(&self) -> Duration {
+        self.closing.pause.elapsed(self.requests() + self.store.last_change())
+    }
+
+    /// Hashes the rolling digest. A leader stays open while that of another member differs.
+    pub(super) fn digest_hash(&self) -> u64 {
+        xxh3_64(self.store.digest().to_string().as_bytes())
+    }
+
+    /// Elects a leader for a replica that was closed, once for all callers.
+    pub(super) async fn find_leader(&self) {
+        self.leader_search.get_or_init(|| self.group.find_leader()).await;
+    }
+
+    /// Starts the remaining work. Returns the note when the replica can close.
+    pub(super) async fn prepare_closing(&self, collection: &CollectionPlacement) -> Option<ClosingNote> {
+        let position = self.group.idle_position()?;
+        let members = member_nodes(collection, self.id);
+        let is_settled = can_stay_closed(collection, self.id)
+            && members.contains(&self.group.node())
+            && members == self.group.replica_nodes().into_iter().collect()
+            && *self.spec() == collection.spec
+            && self.published_state.moves().is_settled()
+            && self.published_state.replaces.borrow().staged.is_empty()
+            && self.store.view().presence().generation == collection.replacements.generation;
+        if !is_settled || !self.worker.prepare_closing() {
+            return None;
+        }
+        let status = self.status();
+        if status.waiting_vectors > 0 || status.stale_records > 0 || self.store.has_undeclared_drop() {
+            return None;
+        }
+        // The search also raises the bound of the next expiry above the times of deleted records.
+        let soon_ms = clock::unix_millis() + self.shared.home.options.heartbeat_ms;
+        if !self.store.expired_keys(soon_ms, 1, 1).ok()?.is_empty() {
+            return None;
+        }
+        let mut due_ms = self.store.next_expiry();
+        let mut lagging = Vec::new();
+        if position.leader == self.group.node() {
+            if members.len() > 1 {
+                let agreement = self.closing.agreement.lock().clone();
+                lagging = agreement.filter(|(log_index, _)| *log_index == position.log_index)?.1;
+            }
+            let fills = self.embedding_status().await.ok()?;
+            if fills.values().any(|fill| !fill.error.is_empty()) {
+                due_ms = Some(due_ms.unwrap_or(u64::MAX).min(soon_ms + FILL_RETRY_MS));
+            } else if is_filling(collection) || fills.values().any(|fill| fill.pending > 0) {
+                return None;
+            }
+        }
+        Some(ClosingNote {
+            position,
+            digest_hash: self.digest_hash(),
+            placement_hash: placement_hash(collection, self.id),
+            records: status.records,
+            disk_bytes: status.disk_bytes,
+            stored_bytes: status.stored_bytes,
+            due_ms,
+            lagging,
+        })
+    }
+
+    /// Stops the replica. Returns the note if it is still true.
+    pub(super) async fn close(&self, note: ClosingNote) -> std::io::Result<Option<ClosingNote>> {
+        self.stop().await;
+        if let Some(reason) = self.quarantine_reason() {
+            return Err(std::io::Error::other(reason));
+        }
+        let encoded = postcard::to_stdvec(&note).map_err(std::io::Error::other)?;
+        Ok(self.group.leave_note(note.position, &encoded).await?.then_some(note))
+    }
+}

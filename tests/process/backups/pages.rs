@@ -1,0 +1,30 @@
+//! A backup of more replicas than the server can open at once.
+
+use flotilla_proto::v1;
+use flotilla_tests::api::{collection, number_key, record};
+use flotilla_tests::server::Server;
+
+use super::TestRepository;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_with_several_cuts_contains_all_collections() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = dir.path().join("settings.yaml");
+    // Allows 682 open replicas, and 85 in one cut.
+    std::fs::write(&settings, "memory:\n  max_heap_mb: 256\n  open_replicas: 0\n").unwrap();
+    let server =
+        Server::start(crate::binary(), &dir.path().join("data"), &["--config", settings.to_str().unwrap()])
+            .unwrap();
+    let client = server.client().await.unwrap();
+    for (name, partitions) in [("a", 1), ("b", 256), ("c", 256), ("d", 256), ("e", 1), ("f", 1)] {
+        let spec = v1::CollectionSpec { partitions, ..collection(name, 512, vec![]) };
+        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.upsert_records(name, vec![record(number_key(1), vec![1.0; 512], vec![])]).await.unwrap();
+    }
+    let whole = v1::backups_client::BackupsClient::new(client.channel()).cut(v1::CutRequest::default()).await;
+    assert!(whole.unwrap_err().message().contains("cannot open all 6 collections"));
+    let repository = TestRepository::in_folder(dir.path());
+    assert_eq!(repository.run(&server.url(), "backup create")["records"], 6);
+    repository.run(&server.url(), "restore --collection f --as copy");
+    assert_eq!(client.count_matching("copy", None).await.unwrap(), 1);
+}
