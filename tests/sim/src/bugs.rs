@@ -36,13 +36,13 @@ impl PlantedBug {
     /// that has found them last, to save time.
     fn first_seed(self) -> u64 {
         match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 17,
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 20,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
             PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
             PlantedBug::Node(Bug::BootGateOff, _) => 49,
             PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
-            PlantedBug::Node(Bug::EpochUnchecked, _) => 9,
+            PlantedBug::Node(Bug::EpochUnchecked, _) => 63,
             _ => 1,
         }
     }
