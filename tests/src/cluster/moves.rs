@@ -11,7 +11,6 @@ use super::{Cluster, SETTLE_TIMEOUT};
 use crate::wait::eventually;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const MOVES_PER_TIMEOUT: usize = 7;
 
 impl Cluster {
     /// Plans and applies a goal. Returns the ids of the queued moves. Repeats both steps if the placement map
@@ -43,17 +42,9 @@ impl Cluster {
     /// # Errors
     /// Returns an error, with the state of each move, if a move fails, is aborted, or exceeds the timeout.
     pub async fn wait_for_moves(&self, moves: &[u64]) -> anyhow::Result<()> {
-        // The moves of a collection run one after the other, so a long plan needs several timeouts.
-        for count in (MOVES_PER_TIMEOUT..moves.len()).step_by(MOVES_PER_TIMEOUT).chain([moves.len()]) {
-            self.wait_for_done_count(moves, count).await?;
-        }
-        Ok(())
-    }
-
-    async fn wait_for_done_count(&self, moves: &[u64], count: usize) -> anyhow::Result<()> {
         let client = self.client().await?.with_deadline(CALL_TIMEOUT);
         let mut last = String::new();
-        let done = eventually(&format!("{count} moves are done"), SETTLE_TIMEOUT, async || {
+        let done = eventually("all moves are done", SETTLE_TIMEOUT, async || {
             let all_moves = client.moves(v1::MovesRequest {}).await.ok()?.moves;
             let ours: Vec<v1::Move> = all_moves.into_iter().filter(|m| moves.contains(&m.id)).collect();
             last = ours.iter().map(|m| format!("\n  {m:?}")).collect();
@@ -61,7 +52,7 @@ impl Cluster {
                 return Some(Err(anyhow::anyhow!("move {} failed: {}", failed.id, failed.note)));
             }
             let is_done = |id: &u64| ours.iter().any(|m| m.id == *id && m.state() == v1::MoveState::Done);
-            (moves.iter().copied().filter(is_done).count() >= count).then_some(Ok(()))
+            moves.iter().all(is_done).then_some(Ok(()))
         })
         .await;
         match done {
