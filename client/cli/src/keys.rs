@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use flotilla_client::{ApiKey, ApiKeySpec, Client, Secret};
-use flotilla_security::credentials::{GrantRow, KeyFile, NewKey};
+use flotilla_security::credentials::{GrantRow, KeyFile, NewKey, split_key};
 use flotilla_security::unix_seconds;
 use serde_json::json;
 
@@ -74,7 +74,7 @@ struct NewKeyArgs {
     #[arg(long, requires = "tenant")]
     class: Option<String>,
     /// Validity in days [default: until it is revoked]
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     days: Option<u32>,
     /// The key reads and writes only the records that match this filter
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true)]
@@ -115,7 +115,9 @@ impl KeysArgs {
             }
             KeysCommand::List => print_keys(store.list().await?, self.output),
             KeysCommand::Revoke { key } => {
-                let revoked = store.revoke(&key).await?;
+                // A whole key must not appear in an error message.
+                let id = split_key(&key).filter(|(id, _)| id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+                let revoked = store.revoke(id.map_or(&key, |(id, _)| id)).await?;
                 output::print(self.output, &format!("revoked: {revoked}"), &json!({"revoked": revoked}))
             }
         }

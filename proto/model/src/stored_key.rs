@@ -2,6 +2,8 @@
 
 /// The name of an entry is this prefix and the id of the key.
 pub const KEY_ENTRY_PREFIX: &str = "key/";
+/// The entry with the id of the first key of the cluster. It identifies the cluster in copies of its keys.
+pub const KEY_ORIGIN_ENTRY: &str = "key-origin";
 /// Maximum number of keys of a cluster.
 pub const CLUSTER_KEYS_MAX: usize = 5_000;
 /// Maximum number of keys of one tenant, so that it cannot use up those of the cluster.

@@ -103,6 +103,8 @@ pub struct Caller {
     pub grants: Vec<Grant>,
     /// Expiry of the key or token, in seconds since 1970.
     pub expires: Option<u64>,
+    /// The claim `jti` of a token, by which the key file can revoke it.
+    pub token_id: Option<String>,
     /// The row filter and the hidden fields, which apply in all collections.
     pub restriction: Option<Arc<Restriction>>,
 }
@@ -119,6 +121,7 @@ impl Caller {
             class: TenantClass::Default,
             grants: vec![Grant { rights, collections: Collections::All }],
             expires: None,
+            token_id: None,
             restriction: None,
         }
     }
@@ -137,6 +140,15 @@ impl Caller {
     /// Returns whether one of the grants contains both the right and the collection.
     pub fn has_right_on(&self, right: Right, collection: &str) -> bool {
         self.grants_with(right).any(|grant| grant.collections.include(collection))
+    }
+
+    /// Returns the patterns of the collections on which the caller has the right; `*` for all.
+    pub fn patterns(&self, right: Right) -> Vec<&str> {
+        let patterns = self.grants_with(right).flat_map(|grant| match &grant.collections {
+            Collections::All => vec!["*"],
+            Collections::Named(patterns) => patterns.iter().map(String::as_str).collect(),
+        });
+        patterns.collect()
     }
 
     /// Returns whether the caller has the right on all collections and the cluster.

@@ -145,6 +145,7 @@ fn caller_with_role(role: Role, patterns: &[&str]) -> Caller {
         class: Default::default(),
         grants: vec![Grant { rights: role.rights(), collections }],
         expires: None,
+        token_id: None,
         restriction: None,
     }
 }

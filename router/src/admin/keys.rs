@@ -39,11 +39,25 @@ pub(crate) async fn create(
         })?;
     let spec = request.spec.unwrap_or_default();
     check_max("spec", "bytes", KEY_DEFINITION_BYTES_MAX, spec.encoded_len()).map_err(invalid)?;
+    let has_row_filter = spec.row_filter.is_some();
     let key = NewKey::try_from(spec).and_then(|key| limit_to_creator(key, creator)).map_err(invalid_spec)?;
+    // A row filter can use the tenant as a value.
+    if key.tenant.is_some()
+        && creator.tenant.is_none()
+        && router.tenants.settings.is_none()
+        && !has_row_filter
+    {
+        return Err(invalid_spec("tenant: requires hub.enabled, which separates the tenants".to_owned()));
+    }
     let tenant = key.tenant.clone().unwrap_or_default();
     let GeneratedKey { id, definition, secret } =
         cluster_keys::generate(key, &creator.name).map_err(invalid_spec)?;
     update(router, shard::UpdateKeyRequest { id: id.clone(), tenant, definition }, deadline).await?;
+    // The router now has each earlier revocation. The key must not survive the deletion of its tenant.
+    if let Err(status) = scope.administrator() {
+        update(router, shard::UpdateKeyRequest { id, ..Default::default() }, deadline).await?;
+        return Err(status);
+    }
     scope.audit_outcome(Some(&id), Code::Ok);
     Ok(v1::CreateKeyResponse { id, key: secret.expose().to_owned() })
 }

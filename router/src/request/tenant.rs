@@ -103,7 +103,7 @@ impl TenantIdentity {
 #[derive(Debug)]
 pub(crate) struct Tenants {
     /// `None`: tenants are disabled, and the tenant in credentials has no effect.
-    pub(super) settings: Option<TenantSettings>,
+    pub(crate) settings: Option<TenantSettings>,
     metrics: TenantMetrics,
     states: Mutex<HashMap<String, Arc<TenantState>>>,
 }

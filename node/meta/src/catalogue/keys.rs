@@ -2,7 +2,8 @@
 
 use flotilla_model::schema::check_max;
 use flotilla_model::stored_key::{
-    CLUSTER_KEYS_MAX, KEY_DEFINITION_BYTES_MAX, KEY_ENTRY_PREFIX, StoredKey, TENANT_KEYS_MAX,
+    CLUSTER_KEYS_MAX, KEY_DEFINITION_BYTES_MAX, KEY_ENTRY_PREFIX, KEY_ORIGIN_ENTRY, StoredKey,
+    TENANT_KEYS_MAX,
 };
 use flotilla_model::tenant::check_tenant;
 
@@ -30,6 +31,7 @@ impl Catalogue {
         self.make_room_for_key(None, CLUSTER_KEYS_MAX)?;
         let entry = StoredKey { is_revoked: false, tenant, definition }.encode();
         self.map.entries.insert(StoredKey::entry_name(id), entry.into());
+        self.map.entries.entry(KEY_ORIGIN_ENTRY.to_owned()).or_insert_with(|| id.to_owned().into());
         Ok(Outcome::Epoch(self.next_epoch()))
     }
 

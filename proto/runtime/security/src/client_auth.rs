@@ -16,7 +16,7 @@ use crate::audit::AuditRecorder;
 use crate::cluster_keys::ClusterKeys;
 use crate::credentials::{Keys, split_key};
 use crate::derived_token;
-use crate::jwt::TokenValidator;
+use crate::jwt::{LEEWAY, TokenValidator};
 use crate::reload::Reloaded;
 use crate::tls::Connection;
 
@@ -99,12 +99,18 @@ impl Authenticator for ClientAuthenticator {
     }
 
     fn check_still_valid(&self, caller: &Caller) -> Result<(), ApiError> {
-        let Some(id) = caller.key_id() else { return Ok(()) };
         let now = crate::unix_seconds();
-        let keys = self.cluster_keys.select(id, self.file_keys())?;
-        let entry = keys.entry(id).ok_or_else(|| unauthenticated("the API key is revoked"))?;
-        entry.caller_at(now).map_err(unauthenticated)?;
-        if caller.expires.is_some_and(|expires| expires <= now) {
+        if let Some(id) = caller.key_id() {
+            let keys = self.cluster_keys.select(id, self.file_keys())?;
+            let entry = keys.entry(id).ok_or_else(|| unauthenticated("the API key is revoked"))?;
+            entry.caller_at(now).map_err(unauthenticated)?;
+        }
+        if caller.token_id.as_ref().is_some_and(|id| self.file_keys().is_revoked(id)) {
+            return Err(unauthenticated("the token is revoked"));
+        }
+        // The validation of other tokens accepts the last second of the leeway.
+        let leeway = if caller.key_id().is_some() { 0 } else { LEEWAY + 1 };
+        if caller.expires.is_some_and(|expires| expires.saturating_add(leeway) <= now) {
             return Err(unauthenticated("the token has expired"));
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::stored_key::{CLUSTER_KEYS_MAX, KEY_ENTRY_PREFIX, StoredKey};
+use flotilla_model::stored_key::{CLUSTER_KEYS_MAX, KEY_ENTRY_PREFIX, KEY_ORIGIN_ENTRY, StoredKey};
 use flotilla_proto::api_error::ApiError;
 use parking_lot::RwLock;
 
@@ -29,15 +29,21 @@ impl ClusterKeys {
         self.source.get_or_init(|| Box::new(source));
     }
 
-    /// Returns the keys in which to look up `id`: the entry of the cluster overrides `file`.
+    /// Returns the keys in which to look up `id`: the entry of the cluster overrides `file`, unless that
+    /// revokes the key.
     pub(crate) fn select(&self, id: &str, file: Arc<Keys>) -> Result<Arc<Keys>, ApiError> {
         // A key with a public key is a restored copy, and the cluster may have revoked the original.
-        let is_file_key = file.entry(id).is_some_and(|entry| entry.public_key.is_none());
+        let is_file_key = file.entry(id).is_some_and(|entry| entry.public_key.is_none() || entry.is_revoked);
         let Some(source) = self.source.get().filter(|_| !is_file_key) else { return Ok(file) };
         let map = source().ok_or_else(|| {
             ApiError::Unavailable("the router has not received the API keys of the cluster yet".to_owned())
         })?;
-        let Some(entry) = map.entries.get(&StoredKey::entry_name(id)) else { return Ok(file) };
+        let Some(entry) = map.entries.get(&StoredKey::entry_name(id)) else {
+            // The cluster removes only revoked keys, so its own ones are never valid through a copy.
+            let origin = key_origin(&map);
+            let is_removed = origin.is_some() && file.entry(id).is_some_and(|copy| copy.origin == origin);
+            return Ok(if is_removed { Arc::default() } else { file });
+        };
         if let Some(keys) = self.cache.read().get(&entry[..]) {
             return Ok(keys.clone());
         }
@@ -97,7 +103,12 @@ pub fn rows(map: &PlacementMap, tenant: Option<&str>) -> Vec<KeyRow> {
 pub fn to_key_file(map: &PlacementMap) -> Option<String> {
     let mut file = KeyFile::default();
     file.keys = rows(map, None);
+    file.keys.iter_mut().for_each(|row| row.origin = key_origin(map));
     serde_json::to_string(&file).ok().filter(|_| !file.keys.is_empty())
+}
+
+fn key_origin(map: &PlacementMap) -> Option<String> {
+    Some(String::from_utf8_lossy(map.entries.get(KEY_ORIGIN_ENTRY)?).into_owned())
 }
 
 fn decode(entry: &[u8]) -> Option<KeyRow> {

@@ -66,6 +66,11 @@ pub struct KeyRow {
     /// that older servers can still read the files that `flotilla keys` writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) public_key: Option<String>,
+    /// In a copy of a key of a cluster: the [`KEY_ORIGIN_ENTRY`] of that cluster.
+    ///
+    /// [`KEY_ORIGIN_ENTRY`]: flotilla_model::stored_key::KEY_ORIGIN_ENTRY
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<String>,
     /// The caller that has created a key of a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) creator: Option<String>,
@@ -121,6 +126,7 @@ impl NewKey {
         let row = KeyRow {
             sha256: hex(&sha256(secret.expose())),
             public_key: None,
+            origin: None,
             creator: None,
             id: id.clone(),
             name,
@@ -346,13 +352,20 @@ impl KeyRow {
             class,
             grants,
             expires: self.expires,
+            token_id: None,
             restriction,
         });
         let public_key = self
             .public_key
             .as_deref()
             .map(|text| parse_hex(text).ok_or("public_key: must be 64 hexadecimal digits"));
-        Ok(KeyEntry { hash, public_key: public_key.transpose()?, caller, is_revoked: self.revoked })
+        Ok(KeyEntry {
+            hash,
+            public_key: public_key.transpose()?,
+            origin: self.origin.clone(),
+            caller,
+            is_revoked: self.revoked,
+        })
     }
 }
 
@@ -385,8 +398,9 @@ pub struct Keys {
 pub(crate) struct KeyEntry {
     hash: [u8; 32],
     pub(crate) public_key: Option<[u8; 32]>,
+    pub(crate) origin: Option<String>,
     caller: Arc<Caller>,
-    is_revoked: bool,
+    pub(crate) is_revoked: bool,
 }
 
 impl KeyEntry {
@@ -403,7 +417,7 @@ impl KeyEntry {
 }
 
 /// Returns the id and the secret part of a key.
-pub(crate) fn split_key(key: &str) -> Option<(&str, &str)> {
+pub fn split_key(key: &str) -> Option<(&str, &str)> {
     key.strip_prefix(PREFIX)?.split_once('_')
 }
 

@@ -13,21 +13,20 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use flotilla_model::restriction::RestrictionRule;
 use flotilla_proto::access::{Caller, Collections, Grant, Right, Role};
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use serde::de::DeserializeOwned;
+use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::credentials::{GrantRow, Keys, PREFIX, check_text, sha256, split_key};
-use crate::jwt::TOKEN_BYTES_MAX;
+use crate::verification_key::read_header;
 use crate::{Secret, restriction};
 
 /// Maximum time until a token expires, in seconds.
 const LIFETIME_MAX: u64 = 86_400;
 /// How far the clock of the signer may be ahead, in seconds.
 const LEEWAY: u64 = 30;
-const ALGORITHM: &str = "EdDSA";
 
 /// The part of the rights of a key that a derived token has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -67,7 +66,15 @@ impl TokenScope {
         let rule = RestrictionRule { row_filter: self.row_filter, hidden_fields: self.hidden_fields };
         let restriction = restriction::narrow(&rule, key.restriction.clone(), &self.values)?;
         let expires = Some(expires.min(key.expires.unwrap_or(u64::MAX)));
-        Ok(Caller { name, tenant: key.tenant.clone(), class: key.class, grants, expires, restriction })
+        Ok(Caller {
+            name,
+            tenant: key.tenant.clone(),
+            class: key.class,
+            grants,
+            expires,
+            token_id: None,
+            restriction,
+        })
     }
 
     fn grants(&self, key: &Caller) -> Result<Vec<Grant>, String> {
@@ -117,37 +124,25 @@ pub(crate) fn public_key(api_key: &Secret) -> Result<Vec<u8>, String> {
 
 pub(crate) fn sign(api_key: &Secret, claims: &Value) -> Result<Secret, String> {
     let (id, _) = split_key(api_key.expose()).ok_or("api_key: must have the form fl_ID_SECRET")?;
-    let header = json!({"alg": ALGORITHM, "kid": format!("{PREFIX}{id}")});
+    let header = json!({"alg": Algorithm::EdDSA, "kid": format!("{PREFIX}{id}")});
     let message = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
     let signature = BASE64.encode(key_pair(api_key)?.sign(message.as_bytes()));
     Ok(Secret::new(format!("{message}.{signature}")))
 }
 
-#[derive(Deserialize)]
-struct DerivedHeader {
-    alg: String,
-    kid: String,
-    crit: Option<Value>,
-}
-
 /// Returns the id of the signing key if `token` claims to be a derived token.
 pub(crate) fn key_id(token: &str) -> Option<String> {
-    let (header, _) = token.split_once('.').filter(|(header, _)| header.len() <= TOKEN_BYTES_MAX)?;
-    let header: DerivedHeader = decode_part(header)?;
-    let is_supported = header.alg == ALGORITHM && header.crit.is_none();
-    header.kid.strip_prefix(PREFIX).filter(|_| is_supported).map(str::to_owned)
+    let header = read_header(token).ok().filter(|header| header.alg == Algorithm::EdDSA)?;
+    header.kid?.strip_prefix(PREFIX).map(str::to_owned)
 }
 
 /// Returns the caller of a token that the key `id` has signed, at the time `now` in seconds since 1970.
 pub(crate) fn validate(token: &str, id: &str, keys: &Keys, now: u64) -> Result<Arc<Caller>, String> {
     const UNSIGNED: &str = "no key of the cluster has signed the token; keys created with --file cannot sign";
-    if token.len() > TOKEN_BYTES_MAX {
-        return Err(format!("the token is longer than {TOKEN_BYTES_MAX} bytes: {}", token.len()));
-    }
     let entry = keys.entry(id).ok_or(UNSIGNED)?;
-    let claims = entry.public_key.and_then(|public_key| signed_claims(token, &public_key)).ok_or(UNSIGNED)?;
+    let mut claims =
+        entry.public_key.and_then(|public_key| signed_claims(token, &public_key)).ok_or(UNSIGNED)?;
     let key = entry.caller_at(now)?;
-    let mut claims: Map<String, Value> = decode_part(claims).ok_or("the token is malformed")?;
     let expires = claims.remove("exp").and_then(|exp| exp.as_f64()).ok_or("the token lacks exp")? as u64;
     let lifetime = expires.saturating_sub(now);
     if lifetime == 0 {
@@ -163,14 +158,12 @@ pub(crate) fn validate(token: &str, id: &str, keys: &Keys, now: u64) -> Result<A
     caller.map(Arc::new).map_err(|error| format!("invalid token: {error}"))
 }
 
-/// Returns the encoded claims if the signature is valid.
-fn signed_claims<'a>(token: &'a str, public_key: &[u8]) -> Option<&'a str> {
-    let (message, signature) = token.rsplit_once('.')?;
-    let signature = BASE64.decode(signature).ok()?;
-    UnparsedPublicKey::new(&ED25519, public_key).verify(message.as_bytes(), &signature).ok()?;
-    Some(message.split_once('.')?.1)
-}
-
-fn decode_part<T: DeserializeOwned>(part: &str) -> Option<T> {
-    serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
+/// Returns the claims if the signature is valid. The caller checks all of them.
+fn signed_claims(token: &str, public_key: &[u8]) -> Option<Map<String, Value>> {
+    crate::jwt::install_provider();
+    let mut validation = Validation::new(Algorithm::EdDSA);
+    validation.required_spec_claims.clear();
+    validation.validate_exp = false;
+    validation.validate_aud = false;
+    Some(jsonwebtoken::decode(token, &DecodingKey::from_ed_der(public_key), &validation).ok()?.claims)
 }

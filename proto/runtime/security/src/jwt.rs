@@ -30,7 +30,7 @@ use crate::{FileError, Reloaded, Secret, der};
 /// Minimum size of the secret for HS256, in bytes: the size of the hash.
 const SECRET_BYTES_MIN: usize = 32;
 /// Tolerated clock difference, in seconds.
-const LEEWAY: u64 = 30;
+pub(crate) const LEEWAY: u64 = 30;
 /// Object identifier of RSA keys: 1.2.840.113549.1.1.1
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 /// Object identifier of elliptic curve keys: 1.2.840.10045.2.1
@@ -88,8 +88,7 @@ impl TokenValidator {
     /// A key is invalid, or the audience is missing.
     pub fn open(options: &JwtOptions) -> Result<TokenValidator, FileError> {
         options.check_audience()?;
-        // Fails if another component has already installed a provider, which works as well.
-        let _ = PROVIDER.install_default();
+        install_provider();
         let configured = [
             (Algorithm::HS256, &options.hs_secret_file),
             (Algorithm::RS256, &options.rs_public_key_file),
@@ -176,6 +175,7 @@ fn stated_caller(claims: &TokenClaims) -> Result<Caller, String> {
         tenant,
         grants: vec![grant.grant()?],
         expires: claims.expires(),
+        token_id: claims.text("jti")?,
         restriction: claims.restriction(&RestrictionRule::default())?,
     })
 }
@@ -242,6 +242,11 @@ fn parse_public_key(algorithm: Algorithm, block: &[u8]) -> Result<DecodingKey, S
     }
 }
 
+pub(crate) fn install_provider() {
+    // Fails if another component has already installed a provider, which works as well.
+    let _ = PROVIDER.install_default();
+}
+
 /// Signature verification with *ring*. Signing and keys within tokens are not supported.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(Error::from(ErrorKind::InvalidAlgorithm)),
@@ -256,7 +261,9 @@ struct RingVerifier {
 
 impl signature::Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature_bytes: &Vec<u8>) -> Result<(), signature::Error> {
-        use ring::signature::{ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
+        use ring::signature::{
+            ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
+        };
         let result = match (self.algorithm, self.key.kind()) {
             (Algorithm::HS256, DecodingKeyKind::SecretOrDer(key)) => ring::hmac::verify(
                 &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key),
@@ -274,6 +281,9 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
             }
             (Algorithm::ES256, DecodingKeyKind::SecretOrDer(key)) => {
                 UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key).verify(message, signature_bytes)
+            }
+            (Algorithm::EdDSA, DecodingKeyKind::SecretOrDer(key)) => {
+                UnparsedPublicKey::new(&ED25519, key).verify(message, signature_bytes)
             }
             _ => Err(ring::error::Unspecified),
         };

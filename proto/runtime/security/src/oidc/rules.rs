@@ -163,6 +163,14 @@ impl TokenIssuer {
         let tenant = resolve(first.tenant.as_deref(), claims)?;
         let class = tenant_class(tenant.as_deref(), resolve(first.class.as_deref(), claims)?.as_deref())?;
         let restriction = claims.restriction(&first.restriction())?;
-        Ok(Caller { name, tenant, class, grants, expires: claims.expires(), restriction })
+        Ok(Caller {
+            name,
+            tenant,
+            class,
+            grants,
+            expires: claims.expires(),
+            token_id: claims.text("jti")?,
+            restriction,
+        })
     }
 }

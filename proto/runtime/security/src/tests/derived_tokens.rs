@@ -1,7 +1,7 @@
 //! Keys of the cluster, and the tokens that their owners sign.
 
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::stored_key::StoredKey;
+use flotilla_model::stored_key::{KEY_ORIGIN_ENTRY, StoredKey};
 use flotilla_proto::access::{Caller, Right};
 use flotilla_proto::api_error::ApiError;
 use proptest::prelude::*;
@@ -23,6 +23,7 @@ fn map_with(key: &GeneratedKey, is_revoked: bool) -> PlacementMap {
     let mut map = PlacementMap::default();
     let entry = StoredKey { is_revoked, tenant: "", definition: &key.definition }.encode();
     map.entries.insert(StoredKey::entry_name(&key.id), entry.into());
+    map.entries.insert(KEY_ORIGIN_ENTRY.to_owned(), "first".into());
     map
 }
 
@@ -104,6 +105,22 @@ fn restored_file_does_not_undo_a_revocation() {
     assert_eq!(select(Some(PlacementMap::default())).unwrap(), Ok(()));
     assert_eq!(select(Some(map_with(&key, true))).unwrap(), Err("the API key is revoked"));
     assert!(matches!(select(None), Err(ApiError::Unavailable(_))));
+    // A new key has taken the place of the revoked one.
+    let mut later = map_with(&generate(&["read"], NewKey::default()), false);
+    assert!(select(Some(later.clone())).unwrap().is_err());
+    later.entries.insert(KEY_ORIGIN_ENTRY.to_owned(), "another cluster".into());
+    assert_eq!(select(Some(later)).unwrap(), Ok(()));
+}
+
+#[test]
+fn file_revokes_a_key_of_the_cluster() {
+    let key = generate(&["read"], NewKey::default());
+    let file = Keys::parse(cluster_keys::to_key_file(&map_with(&key, true)).unwrap().as_bytes()).unwrap();
+    let map = Arc::new(map_with(&key, false));
+    let cluster = ClusterKeys::default();
+    cluster.follow(move || Some(map.clone()));
+    let keys = cluster.select(&key.id, Arc::new(file)).unwrap();
+    assert_eq!(keys.find(key.secret.expose(), NOW).map(drop), Err("the API key is revoked"));
 }
 
 proptest! {

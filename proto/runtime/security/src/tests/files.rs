@@ -210,3 +210,20 @@ fn audit_log_rotates() {
     assert_eq!(lines[lines.len() - 2]["caller"], "key 1 (ops)");
     assert_eq!(lines[lines.len() - 2]["collection"], "do\"cs\n");
 }
+
+#[test]
+fn stream_ends_when_its_token_expires_or_is_revoked() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keys.json");
+    std::fs::write(&path, r#"{"version":1,"revoked_tokens":["gone"]}"#).unwrap();
+    let keys = Reloaded::open("keys", vec![path], |files| Keys::parse(&files[0])).unwrap();
+    let authenticator = ClientAuthenticator { keys: Some(keys), ..callers() };
+    let now = crate::unix_seconds();
+    for (id, expires, is_valid) in
+        [("a", now + 600, true), ("gone", now + 600, false), ("a", now - 600, false)]
+    {
+        let caller = Caller::with_all_collections("token of ann", Rights::DATA);
+        let caller = Caller { token_id: Some(id.to_owned()), expires: Some(expires), ..caller };
+        assert_eq!(authenticator.check_still_valid(&caller).is_ok(), is_valid, "{caller:?}");
+    }
+}
