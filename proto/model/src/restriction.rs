@@ -19,7 +19,7 @@ use crate::Violation;
 use crate::filter::text::{self, ClaimLookup};
 use crate::filter::{CompiledFilter, Filter};
 use crate::json_path::JsonPath;
-use crate::record::{Payload, Value, names_on_path};
+use crate::record::{Payload, Value, names_on_path, visit_values};
 use crate::schema::{CollectionSpec, FieldType, check_max, check_path};
 
 const ROW_FILTER_BYTES_MAX: usize = 4_096;
@@ -73,6 +73,11 @@ impl RestrictionRule {
         check_max("hidden_fields", "paths", HIDDEN_FIELDS_MAX, self.hidden_fields.len())?;
         for path in &self.hidden_fields {
             check_path("hidden_fields", path)?;
+            // A list or a pattern would hide nothing.
+            if path.contains([',', '*', '[', ']', '`']) || path.trim() != path {
+                let reason = format!("`{path}` must be one dotted path, without , * [ ] ` and outer spaces");
+                return Err(Violation::new("hidden_fields", reason));
+            }
             restriction.hidden_fields.insert(path.clone());
         }
         Ok(Some(Arc::new(restriction)))
@@ -108,6 +113,12 @@ impl Restriction {
             }
             (own, other) => other.or_else(|| own.clone()),
         }
+    }
+
+    /// Returns a field that the row filter tests with `=`, if it has several values in `payload`. Such a
+    /// record would also match the filters of other customers.
+    pub fn shared_field(&self, payload: &Payload) -> Option<String> {
+        self.filter.as_ref()?.find_map(&|part| shared_field(part, payload).map(str::to_owned))
     }
 
     /// Whether any field is hidden.
@@ -174,6 +185,14 @@ impl Restriction {
         }
         found
     }
+}
+
+fn shared_field<'a>(condition: &'a Filter, payload: &Payload) -> Option<&'a str> {
+    let Filter::Equal(field, _) = condition else { return None };
+    let path: Vec<String> = field.split('.').map(str::to_owned).collect();
+    let mut first = None;
+    visit_values(payload, &path, &mut |value| first.get_or_insert_with(|| value.clone()) != value)
+        .then_some(field)
 }
 
 fn hidden(path: &str) -> Violation {

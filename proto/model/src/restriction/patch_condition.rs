@@ -5,7 +5,7 @@
 //! A condition on a field that the patch leaves alone stays. One on an overwritten field becomes true or
 //! false. If the result depends on both the patch and the record, the condition counts as violated.
 
-use super::{Restriction, is_within, overlap, tested_path};
+use super::{Restriction, is_within, overlap, shared_field, tested_path};
 use crate::Violation;
 use crate::filter::{CompiledFilter, Filter};
 use crate::patch::PayloadEdit;
@@ -104,6 +104,9 @@ impl<'a> PatchEffect<'a> {
             change.apply(&mut payload).ok()?;
         }
         self.edit.apply(&mut payload).ok()?;
+        if shared_field(leaf, &payload).is_some() {
+            return None;
+        }
         let holds = CompiledFilter::new(leaf, spec).ok()?.matches(&Key::Number(0), &payload);
         // A record can keep further values of `a.b`, because it can have both a map `a` and a field `a.b`.
         let has_all_values = self.replaces_all() || !field.contains('.');

@@ -41,6 +41,26 @@ fn invalid_rules_are_rejected() {
     }
 }
 
+#[test]
+fn lists_and_patterns_are_no_hidden_fields() {
+    for path in ["cost,margin", "items[].cost", "items.*", "`cost`", " cost"] {
+        assert!(narrow(None, "true", &[path]).unwrap_err().contains("must be one dotted path"), "{path}");
+    }
+}
+
+#[test]
+fn only_in_lets_a_writer_share_a_record() {
+    let shared = entry("customer", Value::List(vec!["acme".into(), "beta".into()]));
+    let edit = PayloadEdit { set: shared.clone(), unset: Vec::new() };
+    for (filter, is_permitted) in [("customer = 'acme'", false), ("customer in ('acme')", true)] {
+        let restriction = narrow(None, filter, &[]).unwrap();
+        assert_eq!(restriction.shared_field(&shared).is_none(), is_permitted);
+        let condition =
+            PatchEffect::new(None, &edit).precondition(restriction.filter().unwrap(), &Default::default());
+        assert_eq!(condition.is_some(), is_permitted);
+    }
+}
+
 fn entry(name: &str, value: Value) -> Payload {
     Payload::from([(name.to_owned(), value)])
 }

@@ -48,6 +48,11 @@ pub(super) async fn add_conditions(
                 if !run_repeatable(|| row_filter.matches(&record.key, &record.payload)).await {
                     return Err(denied(Violation::new(format!("records[{n}]"), OUTSIDE)));
                 }
+                if let Some(field) = run_repeatable(|| restriction.shared_field(&record.payload)).await {
+                    let reason = "must have one value, because the row filter tests it with `=`";
+                    return Err(denied(Violation::new(format!("records[{n}].{field}"), reason)));
+                }
+                check_vectors(record.vectors.keys(), restriction, spec)?;
             }
             // An upsert would erase the hidden fields. The refusal must not depend on whether a record has
             // any, so no existing record passes.
@@ -73,6 +78,17 @@ pub(super) async fn add_conditions(
     Ok(Some(Arc::new(Filter::All(conditions))))
 }
 
+fn check_vectors<'a>(
+    mut names: impl Iterator<Item = &'a String>,
+    restriction: &Restriction,
+    spec: &CollectionSpec,
+) -> Result<(), Status> {
+    match names.find(|name| restriction.hides_vector(name, spec)) {
+        Some(name) => Err(denied(Violation::new(name, "the vector is derived from a hidden field"))),
+        None => Ok(()),
+    }
+}
+
 fn patch_conditions(
     batch: &PatchBatch,
     restriction: &Restriction,
@@ -80,10 +96,7 @@ fn patch_conditions(
 ) -> Result<Vec<Filter>, Status> {
     let mut groups: Vec<(Filter, Vec<Key>)> = Vec::new();
     for patch in &batch.patches {
-        let mut vectors = patch.vectors.keys().chain(&patch.unset_vectors);
-        if let Some(name) = vectors.find(|name| restriction.hides_vector(name, spec)) {
-            return Err(denied(Violation::new(name, "the vector is derived from a hidden field")));
-        }
+        check_vectors(patch.vectors.keys().chain(&patch.unset_vectors), restriction, spec)?;
         let effect = PatchEffect::new(batch.change.as_ref(), &patch.edit);
         let Some(condition) = precondition(&effect, restriction, spec).map_err(denied)? else { continue };
         match groups.iter_mut().find(|(other, _)| *other == condition) {
