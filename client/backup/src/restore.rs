@@ -19,6 +19,7 @@ use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::REPLICATION_FACTOR_DEFAULT;
 use flotilla_model::placement::{PlacementMap, initial_slots};
 use flotilla_model::schema::CollectionSpec;
+use flotilla_model::template::is_template;
 use flotilla_model::tenant::{qualified_name, split_qualified_name};
 use flotilla_proto::convert::{schema_from_wire, schema_to_wire};
 use flotilla_proto::v1::blob::Kind;
@@ -176,6 +177,10 @@ fn plan(
     let stored = source.schema.clone().unwrap_or_default();
     let (mut spec, mut slots) = schema_from_wire(&stored)?;
     if let Some(name) = &options.name {
+        ensure!(
+            is_template(&spec.name) || !is_template(name),
+            "--as: `{name}` is a template, which has no records"
+        );
         // A collection of a tenant stays in the tenant's namespace.
         let tenant = split_qualified_name(&spec.name).0.filter(|_| split_qualified_name(name).0.is_none());
         spec.name = tenant.map_or_else(|| name.clone(), |tenant| qualified_name(tenant, name));

@@ -398,11 +398,15 @@ impl ImportArgs {
         // Number of rows that an earlier run wrote to the new collection.
         let rows = resume.filter(|resume| resume.has_existed).map(|resume| resume.rows);
         // A new collection would lack the rows that a resumed import skips.
-        let found = if self.create || self.run.dry_run || resume.is_some_and(|resume| resume.rows > 0) {
-            client.get_collection(name).await
-        } else {
-            client.get_or_create_collection(name).await
-        };
+        let may_create = !self.run.dry_run && resume.is_none_or(|resume| resume.rows == 0);
+        let mut found = client.get_collection(name).await;
+        if may_create && found.as_ref().is_err_and(|error| error.kind() == &ErrorKind::NotFound) {
+            found = client.get_or_create_collection(name).await;
+            if let Ok((collection, _)) = found {
+                eprintln!("created collection `{name}` with the schema of its template");
+                return Ok(Some(collection.spec));
+            }
+        }
         match found {
             Ok((collection, _)) if !self.create || rows.is_some() => Ok(Some(collection.spec)),
             Ok(_) => bail!("collection `{name}` {ALREADY_EXISTS}"),

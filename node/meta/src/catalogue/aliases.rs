@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use flotilla_model::limits::ALIASES_MAX;
 use flotilla_model::placement::AliasChange;
+use flotilla_model::template::is_template;
 
 use super::{Catalogue, ChangeError, Outcome};
 
@@ -24,6 +25,10 @@ impl Catalogue {
                 }
             };
             self.collection(&collection)?;
+            if is_template(&collection) {
+                let reason = format!("`{collection}` is a template, which has no records and no aliases");
+                return Err(ChangeError::Invalid("changes".to_owned(), reason));
+            }
             if self.map.collection(&alias).is_some() {
                 return Err(ChangeError::Exists(alias));
             }
