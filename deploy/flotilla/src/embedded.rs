@@ -132,7 +132,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
         eviction: config.cache.vector_cache.eviction.into(),
     };
     node.is_mmap_enabled = config.memory.mmap_enabled;
-    node.tenant_classes = config.hub.settings().map(|hub| hub.classes);
+    node.tenant_classes = config.hub.node_classes();
     node.growth.grow_bytes = config.cluster.grow_bytes;
     node.growth.advise_bytes = config.cluster.advise_bytes;
     node.autoscale = config.autoscale.options();

@@ -326,6 +326,9 @@ fn tenant_classes_inherit_the_default_limits() {
     let config = Config::from(&load(&format!("{hub} {{free: {{max_collections: 1}}}}")).unwrap());
     let (class, limits) = config.hub.settings().unwrap().classes.0.pop_last().unwrap();
     assert_eq!((class.name(), limits.max_collections, limits.max_storage_bytes), ("free", 1, 7));
+    // Shard nodes need no authentication, and so do not set `hub.enabled`.
+    let node = Config::from(&load("hub:\n  tenant_classes: {free: {}}").unwrap());
+    assert!(node.hub.node_classes().is_some() && Config::default().hub.node_classes().is_none());
     for (classes, expected) in [
         ("{free: {max_requests_per_minute: 0}}", "must be 1 to 1000000000, got 0"),
         ("{free: {max: 1}}", "unknown limit `max`"),
