@@ -144,14 +144,16 @@ pub fn impossible_moves<'a>(
     impossible.map(|m| m.id).collect()
 }
 
-/// Returns the target node of each running copy. Skips the partitions in `without_quorum`: their moves copy
+/// Returns the target node and the bytes of each running copy. Skips the partitions in `without_quorum`: their moves copy
 /// nothing, and would block all other moves to the same nodes.
 pub fn copy_targets<'a>(
     open_moves: impl Iterator<Item = &'a Move>,
     without_quorum: &BTreeSet<PartitionId>,
-) -> Vec<NodeId> {
+) -> Vec<(NodeId, u64)> {
     let targets = open_moves.filter(|m| m.state == MoveState::Running).filter_map(|m| match m.planned.kind {
-        MoveKind::Replica { partition, add, .. } if !without_quorum.contains(&partition) => add,
+        MoveKind::Replica { partition, add, .. } if !without_quorum.contains(&partition) => {
+            Some((add?, m.planned.bytes))
+        }
         MoveKind::Replica { .. } | MoveKind::Slots { .. } => None,
     });
     targets.collect()
@@ -276,7 +278,7 @@ mod tests {
     #[test]
     fn move_without_a_quorum_is_not_a_running_copy() {
         let moves = [open_move(MoveState::Running, 2, None), open_move(MoveState::Queued, 3, None)];
-        assert_eq!(copy_targets(moves.iter(), &BTreeSet::new()), [NodeId(2)]);
+        assert_eq!(copy_targets(moves.iter(), &BTreeSet::new()), [(NodeId(2), 0)]);
         assert!(copy_targets(moves.iter(), &BTreeSet::from([PartitionId(1)])).is_empty());
     }
 

@@ -38,6 +38,9 @@ const UNREACHABLE_VOTER_TIMEOUT: Duration = Duration::from_secs(30);
 const SILENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of replicas that are copied to one node at the same time.
 const INCOMING_REPLICAS_MAX: usize = 2;
+/// On nodes with many replicas, this number of small ones counts as one: their moves mostly wait for timers.
+const SMALL_COPIES_PER_REPLICA: usize = 32;
+const SMALL_COPY_BYTES_MAX: u64 = 4 << 20;
 
 /// Runs the tasks of the meta leader: see the module.
 pub(super) struct MetaController {
@@ -189,10 +192,17 @@ impl MetaController {
             return Ok(());
         }
         let without_quorum = self.partitions_without_quorum(state);
-        let mut incoming = self
+        let has_many = self.node.registry.has_many();
+        let weight =
+            |bytes| if has_many && bytes <= SMALL_COPY_BYTES_MAX { 1 } else { SMALL_COPIES_PER_REPLICA };
+        let copies = self
             .node
             .meta
             .read_catalogue(|catalogue| replication::copy_targets(catalogue.moves.open(), &without_quorum));
+        let mut incoming = BTreeMap::<NodeId, usize>::new();
+        for (node, bytes) in copies {
+            *incoming.entry(node).or_default() += weight(bytes);
+        }
         for m in due {
             if let MoveKind::Replica { partition, add: Some(node), .. } = m.planned.kind {
                 let has_space = state
@@ -201,7 +211,7 @@ impl MetaController {
                     .is_none_or(|free| *free > m.planned.bytes.saturating_mul(6) / 5);
                 let note = if without_quorum.contains(&partition) {
                     Some(format!("waits for a quorum of partition {partition}"))
-                } else if incoming.iter().filter(|to| **to == node).count() >= INCOMING_REPLICAS_MAX {
+                } else if incoming.get(&node) >= Some(&(INCOMING_REPLICAS_MAX * SMALL_COPIES_PER_REPLICA)) {
                     Some(format!("waits for other replicas that are copied to node {node}"))
                 } else if !has_space {
                     Some(format!("waits for {} bytes of free disk space on node {node}", m.planned.bytes))
@@ -220,7 +230,7 @@ impl MetaController {
                     }
                     continue;
                 }
-                incoming.push(node);
+                *incoming.entry(node).or_default() += weight(m.planned.bytes);
             }
             self.node.meta.change(Change::StartMove { id: m.id }).await?;
         }
