@@ -369,18 +369,46 @@ impl Client {
 
     /// Returns the placement map and the server version.
     pub async fn describe(&self) -> Result<(PlacementMap, String)> {
-        let message = v1::DescribeRequest { accepts_parts: true, ..Default::default() };
-        let response = self.call(message, rpc!(services::cluster, describe)).await?;
-        let map =
-            response.placement.ok_or_else(|| Error::invalid_response("the placement map is missing"))?;
+        let (map, response) = self.request_map(v1::DescribeRequest::default()).await?;
+        Ok((map, response.version))
+    }
+
+    /// Returns a placement map with the nodes, and with the collections that have these names or aliases.
+    /// Older servers include all collections.
+    pub async fn describe_only(&self, collections: Vec<String>) -> Result<PlacementMap> {
+        let without_collections = collections.is_empty();
+        Ok(self
+            .request_map(v1::DescribeRequest { without_collections, collections, ..Default::default() })
+            .await?
+            .0)
+    }
+
+    /// Returns the highest replication factor of all collections; 0 if none has set one. Requires the right
+    /// to read all of them.
+    pub async fn replication_factor_max(&self) -> Result<u32> {
+        let (map, response) =
+            self.request_map(v1::DescribeRequest { without_collections: true, ..Default::default() }).await?;
+        // Older servers return the collections instead.
+        let factors = map.collections.iter().map(|collection| collection.spec.replication_factor);
+        Ok(factors.fold(response.replication_factor_max, u32::max))
+    }
+
+    async fn request_map(
+        &self,
+        message: v1::DescribeRequest,
+    ) -> Result<(PlacementMap, v1::DescribeResponse)> {
+        let message = v1::DescribeRequest { accepts_parts: true, ..message };
+        let mut response = self.call(message, rpc!(services::cluster, describe)).await?;
+        let map = response.placement.take();
+        let map = map.ok_or_else(|| Error::invalid_response("the placement map is missing"))?;
         let before = map.epoch.saturating_sub(1);
         if let Some(map) = MapReceiver::default().receive(map).map_err(Error::invalid_response)? {
-            return Ok((map, response.version));
+            return Ok((map, response));
         }
         // The map needs several messages.
         let mut maps = Box::pin(self.watch(before).await?);
         match tokio::time::timeout(self.options.timeout, maps.next()).await {
-            Ok(Some(map)) => Ok((map?, response.version)),
+            Ok(Some(map)) => Ok((map?, response)),
             Ok(None) | Err(_) => {
                 Err(Error::new(ErrorKind::Retry, "the placement map did not arrive completely"))
             }

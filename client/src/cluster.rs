@@ -3,6 +3,7 @@
 use flotilla_proto::v1;
 use futures::{Stream, TryStreamExt as _};
 
+use crate::collections::LIST_PAGE_SIZE;
 use crate::services::{self, rpc};
 use crate::{Client, Error, Result};
 
@@ -71,8 +72,17 @@ impl Client {
     /// Returns the usage and limits of tenants: by default the caller's tenant, or all tenants for an
     /// operator.
     pub async fn usage(&self, tenant: Option<&str>) -> Result<Vec<v1::TenantUsage>> {
-        let message = v1::UsageRequest { tenant: tenant.unwrap_or_default().to_owned() };
-        Ok(self.call(message, rpc!(services::cluster, usage)).await?.tenants)
+        let tenant = tenant.unwrap_or_default().to_owned();
+        let mut message = v1::UsageRequest { tenant, page_size: LIST_PAGE_SIZE, after: String::new() };
+        let mut tenants = Vec::new();
+        loop {
+            let page = self.call(message.clone(), rpc!(services::cluster, usage)).await?;
+            tenants.extend(page.tenants);
+            if page.next_after.is_empty() {
+                return Ok(tenants);
+            }
+            message.after = page.next_after;
+        }
     }
 
     /// Returns the running requests of all routers that the caller may see, oldest first.

@@ -29,7 +29,7 @@ pub struct Collection {
     pub warnings: Vec<String>,
 }
 
-const LIST_PAGE_SIZE: u32 = 1_000;
+pub(crate) const LIST_PAGE_SIZE: u32 = 1_000;
 
 /// The result of [`Client::find_collections`].
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -21,7 +21,6 @@ pub mod read_options;
 pub(crate) mod replication_health;
 pub(crate) mod reports;
 pub(crate) mod running_requests;
-pub(crate) mod summary_cache;
 pub(crate) mod task;
 pub(crate) mod traffic;
 pub(crate) mod write_queue;

@@ -1,13 +1,17 @@
 //! Creates backups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
+use anyhow::Context as _;
+use flotilla_model::limits::CUT_FINGERPRINTS_MAX;
 use flotilla_proto::v1;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::connection::{ATTEMPTS_MAX, Bases, HeldCut, is_transient};
 use crate::lock::{Lock, LockKind};
-use crate::manifest::Chunk;
+use crate::manifest::{Chunk, name_of};
+use crate::repository::BadObject;
 use crate::{BackupSummary, Connection, Manifest, Repository, TransferProgress};
 
 /// Size of one read of files, in bytes. Nodes check blocks of this size.
@@ -30,6 +34,7 @@ impl CreateOptions {
             allows_omissions: self.collections.is_empty(),
             omitted_before: Vec::new(),
             page_after: Some(String::new()),
+            fingerprints: BTreeMap::new(),
         }
     }
 }
@@ -87,6 +92,7 @@ pub(crate) async fn write_backup(
 }
 
 /// Adds the collections that did not fit into the `first` cut. Each page has a cut of its own.
+/// Closed collections without a change stay closed, and get the content of the previous backup.
 async fn add_further_pages(
     first: &HeldCut,
     stored: &StoredObjects<'_>,
@@ -97,15 +103,35 @@ async fn add_further_pages(
         return Ok(());
     }
     first.release().await;
+    let mut earlier = stored.complete_collections(&manifest.cut.cluster).await?;
     while !manifest.cut.next_page_after.is_empty() {
-        let page_after = Some(manifest.cut.next_page_after.clone());
-        let request = v1::CutRequest { page_after, allows_omissions: true, ..Default::default() };
+        let page_after = std::mem::take(&mut manifest.cut.next_page_after);
+        let following = earlier.range::<str, _>((Bound::Excluded(page_after.as_str()), Bound::Unbounded));
+        let partitions = following.flat_map(|(_, collection)| &collection.partitions);
+        let request = v1::CutRequest {
+            fingerprints: partitions.take(CUT_FINGERPRINTS_MAX).map(|p| (p.id, p.fingerprint)).collect(),
+            page_after: Some(page_after),
+            allows_omissions: true,
+            ..Default::default()
+        };
         let cut = HeldCut::take(&first.server, request).await?;
         let page = cut.describe(None).await?;
         manifest.sent_bytes +=
             upload(&cut, stored.repository, stored.missing(&cut, &page), Some(progress)).await?;
         cut.release().await;
+        let start = manifest.cut.collections.len();
         manifest.cut.collections.extend(page.cut.collections);
+        for unchanged in page.cut.unchanged {
+            let mut collection =
+                earlier.remove(name_of(&unchanged)).context("an unchanged collection is unknown")?;
+            // The fingerprints cover the other parts of the schema.
+            if let Some((schema, present)) = collection.schema.as_mut().zip(unchanged.schema) {
+                schema.aliases = present.aliases;
+                schema.tenancy = present.tenancy;
+            }
+            manifest.cut.collections.push(collection);
+        }
+        manifest.cut.collections[start..].sort_by(|a, b| name_of(a).cmp(name_of(b)));
         manifest.cut.omitted.extend(page.cut.omitted);
         manifest.cut.next_page_after = page.cut.next_page_after;
     }
@@ -135,10 +161,36 @@ impl<'a> StoredObjects<'a> {
 
     /// Returns the objects of a manifest that the repository needs.
     pub fn missing(&self, cut: &HeldCut, manifest: &Manifest) -> Vec<(v1::DescribeCutRequest, Chunk)> {
-        let envelope = &self.repository.envelope;
         let mut missing = uploads(cut, self.repository, manifest, None);
-        missing.retain(|(_, chunk)| self.sizes.get(&chunk.name) != Some(&envelope.stored_len(chunk.bytes)));
+        missing.retain(|(_, chunk)| !self.contains(chunk));
         missing
+    }
+
+    fn contains(&self, chunk: &Chunk) -> bool {
+        self.sizes.get(&chunk.name) == Some(&self.repository.envelope.stored_len(chunk.bytes))
+    }
+
+    /// Returns the collections of the latest backup of the whole cluster by name, unless objects are missing.
+    async fn complete_collections(
+        &self,
+        cluster: &str,
+    ) -> anyhow::Result<BTreeMap<String, v1::CutCollection>> {
+        for id in self.repository.backup_ids().await?.iter().rev() {
+            let mut manifest = match self.repository.read_manifest(&format!("backups/{id}")).await {
+                Ok(manifest) if manifest.cut.cluster == cluster && !manifest.is_partial => manifest,
+                Err(error) if !error.is::<BadObject>() => return Err(error),
+                _ => continue,
+            };
+            let mut collections = std::mem::take(&mut manifest.cut.collections);
+            collections.retain(|collection| {
+                let partitions = manifest.partitions_of(collection).into_iter();
+                partitions
+                    .flat_map(|p| p.chunks(self.repository, |_| true))
+                    .all(|chunk| self.contains(&chunk))
+            });
+            return Ok(collections.into_iter().map(|c| (name_of(&c).to_owned(), c)).collect());
+        }
+        Ok(BTreeMap::new())
     }
 }
 

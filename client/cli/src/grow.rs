@@ -76,8 +76,8 @@ impl GrowArgs {
     }
 
     async fn partition_count(&self, client: &Client) -> anyhow::Result<u32> {
-        let (map, _) = client.describe().await?;
         let name = self.collection.get();
+        let map = client.describe_only(vec![name.to_owned()]).await?;
         if let Some(collection) = map.aliases.get(name) {
             anyhow::bail!("`{name}` is an alias: use the name of its collection, `{collection}`");
         }

@@ -172,10 +172,16 @@ async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
     let timeout = if may_bootstrap { ROUTER_BOOTSTRAP_TIMEOUT } else { READY_TIMEOUT };
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
-        let request =
-            async { target::AccessArgs::default().client(&url).await?.describe().await.context("the map") };
+        let request = async {
+            target::AccessArgs::default()
+                .client(&url)
+                .await?
+                .describe_only(Vec::new())
+                .await
+                .context("the map")
+        };
         let error = match tokio::time::timeout(ROUTER_TIMEOUT, request).await {
-            Ok(Ok((map, _))) => {
+            Ok(Ok(map)) => {
                 let addresses = map.nodes.iter().map(|node| node.peer_address.clone());
                 member.seeds.extend(addresses.filter(|address| !address.is_empty()));
                 if !member.seeds.is_empty() {

@@ -11,16 +11,16 @@ use crate::{DatabaseState, Member, MemberState, Recommendation, ScalingStatus};
 /// other.
 pub async fn observe_database(client: &Client, request: v1::OperateRequest) -> Option<DatabaseState> {
     // Without a map, each of the other calls would wait for its timeout.
-    client.describe().await.ok()?;
+    let replication_factor_max = client.replication_factor_max().await.ok()?;
     let status = match client.operate(request).await {
         // Nodes of version 0.1.0 do not implement Operate.
         Err(error) if *error.kind() != ErrorKind::Retry => client.status().await.ok(),
         result => result.ok(),
     };
     // This map is at least as new as the status, unless the router lags.
-    let (map, _) = client.describe().await.ok()?;
+    let map = client.describe_only(Vec::new()).await.ok()?;
     let nodes = client.nodes().await.unwrap_or_default();
-    Some(DatabaseState::new(&map, &nodes, status.as_ref()))
+    Some(DatabaseState::new(&map, replication_factor_max, &nodes, status.as_ref()))
 }
 
 /// Carries out [`crate::Step::RemoveMember`].
@@ -35,13 +35,17 @@ pub async fn remove_member(client: &Client, node: u64) -> flotilla_client::Resul
 impl DatabaseState {
     /// Combines the responses of the database. Ignores a status that is newer than `map`, which may then lack
     /// a member.
-    pub fn new(map: &PlacementMap, nodes: &v1::NodesResponse, status: Option<&v1::StatusResponse>) -> Self {
+    pub fn new(
+        map: &PlacementMap,
+        replication_factor_max: u32,
+        nodes: &v1::NodesResponse,
+        status: Option<&v1::StatusResponse>,
+    ) -> Self {
         let status = status.filter(|status| status.epoch <= map.epoch.0);
         let shard_nodes = map.nodes.iter().filter(|node| node.role == NodeKind::Shard);
-        let factors = map.collections.iter().map(|collection| collection.spec.replication_factor);
         DatabaseState {
             members: shard_nodes.filter_map(|node| member(node, nodes, status)).collect(),
-            replication_factor_max: factors.max().unwrap_or(0),
+            replication_factor_max,
             status: status.map(scaling_status),
         }
     }

@@ -8,8 +8,10 @@ use flotilla_env::clock;
 use flotilla_log::Lanes;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::spec_to_wire;
 use flotilla_raft::closing::{IdlePosition, read_note};
+use flotilla_storage::View;
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -52,6 +54,8 @@ pub(crate) struct ClosingNote {
     pub digest_hash: u64,
     /// See [`placement_hash`].
     pub placement_hash: u64,
+    /// See [`Replica::fingerprint`].
+    pub fingerprint: u64,
     pub records: u64,
     pub disk_bytes: u64,
     pub stored_bytes: u64,
@@ -71,11 +75,16 @@ fn member_nodes(collection: &CollectionPlacement, id: PartitionId) -> BTreeSet<N
     collection.partition(id).into_iter().flat_map(|partition| partition.replica_nodes()).collect()
 }
 
+fn encode_spec(spec: &CollectionSpec) -> Vec<u8> {
+    let mut bytes = spec_to_wire(spec).encode_to_vec();
+    // A vector that was dropped and added again has the same description.
+    bytes.extend(postcard::to_stdvec(&spec.vector_slots).unwrap_or_default());
+    bytes
+}
+
 /// Hashes the parts of a placement whose changes cause work in a replica.
 pub(super) fn placement_hash(collection: &CollectionPlacement, id: PartitionId) -> u64 {
-    let mut bytes = spec_to_wire(&collection.spec).encode_to_vec();
-    // A vector that was dropped and added again has the same description.
-    bytes.extend(postcard::to_stdvec(&collection.spec.vector_slots).unwrap_or_default());
+    let mut bytes = encode_spec(&collection.spec);
     bytes.extend(member_nodes(collection, id).into_iter().flat_map(|node| node.0.to_le_bytes()));
     xxh3_64_with_seed(&bytes, collection.replacements.generation)
 }
@@ -101,6 +110,20 @@ impl Replica {
     /// Hashes the rolling digest. A leader stays open while that of another member differs.
     pub(super) fn digest_hash(&self) -> u64 {
         xxh3_64(self.store.digest().to_string().as_bytes())
+    }
+
+    /// Hashes the commands, the segments and the schema of a view, so that a later backup can skip a closed
+    /// replica with the same state. With the segments, a backup after an erasure contains no erased record.
+    pub(super) fn fingerprint(&self, view: &View) -> u64 {
+        let position = self.group.history().position_at(view.at);
+        // Without a command, the index is that of the last election.
+        let index = if position.id == 0 { 0 } else { position.index };
+        let segments = view.segment_rows().into_iter().flat_map(|(number, rows)| [number, rows.into()]);
+        let numbers = [self.group.node().0, position.id, index].into_iter().chain(segments);
+        let mut bytes = encode_spec(&self.spec());
+        bytes.extend(numbers.flat_map(u64::to_le_bytes));
+        bytes.extend(view.digest().to_string().as_bytes());
+        xxh3_64(&bytes).max(1)
     }
 
     /// Elects a leader for a replica that was closed, once for all callers.
@@ -149,6 +172,7 @@ impl Replica {
             position,
             digest_hash: self.digest_hash(),
             placement_hash: placement_hash(collection, self.id),
+            fingerprint: self.fingerprint(&self.store.view()),
             records: status.records,
             disk_bytes: status.disk_bytes,
             stored_bytes: status.stored_bytes,

@@ -21,7 +21,8 @@ use flotilla_model::backup::BaseState;
 use flotilla_model::ids::{Epoch, LogIndex, PartitionId};
 use flotilla_model::key_set::KeySet;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::v1;
+use flotilla_proto::convert::columns_to_wire;
+use flotilla_proto::{shard, v1};
 use flotilla_raft::{History, HistoryPosition};
 use flotilla_storage::Fault;
 use flotilla_storage::backup::{Export, OwnedRows};
@@ -85,7 +86,7 @@ impl Default for Cuts {
 }
 
 impl Cuts {
-    /// Keeps the present state of a partition that this node leads, and returns its log index and history.
+    /// Keeps the present state of a partition that this node leads, and describes it.
     /// Pauses new writes until [`Cuts::confirm`], but at most for `pause`.
     pub async fn pin(
         self: &Arc<Cuts>,
@@ -93,7 +94,7 @@ impl Cuts {
         replica: &Replica,
         read_terms: ReadTerms<'_>,
         pause: Duration,
-    ) -> Result<(LogIndex, v1::HistoryPosition), ApiError> {
+    ) -> Result<shard::PinResponse, ApiError> {
         // Before the pause, because this can propose the steps of a replacement.
         let mut read = replica.read_view(read_terms).await?;
         let (end_pause, pause_ended) = oneshot::channel();
@@ -117,7 +118,7 @@ impl Cuts {
         cut: u64,
         replica: &Replica,
         epoch: Epoch,
-    ) -> Result<Option<(LogIndex, v1::HistoryPosition)>, ApiError> {
+    ) -> Result<Option<shard::PinResponse>, ApiError> {
         let Some(log_index) = replica.group.idle_index() else { return Ok(None) };
         let view = replica.store.view();
         let ownership = replica.ownership();
@@ -140,10 +141,11 @@ impl Cuts {
         read: ReadView,
         owned: KeySet,
         end_pause: Option<oneshot::Sender<()>>,
-    ) -> Result<(LogIndex, v1::HistoryPosition), ApiError> {
+    ) -> Result<shard::PinResponse, ApiError> {
         let log_index = read.view.at;
         let history = replica.group.history();
         let position = history.position_at(log_index);
+        let fingerprint = replica.fingerprint(&read.view);
         let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
         let rows = OwnedRows { view: read.view, hidden };
         let pinned = PinnedPartition {
@@ -169,7 +171,14 @@ impl Cuts {
             PinnedCut { renewed_at: clock::now(), partitions: BTreeMap::new() }
         });
         entry.partitions.insert(replica.id(), Arc::new(pinned));
-        Ok((log_index, v1::HistoryPosition { id: position.id, log_index: position.index }))
+        Ok(shard::PinResponse {
+            log_index,
+            time_ms: clock::unix_millis(),
+            // If the specification is newer than the caller's map, the second phase fails.
+            columns: columns_to_wire(&replica.spec().vector_slots),
+            history: Some(v1::HistoryPosition { id: position.id, log_index: position.index }),
+            fingerprint,
+        })
     }
 
     /// Returns the description of `rows` if another cut has described the same state.

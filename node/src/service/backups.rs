@@ -180,21 +180,22 @@ impl backups_server::Backups for BackupService {
         if pause_ms > PAUSE_MS_MAX {
             return Err(invalid(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms)));
         }
-        let (log_index, history, columns) = with_timeout(timeout, async {
+        let pinned = with_timeout(timeout, async {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
-                return Ok((0, None, columns));
+                return Ok(shard::PinResponse {
+                    time_ms: clock::unix_millis(),
+                    columns,
+                    ..Default::default()
+                });
             }
             let partition = PartitionId(target.as_ref().map_or(0, |target| target.partition));
             self.shard.registry.wait_for_room(partition, timeout / 2).await;
             let (replica, ownership) = self.shard.target(target, timeout).await?;
             let read_terms = linearizable(timeout, &ownership);
             let pause = Duration::from_millis(pause_ms);
-            let (log_index, history) = self.shard.registry.cuts.pin(cut, &replica, read_terms, pause).await?;
-            // If the specification is newer than the caller's map, the second phase fails.
-            Ok((log_index, Some(history), columns_to_wire(&replica.spec().vector_slots)))
-        })
-        .await?;
-        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, history }))
+            self.shard.registry.cuts.pin(cut, &replica, read_terms, pause).await
+        });
+        pinned.await.map(Response::new)
     }
 
     async fn pin_idle(&self, request: Request<shard::PinIdleRequest>) -> RpcResult<shard::PinIdleResponse> {
@@ -212,12 +213,8 @@ impl backups_server::Backups for BackupService {
             });
             if is_current
                 && parse_id("collection_id", &target.collection_id).map_err(invalid)? == replica.collection()
-                && let Some((log_index, history)) =
-                    self.shard.registry.cuts.pin_idle(cut, replica, Epoch(target.epoch))?
+                && let Some(pin) = self.shard.registry.cuts.pin_idle(cut, replica, Epoch(target.epoch))?
             {
-                let columns = columns_to_wire(&spec.vector_slots);
-                let time_ms = clock::unix_millis();
-                let pin = shard::PinResponse { log_index, time_ms, columns, history: Some(history) };
                 pins.insert(target.partition, pin);
             }
         }
@@ -227,15 +224,21 @@ impl backups_server::Backups for BackupService {
     async fn log_ends(&self, request: Request<shard::LogEndsRequest>) -> RpcResult<shard::LogEndsResponse> {
         let replicas = self.shard.registry.serving_by_id();
         let map = self.shard.meta.map();
-        let mut log_indexes = BTreeMap::new();
-        for id in request.into_inner().partitions.into_iter().map(PartitionId) {
+        let shard::LogEndsRequest { partitions, epoch } = request.into_inner();
+        let registry = &self.shard.registry;
+        let with_fingerprints = epoch > 0 && registry.has_applied(Epoch(epoch));
+        let mut response = shard::LogEndsResponse { node: registry.node().0, ..Default::default() };
+        for id in partitions.into_iter().map(PartitionId) {
             let Some((_, partition)) = map.partition(id) else { continue };
-            let open =
-                replicas.get(&id).and_then(|replica| replica.group().last_index_among(&partition.replicas));
-            let end = open.or_else(|| self.shard.registry.closed_log_end(partition));
-            log_indexes.extend(end.map(|end| (id.0, end)));
+            if let Some(replica) = replicas.get(&id) {
+                let end = replica.group().last_index_among(&partition.replicas);
+                response.log_indexes.extend(end.map(|end| (id.0, end)));
+            } else if let Some(note) = registry.current_note(partition) {
+                response.log_indexes.insert(id.0, note.position.log_index);
+                response.fingerprints.extend(with_fingerprints.then_some((id.0, note.fingerprint)));
+            }
         }
-        Ok(Response::new(shard::LogEndsResponse { node: self.shard.registry.node().0, log_indexes }))
+        Ok(Response::new(response))
     }
 
     async fn confirm(&self, request: Request<shard::ConfirmRequest>) -> RpcResult<shard::ConfirmResponse> {

@@ -374,13 +374,15 @@ impl meta_server::Meta for MetaService {
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         with_timeout(time_left(&request), self.node.meta.read_fence()).await?;
-        let v1::DescribeRequest { without_collections, accepts_parts, known_epoch } = request.into_inner();
+        let v1::DescribeRequest { without_collections, accepts_parts, known_epoch, .. } =
+            request.into_inner();
         let base = self.node.meta.recent_map(Epoch(known_epoch)).filter(|_| !without_collections);
         let map = self.node.meta.map();
         let map = if without_collections { Arc::new(map.members()) } else { map };
         Ok(Response::new(v1::DescribeResponse {
             placement: MapParts::new(&map, base.as_deref(), accepts_parts).map_err(invalid)?.next(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..Default::default()
         }))
     }
 

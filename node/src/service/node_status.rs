@@ -214,11 +214,13 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         // The leaders still count the entries that this node has acknowledged before.
         replicas_behind.insert(peers.node(), registry.serving().len().max(1) as u64);
     }
+    let closed = registry.closed_totals();
     shard::NodeResponse {
         leads,
         leaderless,
         cut_partitions_max: registry.cut_partitions_max().unwrap_or(0) as u32,
-        closed_replicas: registry.closed_totals().replicas,
+        closed_replicas: closed.replicas,
+        closed: registry.has_many().then(|| closed.by_leader.get(&peers.node()).copied().unwrap_or_default()),
         followers: replicas_behind
             .into_iter()
             .map(|(node, replicas_behind)| shard::Follower { node: node.0, replicas_behind })

@@ -3,6 +3,7 @@
 //! A view is a set of segments and their common log index, taken atomically. It keeps its chunks and file
 //! maps alive until it is dropped, even if their folders are already removed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -99,6 +100,12 @@ impl View {
     /// Iterates over the segments. A segment's ordinal is its position here; it is valid for this view only.
     pub fn segments(&self) -> impl ExactSizeIterator<Item = &dyn SegmentView> {
         self.published.segments.iter().map(|part| &*part.segment)
+    }
+
+    /// Returns the rows of each segment that has any, by its number. A rewritten segment has a new number.
+    pub fn segment_rows(&self) -> BTreeMap<u64, u32> {
+        let segments = self.published.segments.iter().map(|part| (part.number, part.segment.rows()));
+        segments.filter(|(_, rows)| *rows > 0).collect()
     }
 
     /// Returns a row of one of the segments, without dropped vectors. So it is equal on all replicas,

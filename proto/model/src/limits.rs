@@ -179,6 +179,8 @@ pub const COLLECTIONS_MAX: usize = 1_000_000;
 /// Maximum number of collections in a placement map that is sent as one message, and in a cluster with nodes
 /// of older versions.
 pub const SMALL_MAP_COLLECTIONS_MAX: usize = 10_000;
+/// Partitions of an earlier backup that one cut compares with their present state.
+pub const CUT_FINGERPRINTS_MAX: usize = 4_096;
 /// Word lists, annotations or definitions of derived vectors of a collection up to this size, in bytes, do
 /// not count for the limits of its tenant and of the cluster.
 pub const UNCOUNTED_SETTINGS_BYTES_MAX: usize = 1 << 10;

@@ -985,6 +985,21 @@ pub struct NodeResponse {
     /// partitions in one cut, if the node cannot open all its replicas; otherwise 0
     #[prost(uint32, tag = "9")]
     pub cut_partitions_max: u32,
+    /// absent if the node keeps its replicas open
+    #[prost(message, optional, tag = "10")]
+    pub closed: ::core::option::Option<ClosedPartitions>,
+}
+/// The sums over the closed partitions that a node has led last, or will lead first.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClosedPartitions {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    #[prost(uint64, tag = "3")]
+    pub stored_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub disk_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Follower {
@@ -1128,6 +1143,9 @@ pub struct PinResponse {
     pub columns: ::prost::alloc::vec::Vec<super::super::v1::VectorColumn>,
     #[prost(message, optional, tag = "4")]
     pub history: ::core::option::Option<super::super::v1::HistoryPosition>,
+    /// as in CutPartition
+    #[prost(fixed64, tag = "5")]
+    pub fingerprint: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PinIdleRequest {
@@ -1146,6 +1164,9 @@ pub struct PinIdleResponse {
 pub struct LogEndsRequest {
     #[prost(uint64, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<u64>,
+    /// also return fingerprints, if the node has applied this placement map; 0: none
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogEndsResponse {
@@ -1155,6 +1176,9 @@ pub struct LogEndsResponse {
     /// by partition: the last log index, if the voters of the group are those of the map
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// by partition, of closed replicas: as in CutPartition
+    #[prost(btree_map = "uint64, fixed64", tag = "3")]
+    pub fingerprints: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -1685,8 +1685,8 @@ pub mod collections_client {
         pub fn max_encoding_message_size(self, limit: usize) -> Self {
             Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
-        ///collections or the tenant has reached max_collections.
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
+        ///1,000,000 collections or the tenant has reached max_collections.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateCollectionRequest>,
@@ -1770,8 +1770,8 @@ pub mod collections_server {
     ///Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
     #[async_trait]
     pub trait Collections: Send + Sync + 'static {
-        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
-        ///collections or the tenant has reached max_collections.
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
+        ///1,000,000 collections or the tenant has reached max_collections.
         async fn create(
             &self,
             request: tonic::Request<super::CreateCollectionRequest>,
@@ -4475,7 +4475,7 @@ pub struct PlacementMap {
     #[prost(string, repeated, tag = "11")]
     pub removed_entries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {
     /// return only the nodes; otherwise, more than 10,000 collections need `accepts_parts`
     #[prost(bool, tag = "1")]
@@ -4486,6 +4486,9 @@ pub struct DescribeRequest {
     /// as in WatchRequest
     #[prost(uint64, tag = "3")]
     pub known_epoch: u64,
+    /// return only those with these names or aliases, at most 10,000; empty: all
+    #[prost(string, repeated, tag = "4")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeResponse {
@@ -4494,6 +4497,9 @@ pub struct DescribeResponse {
     /// version of the server
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
+    /// the highest one of all collections; 0 unless the caller may see all
+    #[prost(uint32, tag = "3")]
+    pub replication_factor_max: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
@@ -4913,11 +4919,21 @@ pub struct UsageRequest {
     /// empty: the tenant of the caller; for operators, all tenants
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
+    /// maximum number of tenants; 0: all
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// only tenants with greater names
+    #[prost(string, tag = "3")]
+    pub after: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageResponse {
+    /// ordered by name
     #[prost(message, repeated, tag = "1")]
     pub tenants: ::prost::alloc::vec::Vec<TenantUsage>,
+    /// `after` for the next page; empty: this is the last one
+    #[prost(string, tag = "2")]
+    pub next_after: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TenantUsage {
@@ -6163,7 +6179,7 @@ pub struct CollectionSchema {
     #[prost(string, repeated, tag = "5")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutRequest {
     /// names or aliases; empty: all collections
     #[prost(string, repeated, tag = "1")]
@@ -6180,6 +6196,9 @@ pub struct CutRequest {
     /// Allows a cut of only some collections after this name, if the nodes cannot open all at once. Starts empty.
     #[prost(string, optional, tag = "5")]
     pub page_after: ::core::option::Option<::prost::alloc::string::String>,
+    /// With `page_after`: the fingerprints of at most 4,096 partitions in an earlier backup, by their ids.
+    #[prost(btree_map = "uint64, fixed64", tag = "6")]
+    pub fingerprints: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 /// The state of collections at one instant. The nodes keep it until 60 s after the last call of Keep.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6208,6 +6227,9 @@ pub struct ConsistentCut {
     /// `page_after` for the next cut; empty: no collections follow
     #[prost(string, tag = "8")]
     pub next_page_after: ::prost::alloc::string::String,
+    /// closed collections that still have the fingerprints of the request; without partitions
+    #[prost(message, repeated, tag = "9")]
+    pub unchanged: ::prost::alloc::vec::Vec<CutCollection>,
 }
 /// A collection that was not available at the time of a cut.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6250,6 +6272,9 @@ pub struct CutPartition {
     pub content: ::core::option::Option<PartitionContent>,
     #[prost(message, optional, tag = "5")]
     pub history: ::core::option::Option<HistoryPosition>,
+    /// changes with the records, the segments and the schema; 0: unknown
+    #[prost(fixed64, tag = "6")]
+    pub fingerprint: u64,
 }
 /// Identifies the writes to a partition up to a log index. Copies of a cluster have different ids for their later writes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,8 +9,12 @@ use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
 
-const NODES_ONLY: v1::DescribeRequest =
-    v1::DescribeRequest { without_collections: true, accepts_parts: false, known_epoch: 0 };
+const NODES_ONLY: v1::DescribeRequest = v1::DescribeRequest {
+    without_collections: true,
+    accepts_parts: false,
+    known_epoch: 0,
+    collections: Vec::new(),
+};
 
 /// Describes the nodes. Qdrant does not call a single node a cluster.
 pub(crate) async fn cluster(call: RestCall) -> Result<Answer, Failure> {

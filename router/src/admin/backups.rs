@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_meter as meter;
-use flotilla_model::ids::{NodeId, PartitionId};
-use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
+use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
+use flotilla_model::limits::{CUT_FINGERPRINTS_MAX, SMALL_MAP_COLLECTIONS_MAX};
 use flotilla_model::placement::PlacementMap;
-use flotilla_proto::api_error::ApiError;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{schema_to_wire, tenancy_to_wire};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::{call_timeout, shard, v1};
@@ -53,6 +54,10 @@ pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
 
 /// A partition in a cut.
 type CutMember<'a> = (&'a PinnedPlacement, PartitionId);
+
+fn members_of(placement: &PinnedPlacement) -> impl Iterator<Item = CutMember<'_>> {
+    placement.partitions.iter().map(move |partition| (placement, partition.id))
+}
 
 /// The result of one attempt to take a cut.
 enum CutOutcome {
@@ -101,14 +106,19 @@ pub(crate) async fn cut(
     };
     let shard::NodeResponse { cluster, cut_partitions_max, .. } =
         router.fanout.meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), rpc!(node)).await?;
+    check_max("fingerprints", "partitions", CUT_FINGERPRINTS_MAX, request.fingerprints.len())
+        .map_err(invalid)?;
     let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
     let mut attempt = 0;
     while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
         // This map contains all acknowledged changes.
         let map = super::cluster::current_map(router, deadline).await?;
-        let (names, next_page_after) = select_collections(&map, &request, cut_partitions_max as usize)?;
+        let unchanged = idle::find_unchanged(router, &map, &request.fingerprints, deadline).await;
+        let (names, next_page_after) =
+            select_collections(&map, &request, &unchanged, cut_partitions_max as usize)?;
         let is_page = request.collections.is_empty() && names.len() < map.collections.len();
-        let mut placements = pin_placements(&map, names)?;
+        let (unchanged, mut placements): (Vec<_>, Vec<_>) =
+            pin_placements(&map, names)?.into_iter().partition(|placement| unchanged.contains(&placement.id));
         let omitted_ids: BTreeSet<String> = omitted.iter().map(|collection| collection.id.clone()).collect();
         placements.retain(|placement| !omitted_ids.contains(&placement.id.to_string()));
         let id = router.random.next_u64().max(1);
@@ -119,7 +129,16 @@ pub(crate) async fn cut(
         }
         match outcome {
             Ok(CutOutcome::Taken(cut)) => {
-                return Ok(v1::ConsistentCut { server_files, cluster, omitted, next_page_after, ..cut });
+                let unchanged =
+                    unchanged.iter().map(|c| cut_collection(c, true, std::iter::empty())).collect();
+                return Ok(v1::ConsistentCut {
+                    server_files,
+                    cluster,
+                    omitted,
+                    next_page_after,
+                    unchanged,
+                    ..cut
+                });
             }
             Ok(CutOutcome::Unavailable(unavailable)) => {
                 if let Some((_, status)) =
@@ -142,6 +161,7 @@ pub(crate) async fn cut(
 fn select_collections(
     map: &PlacementMap,
     request: &v1::CutRequest,
+    unchanged: &BTreeSet<CollectionId>,
     partitions_max: usize,
 ) -> Result<(Vec<String>, String), ApiError> {
     if !request.collections.is_empty() {
@@ -157,7 +177,9 @@ fn select_collections(
     let mut names: Vec<String> = Vec::new();
     let mut partitions = 0;
     for collection in map.collections.with_prefix("", request.page_after()) {
-        partitions += collection.partitions.len();
+        if !unchanged.contains(&collection.id) {
+            partitions += collection.partitions.len();
+        }
         if (1..partitions).contains(&partitions_max)
             && let Some(last) = names.last().cloned()
         {
@@ -187,10 +209,7 @@ async fn try_cut(
     pause_ms: u64,
     deadline: Deadline,
 ) -> Result<CutOutcome, CallError> {
-    let members: Vec<CutMember<'_>> = placements
-        .iter()
-        .flat_map(|placement| placement.partitions.iter().map(move |partition| (placement, partition.id)))
-        .collect();
+    let members: Vec<CutMember<'_>> = placements.iter().flat_map(members_of).collect();
     let idle_pins = if pause_ms <= IDLE_PAUSE_MS_MAX {
         idle::pin(router, cut, &members, deadline).await
     } else {
@@ -259,6 +278,7 @@ fn cut_collection(
             log_index: value.log_index,
             content: None,
             history: value.history,
+            fingerprint: value.fingerprint,
         });
     }
     v1::CutCollection { id: placement.id.to_string(), schema: Some(schema), partitions }

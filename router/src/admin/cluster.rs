@@ -46,7 +46,6 @@ pub(crate) async fn apply(
         return Err(invalid(Violation::new("plan.scale", "is only for Plan: call Scale")));
     }
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
-    router.summaries.clear();
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
 }
@@ -69,9 +68,7 @@ pub(crate) async fn control(
     request: v1::ControlRequest,
     deadline: Deadline,
 ) -> Result<v1::ControlResponse, Status> {
-    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(control)).await;
-    router.summaries.clear();
-    response
+    router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(control)).await
 }
 
 /// Returns the recommended number of shard nodes, with the limits and the metrics of an operator.

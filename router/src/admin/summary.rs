@@ -9,21 +9,18 @@ mod notices;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_meter as meter;
-use flotilla_model::ids::NodeId;
-use flotilla_model::placement::{CollectionPlacement, PlacementMap};
-use flotilla_port::schedule;
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{Partition, PlacementMap, ReplicaLayout};
 use flotilla_proto::convert::node_to_wire;
 use flotilla_proto::v1::{self, MoveState};
 use tonic::Status;
 
-use self::notices::Findings;
+use self::notices::{Affected, Findings};
 use crate::Router;
 use crate::nodes::deadline::{Deadline, now_ms};
 use crate::nodes::node_channel::INPROC;
 use crate::nodes::node_monitor::lost_voters;
-use crate::nodes::reports::{CollectionHealth, report_deadline, total_size};
-use crate::nodes::summary_cache::SummaryKey;
+use crate::nodes::reports::{Survey, report_deadline, total_size};
 use crate::request::scope::Scope;
 
 const MOVES_MAX: usize = 20;
@@ -57,7 +54,7 @@ pub(crate) async fn summary(
     Ok(summary)
 }
 
-/// Returns the parts of the summary that need a pass over all collections.
+/// Returns the parts of the summary that depend on the visible collections.
 async fn summarize_collections(
     router: &Router,
     scope: &Scope,
@@ -65,33 +62,22 @@ async fn summarize_collections(
     deadline: Deadline,
 ) -> v1::SummaryResponse {
     let is_limited = !scope.can_see_all();
-    let mut key = SummaryKey { epoch: map.epoch, polls: router.monitor.digests() };
-    if !is_limited && let Some(summary) = router.summaries.get(&key) {
-        return summary;
-    }
-    let (survey, moves) = tokio::join!(router.reports.survey(map), request_moves(router, deadline));
-    schedule::prepare(1_000 * map.collections.len()).await;
-    // The survey may have polled the nodes again.
-    key.polls = router.monitor.digests();
-    let placements = map.collections.iter().map(|collection| &**collection);
-    let visible = VisibleCollections {
-        map,
-        scope,
-        placements: placements.filter(|c| !is_limited || scope.can_see(&c.spec.name)).collect(),
-        health: survey.collections.iter().filter(|c| !is_limited || scope.can_see(&c.name)).collect(),
+    let map = &scope.visible_map(map);
+    let survey = async {
+        if is_limited { router.reports.survey_visible(map).await } else { router.reports.survey(map).await }
     };
+    let (survey, moves) = tokio::join!(survey, request_moves(router, deadline));
+    let visible = VisibleCollections { map, scope, survey: &survey };
     let contacts = router.monitor.report();
     let mut findings = visible.findings(&contacts);
-    for CollectionPlacement { spec, .. } in &visible.placements {
-        if spec.embeddings.values().any(|embedding| router.models.check_name(&embedding.model).is_err()) {
-            findings.without_model.add(scope.local_name(&spec.name), 0);
-        }
-    }
+    let missing = map.collections.models().filter(|(model, _)| router.models.check_name(model).is_err());
+    let names: BTreeSet<&str> = missing.flat_map(|(_, users)| users).map(|c| c.spec.name.as_str()).collect();
+    names.into_iter().for_each(|name| findings.without_model.add(scope.local_name(name), 0));
     findings.is_meta_silent = moves.is_none();
     let v1::MovesResponse { moves, paused, .. } = moves.unwrap_or_default();
     let moves = visible.moves(moves);
     let totals = visible.totals(&findings, &moves);
-    let summary = v1::SummaryResponse {
+    v1::SummaryResponse {
         notices: findings.notices(),
         totals: Some(totals),
         nodes: visible.nodes(contacts.nodes),
@@ -101,13 +87,7 @@ async fn summarize_collections(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         epoch: map.epoch.0,
         ..Default::default()
-    };
-    // The progress of moves and the time since the last contact change without a new key.
-    let is_steady = totals.moves_running + totals.moves_queued == 0 && key.polls.len() == map.nodes.len();
-    if is_steady && !is_limited && !findings.is_meta_silent {
-        router.summaries.insert(key, survey.expiry, summary.clone());
     }
-    summary
 }
 
 async fn request_moves(router: &Router, deadline: Deadline) -> Option<v1::MovesResponse> {
@@ -122,37 +102,34 @@ async fn request_moves(router: &Router, deadline: Deadline) -> Option<v1::MovesR
 struct VisibleCollections<'a> {
     map: &'a PlacementMap,
     scope: &'a Scope,
-    placements: Vec<&'a CollectionPlacement>,
-    /// Can be older than `placements`.
-    health: Vec<&'a CollectionHealth>,
+    /// Can be older than `map`.
+    survey: &'a Survey,
 }
 
 impl VisibleCollections<'_> {
     fn findings(&self, contacts: &v1::NodesResponse) -> Findings {
         let silent =
             contacts.nodes.iter().filter(|node| !node.responds).map(|node| NodeId(node.node)).collect();
-        let mut leaderless = BTreeSet::<u64>::new();
+        let has_quorum = |partition: &Partition| lost_voters(&partition.replicas, &silent).is_none();
+        let mut findings = Findings {
+            is_meta_quorum_lost: lost_voters(&self.map.meta, &silent).is_some(),
+            without_quorum: self.affected(|partition, _| !has_quorum(partition)),
+            under_replicated: self.affected(|partition, factor| {
+                let answering = partition.replicas.iter().filter(|node| !silent.contains(node)).count();
+                has_quorum(partition) && answering < self.map.replicas_for_factor(factor) as usize
+            }),
+            ..Default::default()
+        };
         // The node of this process opens its replicas on first use. They need no election.
         if self.map.nodes.iter().any(|node| node.address != INPROC) {
-            leaderless.extend(&contacts.partitions_without_leader);
-        }
-        let is_meta_quorum_lost = lost_voters(&self.map.meta, &silent).is_some();
-        let mut findings = Findings { is_meta_quorum_lost, ..Default::default() };
-        for collection in &self.placements {
-            meter::charge(100 * collection.partitions.len());
-            let name = self.scope.local_name(&collection.spec.name);
-            let wanted = self.map.replicas_wanted(collection) as usize;
-            for partition in &collection.partitions {
-                if lost_voters(&partition.replicas, &silent).is_some() {
-                    findings.without_quorum.add(name, partition.id.0);
-                } else if leaderless.contains(&partition.id.0) {
-                    findings.without_leader.add(name, partition.id.0);
-                } else if partition.replicas.iter().filter(|node| !silent.contains(node)).count() < wanted {
-                    findings.under_replicated.add(name, partition.id.0);
+            let ids = contacts.partitions_without_leader.iter();
+            for (collection, partition) in ids.filter_map(|id| self.map.partition(PartitionId(*id))) {
+                if has_quorum(partition) {
+                    findings.without_leader.add(self.scope.local_name(&collection.spec.name), partition.id.0);
                 }
             }
         }
-        for health in &self.health {
+        for health in &self.survey.collections {
             let name = self.scope.local_name(&health.name);
             for partition in &health.quarantined {
                 findings.quarantined.add(name, *partition);
@@ -170,12 +147,24 @@ impl VisibleCollections<'_> {
         findings
     }
 
+    /// Returns the partitions that satisfy a condition on their replicas and their replication factor.
+    fn affected(&self, condition: impl Fn(&Partition, u32) -> bool) -> Affected {
+        let mut affected = Affected::default();
+        if let Some((collection, partition)) = self.map.partitions_where(&condition).next() {
+            affected.add(self.scope.local_name(&collection.spec.name), partition.id.0);
+        }
+        affected.count = self.map.count_partitions(condition) as u64;
+        affected
+    }
+
     fn totals(&self, findings: &Findings, moves: &[v1::Move]) -> v1::ClusterTotals {
         v1::ClusterTotals {
-            collections: self.placements.len() as u64,
-            partitions: self.placements.iter().map(|collection| collection.partitions.len() as u64).sum(),
+            collections: self.map.collections.len() as u64,
+            partitions: self.map.collections.partition_count() as u64,
             partitions_without_leader: findings.without_quorum.count + findings.without_leader.count,
-            size: Some(total_size(self.health.iter().map(|health| health.size))),
+            size: Some(total_size(
+                self.survey.collections.iter().map(|health| health.size).chain([self.survey.closed]),
+            )),
             moves_running: moves.iter().filter(|m| m.state() == MoveState::Running).count() as u64,
             moves_queued: moves.iter().filter(|m| m.state() == MoveState::Queued).count() as u64,
         }
@@ -186,9 +175,9 @@ impl VisibleCollections<'_> {
         for mut status in statuses {
             let Some(node) = self.map.node(NodeId(status.node)).map(node_to_wire) else { continue };
             if !self.scope.can_see_all() {
-                let leaders = self.health.iter().flat_map(|health| &health.leaders);
+                let leaders = self.survey.collections.iter().flat_map(|health| &health.leaders);
                 status.leaders = leaders.filter(|leader| **leader == node.id).count() as u64;
-                let lags = self.health.iter().flat_map(|health| &health.lags);
+                let lags = self.survey.collections.iter().flat_map(|health| &health.lags);
                 let lagging = lags.filter(|(id, _)| *id == node.id).count() as u64;
                 status.replicas_behind = status.replicas_behind.min(lagging);
                 status.stop_blocked_by.clear();
@@ -198,12 +187,12 @@ impl VisibleCollections<'_> {
                 v1::NodeSummary { node: Some(node), status: Some(status), ..Default::default() },
             );
         }
-        for partition in self.placements.iter().flat_map(|collection| &collection.partitions) {
+        for (ReplicaLayout { partition, .. }, count) in self.map.collections.layouts() {
             for id in partition.replicas.iter().chain(&partition.learners) {
-                nodes.entry(id.0).and_modify(|node| node.replicas += 1);
+                nodes.entry(id.0).and_modify(|node| node.replicas += count as u64);
             }
         }
-        for (id, entries) in self.health.iter().flat_map(|health| &health.lags) {
+        for (id, entries) in self.survey.collections.iter().flat_map(|health| &health.lags) {
             nodes.entry(*id).and_modify(|node| node.lag_entries = node.lag_entries.max(*entries));
         }
         nodes.into_values().collect()

@@ -1,13 +1,13 @@
 //! Usage per tenant, from the placement map, from a replica of each partition, and from the request counters
 //! of the meta group.
 
-use std::collections::BTreeMap;
-
 use flotilla_meter as meter;
-use flotilla_model::tenant::{Isolation, TenantClass, TenantLimit};
+use flotilla_model::placement::{PlacementMap, SharedCollection};
+use flotilla_model::tenant::{Isolation, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use itertools::Either;
 use tonic::Status;
 
 use crate::Router;
@@ -16,10 +16,10 @@ use crate::request::scope::Scope;
 use crate::request::tenant::TenantIdentity;
 use crate::request::tenant::rate_limit::LeaseClient;
 
-/// Collections that are queried at once.
-const CONCURRENT_COLLECTIONS: usize = 8;
+/// Tenants that are queried at once.
+const CONCURRENT_TENANTS: usize = 8;
 
-/// Returns the usage of the caller's tenant. A caller without a tenant gets the usage of all tenants, or of
+/// Returns the usage of the caller's tenant. A caller without a tenant gets a page of all tenants, or
 /// the one that the request names.
 ///
 /// # Errors
@@ -32,40 +32,40 @@ pub(crate) async fn usage(
     deadline: Deadline,
 ) -> Result<v1::UsageResponse, Status> {
     let map = router.placement.wait_for_map(deadline).await?;
-    let mut owners: BTreeMap<String, (TenantClass, Vec<String>)> = BTreeMap::new();
-    if let Some(member) = scope.member() {
-        if !request.tenant.is_empty() && request.tenant != member.tenant {
-            return Err(ApiError::PermissionDenied(
-                "only the tenant and administrators may see its usage".into(),
-            )
-            .into());
-        }
-        owners.insert(member.tenant.clone(), (member.class, Vec::new()));
-    }
     let wanted = scope.member().map_or(request.tenant.as_str(), |member| &member.tenant);
-    let table = &map.collections;
-    let owned: Vec<_> =
-        if wanted.is_empty() { table.iter().collect() } else { table.of_tenant(wanted).collect() };
-    for collection in owned {
-        meter::charge(100);
-        let Some(tenancy) = collection.tenancy.as_ref() else { continue };
-        if scope.member().is_some() || scope.can_see(&collection.spec.name) {
-            let owner = owners.entry(tenancy.tenant.clone()).or_insert((tenancy.class, Vec::new()));
-            owner.1.push(collection.spec.name.clone());
-        }
+    if !request.tenant.is_empty() && request.tenant != wanted {
+        let reason = "only the tenant and administrators may see its usage";
+        return Err(ApiError::PermissionDenied(reason.into()).into());
     }
-    let mut tenants = Vec::with_capacity(owners.len());
-    for (tenant, (class, names)) in owners {
-        let member = TenantIdentity { tenant, class, isolation: Isolation::None };
-        tenants.push(tenant_usage(router, member, names, deadline).await?);
-    }
-    Ok(v1::UsageResponse { tenants })
+    let tenants = if wanted.is_empty() {
+        Either::Left(map.collections.tenants_after(&request.after))
+    } else {
+        Either::Right(std::iter::once(wanted))
+    };
+    let mut owners = tenants.filter_map(|tenant| {
+        let owned = map.collections.of_tenant(tenant).inspect(|_| meter::charge(100));
+        let owned: Vec<_> =
+            owned.filter(|c| scope.member().is_some() || scope.can_see(&c.spec.name)).collect();
+        let class = match scope.member() {
+            Some(member) => member.class,
+            None => owned.first()?.tenancy.as_ref()?.class,
+        };
+        Some((TenantIdentity { tenant: tenant.to_owned(), class, isolation: Isolation::None }, owned))
+    });
+    let page_size = if request.page_size == 0 { usize::MAX } else { request.page_size as usize };
+    let page: Vec<_> = owners.by_ref().take(page_size).collect();
+    let next_after = owners.next().and(page.last()).map(|(member, _)| member.tenant.clone());
+    let calls =
+        page.into_iter().map(|(member, owned)| tenant_usage(router, &map, member, owned, deadline).boxed());
+    let calls = futures::stream::iter(calls.collect::<Vec<_>>()).buffered(CONCURRENT_TENANTS);
+    Ok(v1::UsageResponse { tenants: calls.try_collect().await?, next_after: next_after.unwrap_or_default() })
 }
 
 async fn tenant_usage(
     router: &Router,
+    map: &PlacementMap,
     member: TenantIdentity,
-    names: Vec<String>,
+    collections: Vec<&SharedCollection>,
     deadline: Deadline,
 ) -> Result<v1::TenantUsage, Status> {
     let lease_client = LeaseClient { fanout: &router.fanout, member: &member, deadline };
@@ -87,30 +87,44 @@ async fn tenant_usage(
         max_model_tokens_per_minute: tokens_per_minute.unwrap_or(0),
         ..Default::default()
     };
-    let calls = futures::stream::iter(names).map(|name: String| async move {
-        match crate::admin::status::collection_status(router, &name, deadline).await {
-            // The collection was deleted after the map was read.
-            Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
-            response => response.map(Some),
+    // Reports open no closed replica.
+    let partitions: Vec<_> = collections.iter().flat_map(|collection| &collection.partitions).collect();
+    let reports = router.reports.replicas(map, &partitions, false, deadline).await;
+    for collection in collections {
+        let mut size = reports.collection(collection).size;
+        if size.partitions_missing > 0 {
+            size = match wait_for_size(router, &collection.spec.name, deadline).await {
+                // The collection was deleted after the map was read.
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                size => size?,
+            };
         }
-    });
-    let mut statuses = calls.buffer_unordered(CONCURRENT_COLLECTIONS);
-    while let Some(response) = statuses.try_next().await? {
-        let Some(v1::GetCollectionResponse { collection, status }) = response else { continue };
-        let status = status.unwrap_or_default();
-        // Without this partition, the sums would be too low.
-        if let Some(missing) = status.coverage.as_ref().and_then(|coverage| coverage.missing.first()) {
-            let reason = format!(
-                "the usage is unknown, because partition {} does not answer: {}",
-                missing.partition, missing.reason
-            );
-            return Err(ApiError::Unavailable(reason).into());
-        }
-        let vectors = collection.and_then(|c| c.spec).map_or(0, |spec| spec.vectors.len() as u64);
         usage.collections += 1;
-        usage.records += status.records;
-        usage.vectors += status.records.saturating_mul(vectors);
-        usage.storage_bytes += status.stored_bytes;
+        usage.records += size.records;
+        usage.vectors += size.records.saturating_mul(collection.spec.vectors.len() as u64);
+        usage.storage_bytes += size.stored_bytes;
     }
     Ok(usage)
+}
+
+/// Returns the size of a collection with replicas that are being opened or closed.
+async fn wait_for_size(
+    router: &Router,
+    name: &str,
+    deadline: Deadline,
+) -> Result<v1::CollectionSize, Status> {
+    let status = super::status::collection_status(router, name, deadline).await?.status.unwrap_or_default();
+    // Without this partition, the sums would be too low.
+    if let Some(missing) = status.coverage.as_ref().and_then(|coverage| coverage.missing.first()) {
+        let reason = format!(
+            "the usage is unknown, because partition {} does not answer: {}",
+            missing.partition, missing.reason
+        );
+        return Err(ApiError::Unavailable(reason).into());
+    }
+    Ok(v1::CollectionSize {
+        records: status.records,
+        stored_bytes: status.stored_bytes,
+        ..Default::default()
+    })
 }

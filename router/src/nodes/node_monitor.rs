@@ -98,14 +98,6 @@ pub(crate) struct Outage {
     pub reason: String,
 }
 
-/// The parts of a node's answer that change after an election, and when a follower starts to lag.
-#[derive(Debug, PartialEq)]
-pub(crate) struct PollDigest {
-    node: NodeId,
-    leaders: usize,
-    followers: Vec<shard::Follower>,
-}
-
 impl NodeMonitor {
     /// Creates a monitor that has not polled any node yet.
     pub(crate) fn new(
@@ -261,14 +253,14 @@ impl NodeMonitor {
         self.nodes.lock().get(&node).is_some_and(|contact| contact.silent_since.is_some())
     }
 
-    /// Returns a digest for each node that has answered the latest poll.
-    pub(crate) fn digests(&self) -> Vec<PollDigest> {
+    /// Returns the open partitions at the latest poll, and the sums over the closed ones of each node. `None`
+    /// if no node closes its replicas.
+    pub(crate) fn open_partitions(&self) -> Option<(BTreeSet<u64>, Vec<shard::ClosedPartitions>)> {
         let contacts = self.nodes.lock();
-        let digests = contacts.iter().filter_map(|(node, contact)| {
-            let answer = contact.answer.as_ref()?;
-            Some(PollDigest { node: *node, leaders: answer.leads.len(), followers: answer.followers.clone() })
-        });
-        digests.collect()
+        let answers = contacts.values().filter_map(|contact| contact.answer.as_ref());
+        let closed: Vec<_> = answers.clone().filter_map(|answer| answer.closed).collect();
+        let open = answers.flat_map(|answer| answer.leads.iter().chain(&answer.leaderless));
+        (!closed.is_empty()).then(|| (open.copied().collect(), closed))
     }
 
     /// Receives the current outage.

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::ids::NodeId;
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
-use flotilla_proto::shard::{ReportRequest, ReportResponse};
+use flotilla_port::schedule;
+use flotilla_proto::shard::{ClosedPartitions, ReportRequest, ReportResponse};
 use flotilla_proto::v1::{self, ReplicaDetail, ReplicaRole, ReplicaState};
 use futures::FutureExt as _;
 use tokio::sync::Mutex;
@@ -40,12 +41,15 @@ pub(crate) struct ReportCollector {
 /// The report of each called node, or the reason for its absence.
 pub(crate) struct NodeReports(BTreeMap<NodeId, Result<ReportResponse, &'static str>>);
 
-/// The state of all collections.
+/// The state of the collections of a map.
 #[derive(Debug)]
 pub(crate) struct Survey {
+    /// Omits the partitions in `closed`.
     pub collections: Vec<CollectionHealth>,
+    /// The closed partitions, and those that no node has reported.
+    pub closed: v1::CollectionSize,
     down_nodes: BTreeSet<NodeId>,
-    pub expiry: Instant,
+    expiry: Instant,
 }
 
 /// The parts of the reports on one collection that a summary needs.
@@ -93,35 +97,67 @@ impl ReportCollector {
         self.collect(map, requests, deadline).await
     }
 
-    /// Returns a recent survey. Concurrent callers share one.
+    /// Returns a recent survey of the cluster. Its cost depends on the open partitions. Concurrent
+    /// callers share one.
     pub(crate) async fn survey(&self, map: &PlacementMap) -> Arc<Survey> {
         let requested_at = Instant::now();
         let mut cached = self.survey.lock().await;
-        let down_nodes = self.monitor.down_nodes();
         if let Some(survey) = &*cached
             && requested_at < survey.expiry
-            && survey.down_nodes == down_nodes
+            && survey.down_nodes == self.monitor.down_nodes()
         {
             return survey.clone();
         }
-        let partitions: Vec<&Partition> = map.partitions().map(|(_, partition)| partition).collect();
-        // The latest poll can be older than a new partition, and no task polls the node of this process. With
-        // a node that is down, the caller would wait for the timeout of each poll.
-        let poll = async {
-            if down_nodes.is_empty() {
-                self.monitor.poll().await;
+        self.poll().await;
+        let survey = match self.monitor.open_partitions() {
+            None => self.survey_of(map, map.partitions().collect()).await,
+            Some((open, closed)) => {
+                let open: Vec<_> = open.into_iter().filter_map(|id| map.partition(PartitionId(id))).collect();
+                let closed = closed_size(&closed, map.collections.partition_count() - open.len());
+                Survey { closed, ..self.survey_of(map, open).await }
             }
         };
+        cached.insert(Arc::new(survey)).clone()
+    }
+
+    /// Returns a new survey of all collections in `map`, which contains only those of one caller.
+    pub(crate) async fn survey_visible(&self, map: &PlacementMap) -> Arc<Survey> {
+        self.poll().await;
+        Arc::new(self.survey_of(map, map.partitions().collect()).await)
+    }
+
+    /// The latest poll can be older than a new partition, and no task polls the node of this process.
+    async fn poll(&self) {
+        // With a node that is down, the caller would wait for the timeout of each poll.
+        if self.monitor.down_nodes().is_empty() {
+            self.monitor.poll().await;
+        }
+    }
+
+    async fn survey_of(
+        &self,
+        map: &PlacementMap,
+        members: Vec<(&CollectionPlacement, &Partition)>,
+    ) -> Survey {
+        let down_nodes = self.monitor.down_nodes();
+        let partitions: Vec<&Partition> = members.iter().map(|(_, partition)| *partition).collect();
         // The short deadline of one caller must not cause gaps for the others.
-        let replicas = self.replicas(map, &partitions, false, Deadline::after(REPORT_TIMEOUT));
-        let (reports, ()) = tokio::join!(replicas, poll);
+        let reports = self.replicas(map, &partitions, false, Deadline::after(REPORT_TIMEOUT)).await;
+        let mut by_name: BTreeMap<&str, Vec<&Partition>> = BTreeMap::new();
+        for (collection, partition) in members {
+            by_name.entry(&collection.spec.name).or_default().push(partition);
+        }
+        schedule::prepare(1_000 * partitions.len()).await;
         let count: usize = reports.all().map(|report| report.replicas.len()).sum();
-        let survey = Survey {
-            collections: map.collections.iter().map(|collection| reports.collection(collection)).collect(),
+        Survey {
+            collections: by_name
+                .into_iter()
+                .map(|(name, partitions)| reports.health(name, partitions))
+                .collect(),
+            closed: v1::CollectionSize::default(),
             down_nodes,
             expiry: Instant::now() + CACHE_TIME_PER_REPLICA * count as u32,
-        };
-        cached.insert(Arc::new(survey)).clone()
+        }
     }
 
     async fn collect(
@@ -200,9 +236,14 @@ impl NodeReports {
     }
 
     pub(crate) fn collection(&self, collection: &CollectionPlacement) -> CollectionHealth {
-        let mut health = CollectionHealth { name: collection.spec.name.clone(), ..Default::default() };
+        self.health(&collection.spec.name, collection.partitions.iter().collect())
+    }
+
+    fn health(&self, name: &str, partitions: Vec<&Partition>) -> CollectionHealth {
+        let mut health = CollectionHealth { name: name.to_owned(), ..Default::default() };
         let mut sizes = Vec::new();
-        for partition in &collection.partitions {
+        for partition in partitions {
+            flotilla_meter::charge(1_000);
             let v1::PartitionDetail { id, leader, replicas } = self.partition(partition);
             sizes.push(partition_size(&replicas));
             health.leaders.extend((leader != 0).then_some(leader));
@@ -233,6 +274,17 @@ fn partition_size(replicas: &[ReplicaDetail]) -> v1::CollectionSize {
     }
 }
 
+/// Adds up the closed partitions of all nodes. Those of a silent node are missing from the `expected` number.
+fn closed_size(nodes: &[ClosedPartitions], expected: usize) -> v1::CollectionSize {
+    v1::CollectionSize {
+        records: nodes.iter().map(|node| node.records).sum(),
+        stored_bytes: nodes.iter().map(|node| node.stored_bytes).sum(),
+        disk_bytes: nodes.iter().map(|node| node.disk_bytes).sum(),
+        index_progress: 1.0,
+        partitions_missing: (expected as u64).saturating_sub(nodes.iter().map(|node| node.count).sum()),
+    }
+}
+
 /// Adds up sizes. The index progress is weighted by the number of records.
 pub(crate) fn total_size(parts: impl IntoIterator<Item = v1::CollectionSize>) -> v1::CollectionSize {
     let mut total = v1::CollectionSize::default();
@@ -250,8 +302,6 @@ pub(crate) fn total_size(parts: impl IntoIterator<Item = v1::CollectionSize>) ->
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::ids::PartitionId;
-
     use super::*;
 
     #[test]

@@ -33,7 +33,6 @@ use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::reports::ReportCollector;
 use crate::nodes::running_requests::RunningRequests;
-use crate::nodes::summary_cache::SummaryCache;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
@@ -152,7 +151,6 @@ pub struct Router {
     is_draining: watch::Sender<bool>,
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) reports: ReportCollector,
-    pub(crate) summaries: SummaryCache,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) running: Arc<RunningRequests>,
     _tasks: [AbortOnDrop<()>; 4],
@@ -194,7 +192,6 @@ impl Router {
         Ok(Arc::new(Router {
             _tasks: tasks.map(AbortOnDrop),
             reports: ReportCollector::new(pool.clone(), monitor.clone()),
-            summaries: SummaryCache::default(),
             fanout: Fanout::new(
                 pool,
                 placement.clone(),

@@ -22,6 +22,7 @@ use flotilla_port::schedule;
 use flotilla_proto::access::{AuthorizedCall, Caller, Right};
 use flotilla_proto::api_error::{self, ApiError, invalid};
 use flotilla_proto::{passed, v1};
+use itertools::Itertools as _;
 use tonic::{Code, Extensions, Status};
 
 use crate::request::steps::RequestSteps;
@@ -469,11 +470,17 @@ impl Scope {
         prefix: &str,
         after: &str,
     ) -> impl Iterator<Item = &'a SharedCollection> + use<'a> {
-        let [prefix, after] = [prefix, after].map(|name| {
-            self.namespace().map_or_else(|| name.to_owned(), |tenant| qualified_name(tenant, name))
+        let after = self.cluster_name(after);
+        let patterns = self.call.as_ref().map_or(vec!["*"], |call| call.caller.patterns(Right::Read));
+        // Each pattern selects a range of names, so the other collections cost nothing.
+        let ranges = patterns.into_iter().filter_map(|pattern| {
+            let (start, count) = pattern.strip_suffix('*').map_or((pattern, 1), |start| (start, usize::MAX));
+            let longer = if start.len() > prefix.len() { start } else { prefix };
+            (longer.starts_with(start) && longer.starts_with(prefix))
+                .then(|| map.collections.with_prefix(&self.cluster_name(longer), &after).take(count))
         });
-        let sees_all = self.can_see_all();
-        map.collections.with_prefix(&prefix, &after).filter(move |c| sees_all || self.can_see(&c.spec.name))
+        let merged = ranges.kmerge_by(|a, b| a.spec.name < b.spec.name);
+        merged.dedup_by(|a, b| a.spec.name == b.spec.name).filter(|c| self.can_see(&c.spec.name))
     }
 
     /// Returns the nodes and the visible collections with their aliases. Never returns the entries.
@@ -485,13 +492,20 @@ impl Scope {
                 ..map.members()
             };
         }
-        let mut visible = map.members();
-        for collection in self.visible_collections(map, "", "") {
-            let name = &collection.spec.name;
-            map.aliases.of(name).for_each(|alias| visible.aliases.insert(alias.clone(), name.clone()));
-            visible.collections.insert_shared(collection.clone());
-        }
-        visible
+        with_collections(map, self.visible_collections(map, "", ""))
+    }
+
+    /// Like [`Scope::visible_map`], for the collections with these names or aliases of the caller.
+    pub(crate) fn map_of(&self, map: &PlacementMap, names: &[String]) -> PlacementMap {
+        let names = names.iter().map(|name| self.cluster_name(name)).filter(|name| self.can_see(name));
+        with_collections(
+            map,
+            names.filter_map(|name| map.resolve(&name)).filter(|c| self.can_see(&c.spec.name)),
+        )
+    }
+
+    fn cluster_name(&self, name: &str) -> String {
+        self.namespace().map_or_else(|| name.to_owned(), |tenant| qualified_name(tenant, name))
     }
 
     /// Converts the names in a message of [`Scope::visible_map`].
@@ -531,6 +545,21 @@ impl Scope {
             call.record_outcome(collection, outcome);
         }
     }
+}
+
+/// Returns the nodes of a map, and some of its collections with their aliases.
+fn with_collections<'a>(
+    map: &PlacementMap,
+    collections: impl Iterator<Item = &'a SharedCollection>,
+) -> PlacementMap {
+    let mut part = map.members();
+    for collection in collections {
+        flotilla_meter::charge(2_000);
+        let name = &collection.spec.name;
+        map.aliases.of(name).for_each(|alias| part.aliases.insert(alias.clone(), name.clone()));
+        part.collections.insert_shared(collection.clone());
+    }
+    part
 }
 
 /// Removes the tenant from the names of collections and aliases in an error message.

@@ -1,5 +1,7 @@
 //! `flotilla.v1.Cluster`.
 
+use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
+use flotilla_model::schema::check_max;
 use flotilla_proto::access::AuthorizedCall;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::MapParts;
@@ -25,11 +27,23 @@ impl Cluster for PublicApi {
         let response =
             self.0.run(Operation::system("describe"), request, |_, request, deadline| async move {
                 let map = self.0.placement.wait_for_map(deadline).await?;
-                let visible =
-                    if request.without_collections { map.members() } else { scope.visible_map(&map) };
+                check_max("collections", "names", SMALL_MAP_COLLECTIONS_MAX, request.collections.len())
+                    .map_err(invalid)?;
+                let visible = if request.without_collections || !request.collections.is_empty() {
+                    scope.map_of(&map, &request.collections)
+                } else {
+                    scope.visible_map(&map)
+                };
                 let mut parts = MapParts::new(&visible, None, request.accepts_parts).map_err(invalid)?;
-                let placement = parts.next().map(|part| scope.localize_map(part));
-                Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
+                let layouts = map.collections.layouts().filter(|_| scope.can_see_all());
+                Ok(v1::DescribeResponse {
+                    placement: parts.next().map(|part| scope.localize_map(part)),
+                    version: env!("CARGO_PKG_VERSION").to_owned(),
+                    replication_factor_max: layouts
+                        .map(|(layout, _)| layout.replication_factor)
+                        .max()
+                        .unwrap_or(0),
+                })
             });
         response.await
     }

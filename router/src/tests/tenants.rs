@@ -286,7 +286,7 @@ async fn usage_is_visible_to_tenant_and_admins() {
     harness.create_collection("beta", "vms").await.unwrap();
     harness.records.upsert(request_as("acme", upsert((0..7).map(record)))).await.unwrap();
     let mut usage = async |user: &str, tenant: &str| {
-        let request = v1::UsageRequest { tenant: tenant.into() };
+        let request = v1::UsageRequest { tenant: tenant.into(), ..Default::default() };
         Ok::<_, Status>(harness.cluster.usage(request_as(user, request)).await?.into_inner().tenants)
     };
     let acme_usage = usage("acme", "").await.unwrap();

@@ -8,6 +8,7 @@ use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::wait::eventually;
 
 use super::PROGRESS_TIMEOUT;
+use crate::summary::wait_for_summary;
 
 const PARTITIONS: u32 = 3;
 
@@ -38,6 +39,13 @@ async fn closed_replicas_fail_over_and_catch_up_without_requests() {
         |keys: std::ops::Range<u64>| keys.map(|key| record(number_key(key), vec![1.0; 64], vec![])).collect();
     client.upsert_records("c", records(0..50)).await.unwrap();
     wait_until_closed(&cluster, &[0, 1, 2, 3], 50).await;
+    let is_complete = |summary: &v1::SummaryResponse| {
+        summary
+            .totals
+            .and_then(|totals| totals.size)
+            .is_some_and(|size| (size.records, size.partitions_missing) == (50, 0))
+    };
+    wait_for_summary(&client, "the summary counts each closed partition once", is_complete).await;
 
     cluster.kill9(2);
     client.upsert_records("c", records(50..100)).await.unwrap();

@@ -1,9 +1,10 @@
 //! Templates, further tenant classes and the deletion of a tenant, in real servers.
 
-use flotilla_client::{CollectionChange, CollectionSpec, ErrorKind, FieldType, Record};
+use flotilla_client::{AliasChange, CollectionChange, CollectionSpec, ErrorKind, FieldType, Record};
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::http;
 use flotilla_tests::wait::eventually;
+use serde_json::json;
 
 use super::*;
 use crate::quick_start::run_shell_blocks;
@@ -109,4 +110,45 @@ async fn deletion_of_a_tenant_waits_for_a_stopped_node() {
         run(command_with_key(&["tenants", "delete", "acme", "--yes", "--to", &url], &ops_key)).unwrap();
     assert_eq!((finished.code, copies()), (Some(0), 0), "{finished:?}");
     assert_eq!(names(&ops).await, ["*/docs", "beta/docs"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_contain_only_the_granted_collections_and_tenants() {
+    let dir = crate::folder();
+    let keys = dir.path().join("keys.json");
+    let ops = create_key(&keys, "ops", &["admin"], &[]);
+    let headers = format!("api-key: {ops}\r\n");
+    let writers = ["acme", "beta"].map(|name| create_key(&keys, name, &["write"], &["--tenant", name]));
+    let reader = create_key(&keys, "r", &["read:c,a1", "read:a*,x"], &["--tenant", "acme"]);
+    let server = Process::up(dir.path(), &settings(&keys));
+    let connect = async |key: &str| client(&server.url(), Some(key), None).await.unwrap();
+    let [ops, reader] = [connect(&ops).await, connect(&reader).await];
+    ops.create_collection(&template("*/*")).await.unwrap();
+    for (writer, names) in writers.iter().zip([&["a1", "a2", "b", "c", "c1", "xy"][..], &["a3"]]) {
+        for name in names {
+            connect(writer).await.upsert(name, records()).await.unwrap();
+        }
+    }
+    for (prefix, after, expected) in
+        [("", "", "a1 a2 c"), ("", "a1", "a2 c"), ("", "c", ""), ("a2", "", "a2"), ("c1", "", "")]
+    {
+        let request =
+            v1::ListCollectionsRequest { prefix: prefix.into(), after: after.into(), ..Default::default() };
+        let page = reader.find_collections(request).await.unwrap().collections;
+        assert_eq!(page.into_iter().map(|c| c.spec.name).collect::<Vec<_>>().join(" "), expected);
+    }
+    let map = reader.describe_only(["a1", "a3", "b"].map(String::from).into()).await.unwrap();
+    assert!(map.collections.len() == 1 && map.collection("a1").is_some());
+    assert_eq!(reader.summary().await.unwrap().totals.unwrap().size.unwrap().records, 3);
+    let alias = AliasChange::Set { alias: "all".to_owned(), collection: "*/*".to_owned() };
+    assert_eq!(ops.update_aliases(vec![alias]).await.unwrap_err().kind(), &ErrorKind::FixRequest);
+
+    for (after, expected) in [("", json!(["acme", 6, "acme"])), ("acme", json!(["beta", 1, ""]))] {
+        let request = json!({"page_size": 1, "after": after}).to_string();
+        let page =
+            http::send_json(server.address(), "POST", "/v1/cluster/usage", &headers, &request).unwrap();
+        let page: serde_json::Value = serde_json::from_str(&page.body).unwrap();
+        let [tenant] = &page["tenants"].as_array().unwrap()[..] else { panic!("{page}") };
+        assert_eq!(json!([tenant["tenant"], tenant["records"], page["next_after"]]), expected);
+    }
 }

@@ -56,7 +56,7 @@ impl JobWork {
         schedule: &Schedule,
     ) -> anyhow::Result<()> {
         let JobWork::Backup(options) = self else { return self.plan(server, repository).await.map(drop) };
-        let (map, _) = server.short.describe().await?;
+        let map = server.short.describe_only(options.collections.clone()).await?;
         if let Some(name) = options.collections.iter().find(|name| map.resolve(name).is_none()) {
             return Err(ApiError::NotFound("collection", name.clone()).into());
         }

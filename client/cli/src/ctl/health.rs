@@ -46,7 +46,7 @@ impl HealthArgs {
         let report = client.nodes().await?;
         let problems = &report.problems;
         anyhow::ensure!(problems.is_empty(), "the cluster is not fully replicated: {}", problems.join("; "));
-        let (map, _) = client.describe().await?;
+        let map = client.describe_only(Vec::new()).await?;
         let shard_nodes = map.nodes.iter().filter(|node| node.role == NodeKind::Shard);
         let responding = shard_nodes
             .filter(|node| report.nodes.iter().any(|status| status.node == node.id.0 && status.responds))

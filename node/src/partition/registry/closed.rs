@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::peer;
 use flotilla_raft::closing::IdlePosition;
@@ -11,11 +11,21 @@ use flotilla_raft::rollback::FolderState;
 
 use super::table::{ClosedContent, ClosedReplica, ClosedTotals};
 use super::{Registry, ReplicaEntry};
+use crate::partition::closing::ClosingNote;
 
 impl Registry {
     /// Whether the node has more replicas than it keeps open.
     pub fn has_many(&self) -> bool {
         self.mode.read().has_many
+    }
+
+    /// Waits while the node has many replicas, and all are closed. The timers of the tasks that visit the
+    /// open ones would be most of the work of an idle node.
+    pub async fn wait_while_all_closed(&self) {
+        let mut openings = self.replicas.read().openings.subscribe();
+        if self.has_many() && self.replicas.read().open.is_empty() {
+            let _ = openings.changed().await;
+        }
     }
 
     pub(crate) fn closed(&self, id: PartitionId) -> Option<Arc<ClosedReplica>> {
@@ -36,13 +46,13 @@ impl Registry {
         self.closed(id).is_some_and(|closed| closed.is_empty()) && self.mode.read().is_alone
     }
 
-    /// Like [`Group::last_index_among`](flotilla_raft::Group::last_index_among), for a closed replica.
-    pub fn closed_log_end(&self, partition: &Partition) -> Option<LogIndex> {
+    /// Returns the note of a closed replica, if it follows the placement and lacks no acknowledged entry.
+    pub(crate) fn current_note(&self, partition: &Partition) -> Option<ClosingNote> {
         let closed = self.closed(partition.id)?;
         let is_current = !closed.is_outdated
             && closed.placement.partition(partition.id) == Some(partition)
             && self.shared.home.peers.guard().is_floor_in_log(partition.id, &self.lanes);
-        closed.note().filter(|_| is_current).map(|note| note.position.log_index)
+        closed.note().filter(|_| is_current).cloned()
     }
 
     /// Returns for each node the number of its replicas that must catch up with closed groups.

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use flotilla_env::clock::Instant;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
+use flotilla_proto::shard::ClosedPartitions;
+use tokio::sync::watch;
 
 use super::ReplicaEntry;
 use crate::partition::closing::ClosingNote;
@@ -62,6 +64,28 @@ pub(crate) struct ClosedTotals {
     /// Replicas with [`ClosedContent::Unknown`].
     pub unknown: u64,
     pub disk_bytes: u64,
+    /// By the node that has led them last, or will lead them first.
+    pub by_leader: BTreeMap<NodeId, ClosedPartitions>,
+}
+
+impl ClosedTotals {
+    /// Adds a replica to the sums with `u64::saturating_add`, or removes it with `u64::saturating_sub`.
+    fn update(&mut self, id: PartitionId, closed: &ClosedReplica, change: fn(u64, u64) -> u64) {
+        self.replicas = change(self.replicas, 1);
+        let leader = match &closed.content {
+            ClosedContent::Unknown => return self.unknown = change(self.unknown, 1),
+            ClosedContent::Blank => closed.preferred_leader(id).unwrap_or_default(),
+            ClosedContent::Noted(note) => note.position.leader,
+        };
+        let sums = self.by_leader.entry(leader).or_default();
+        sums.count = change(sums.count, 1);
+        if let Some(note) = closed.note() {
+            self.disk_bytes = change(self.disk_bytes, note.disk_bytes);
+            sums.records = change(sums.records, note.records);
+            sums.stored_bytes = change(sums.stored_bytes, note.stored_bytes);
+            sums.disk_bytes = change(sums.disk_bytes, note.disk_bytes);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -79,6 +103,8 @@ pub(super) struct ReplicaTable {
     pub lagging: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     pub stored_by_tenant: BTreeMap<String, u64>,
     pub totals: ClosedTotals,
+    /// Changes when `open` gets an entry.
+    pub openings: watch::Sender<()>,
 }
 
 impl ReplicaTable {
@@ -101,15 +127,14 @@ impl ReplicaTable {
         self.remove(&id);
         let ReplicaEntry::Closed(closed) = &entry else {
             self.open.insert(id, entry);
+            self.openings.send_replace(());
             return;
         };
         self.changes += 1;
-        self.totals.replicas += 1;
-        self.totals.unknown += u64::from(matches!(closed.content, ClosedContent::Unknown));
+        self.totals.update(id, closed, u64::saturating_add);
         self.due.extend(closed.due_ms().map(|due_ms| (due_ms, id)));
         if let Some(note) = closed.note() {
             self.noted.insert(self.changes, id);
-            self.totals.disk_bytes += note.disk_bytes;
             for node in &note.lagging {
                 self.lagging.entry(*node).or_default().insert(id);
             }
@@ -124,14 +149,12 @@ impl ReplicaTable {
         let Some((change, ReplicaEntry::Closed(closed))) = self.closed.remove(id) else {
             return self.open.remove(id);
         };
-        self.totals.replicas -= 1;
-        self.totals.unknown -= u64::from(matches!(closed.content, ClosedContent::Unknown));
+        self.totals.update(*id, &closed, u64::saturating_sub);
         if let Some(due_ms) = closed.due_ms() {
             self.due.remove(&(due_ms, *id));
         }
         if let Some(note) = closed.note() {
             self.noted.remove(&change);
-            self.totals.disk_bytes -= note.disk_bytes;
             self.lagging.retain(|_, ids| !ids.remove(id) || !ids.is_empty());
             if let Some(tenancy) = &closed.placement.tenancy
                 && let Some((tenant, bytes)) = self.stored_by_tenant.remove_entry(&tenancy.tenant)
@@ -144,6 +167,7 @@ impl ReplicaTable {
     }
 
     pub fn remove_all_closed(&mut self) {
-        *self = ReplicaTable { open: std::mem::take(&mut self.open), ..ReplicaTable::default() };
+        let ReplicaTable { open, openings, .. } = std::mem::take(self);
+        *self = ReplicaTable { open, openings, ..ReplicaTable::default() };
     }
 }

@@ -52,7 +52,8 @@ pub struct CollectionTable {
     layouts: OrdMap<ReplicaLayout, usize>,
     large: OrdMap<CollectionId, SharedCollection>,
     filling: OrdMap<CollectionId, SharedCollection>,
-    derived_vector_count: usize,
+    /// The collections with a derived vector of each model.
+    by_model: OrdMap<String, OrdMap<Arc<str>, SharedCollection>>,
 }
 
 impl CollectionTable {
@@ -73,7 +74,12 @@ impl CollectionTable {
 
     /// Whether any collection has a derived vector.
     pub fn has_derived_vectors(&self) -> bool {
-        self.derived_vector_count > 0
+        !self.by_model.is_empty()
+    }
+
+    /// Returns each model of a derived vector, with its collections in the order of their names.
+    pub fn models(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = &SharedCollection>)> {
+        self.by_model.iter().map(|(model, collections)| (model.as_str(), collections.values()))
     }
 
     /// Returns all collections in the order of their names.
@@ -123,6 +129,13 @@ impl CollectionTable {
     /// Returns the tenants that own a collection, in order.
     pub fn tenants(&self) -> impl ExactSizeIterator<Item = &str> {
         self.tenancies.keys().map(|tenant| &**tenant)
+    }
+
+    /// Like [`CollectionTable::tenants`], for the names that are greater than `after`.
+    pub fn tenants_after<'a>(&'a self, after: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.tenancies
+            .range::<_, str>((Bound::Excluded(after), Bound::Unbounded))
+            .map(|(tenant, _)| &**tenant)
     }
 
     /// Returns the different tenancies of a tenant, each with its number of collections, in no fixed order.
@@ -186,7 +199,7 @@ impl CollectionTable {
         }
         if let Some(tenancy) = &collection.tenancy {
             let tenant: Arc<str> = tenancy.tenant.as_str().into();
-            self.by_tenant.insert((tenant.clone(), name), collection.clone());
+            self.by_tenant.insert((tenant.clone(), name.clone()), collection.clone());
             let counts = self.tenancies.entry(tenant).or_insert_with(|| Vec::with_capacity(1));
             match counts.iter_mut().find(|(other, _)| other == tenancy) {
                 Some((_, count)) => *count += 1,
@@ -201,7 +214,12 @@ impl CollectionTable {
         if spec.embeddings.values().any(|embedding| embedding.is_filling) {
             self.filling.insert(collection.id, collection.clone());
         }
-        self.derived_vector_count += spec.embeddings.len();
+        for embedding in spec.embeddings.values() {
+            self.by_model
+                .entry(embedding.model.clone())
+                .or_default()
+                .insert(name.clone(), collection.clone());
+        }
     }
 
     /// Removes the collection with this name, and returns it.
@@ -235,7 +253,13 @@ impl CollectionTable {
                 self.tenancies.insert(tenant, counts);
             }
         }
-        self.derived_vector_count -= collection.spec.embeddings.len();
+        for embedding in collection.spec.embeddings.values() {
+            let mut collections = self.by_model.remove(&embedding.model).unwrap_or_default();
+            collections.remove(collection.spec.name.as_str());
+            if !collections.is_empty() {
+                self.by_model.insert(embedding.model.clone(), collections);
+            }
+        }
     }
 
     /// Returns an editor for the collection with this name.

@@ -201,7 +201,7 @@ impl Meta for FakeNode {
     ) -> Result<Response<v1::DescribeResponse>, Status> {
         self.apply_fault("describe").await?;
         let placement = Some(map_to_wire(&self.map()));
-        Ok(Response::new(v1::DescribeResponse { placement, version: "fake".into() }))
+        Ok(Response::new(v1::DescribeResponse { placement, version: "fake".into(), ..Default::default() }))
     }
 
     type WatchStream = BoxStream<'static, Result<v1::PlacementMap, Status>>;
