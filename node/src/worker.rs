@@ -74,6 +74,10 @@ const RETIRED_INTERVAL: Duration = Duration::from_secs(10);
 const REST_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// A merge at rest may use at most this fraction of the memory limit: 1/2.
 const REST_MEMORY_DIVISOR: u64 = 2;
+/// While more seals wait on the node, the first write to a replica waits.
+const QUEUED_SEALS_MAX: usize = 64;
+/// Interval at which such a write checks the queue.
+const SEAL_QUEUE_INTERVAL: Duration = Duration::from_millis(20);
 /// Retry delay of a write that was rejected because background work is too far behind.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -238,6 +242,9 @@ impl Worker {
     /// # Errors
     /// [`ApiError::Exhausted`] if the work does not catch up in time. Nothing was written.
     pub async fn wait_while_behind(&self) -> Result<(), ApiError> {
+        if self.state.permits.sealing.waiting() > QUEUED_SEALS_MAX {
+            Box::pin(self.wait_for_other_seals()).await;
+        }
         if self.state.store.write_stall().is_none() {
             return Ok(());
         }
@@ -261,6 +268,20 @@ impl Worker {
             }
         };
         Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER })
+    }
+
+    /// Delays the first write to a replica for a limited time. Each replica with new rows needs a seal before
+    /// it closes. If they arrive faster, open replicas accumulate, and their work slows the seals further.
+    async fn wait_for_other_seals(&self) {
+        let WorkerState { permits, store, options, .. } = &*self.state;
+        let owner = self.state.tenant().unwrap_or(0);
+        let started = clock::now();
+        while store.unsealed_bytes() == 0
+            && permits.sealing.is_crowded_for(owner, QUEUED_SEALS_MAX)
+            && started.elapsed() < options.behind_max
+        {
+            clock::sleep(SEAL_QUEUE_INTERVAL).await;
+        }
     }
 
     /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors;
@@ -317,6 +338,11 @@ impl WorkerState {
         [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
             .into_iter()
             .for_each(Notify::notify_one);
+    }
+
+    /// Returns the owner of the turns in the queues of [`WorkPermits`].
+    fn tenant(&self) -> Option<u64> {
+        split_qualified_name(&self.store.spec().name).0.map(|tenant| xxh3_64(tenant.as_bytes()))
     }
 
     fn wake_of(&self, track: Track) -> &Notify {
@@ -549,7 +575,7 @@ impl WorkerState {
             Track::Merging | Track::Reclaiming => vec![merging, building],
         };
         let mut permits = Vec::with_capacity(queues.len());
-        let tenant = split_qualified_name(&self.store.spec().name).0.map(|tenant| xxh3_64(tenant.as_bytes()));
+        let tenant = self.tenant();
         let mut done = self.done.subscribe();
         for queue in queues {
             // The removal of a replica must not wait for the long jobs of others.

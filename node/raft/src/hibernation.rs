@@ -169,6 +169,11 @@ impl Group {
         self.keep_awake(&mut self.timer.lock());
     }
 
+    /// Ends the time after a use for which the group stays awake.
+    pub fn hibernate_soon(&self) {
+        self.timer.lock().runs_until = clock::now();
+    }
+
     /// Returns the time since a leader has last reached this replica; `None` if none has since the replica
     /// was opened.
     pub fn time_since_leader(&self) -> Option<Duration> {

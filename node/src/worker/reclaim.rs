@@ -123,8 +123,8 @@ pub(super) struct ReclaimState {
     write_pause: WritePause,
     /// The highest log index of a requested erasure; 0 if all are complete.
     erasure: AtomicU64,
-    /// The applied log index at which the replica is about to close.
-    closing_index: AtomicU64,
+    /// The applied, the durable and the purged log index at the last attempt to close the replica.
+    closing: Mutex<Option<[LogIndex; 3]>>,
     last_pass: Mutex<PassResult>,
 }
 
@@ -135,7 +135,7 @@ impl ReclaimState {
             progress,
             write_pause: WritePause::new(),
             erasure: AtomicU64::new(0),
-            closing_index: AtomicU64::new(u64::MAX),
+            closing: Mutex::default(),
             last_pass: Mutex::new(PassResult::Incomplete),
         }
     }
@@ -161,10 +161,15 @@ impl Worker {
 
     /// Starts the work that must precede the closing of the replica. Returns whether it is complete.
     pub fn prepare_closing(&self) -> bool {
-        let WorkerState { reclaim, group, running, .. } = &*self.state;
-        reclaim.closing_index.store(group.applied(), Ordering::SeqCst);
-        if !self.has_reclaimed_all() || group.log_bytes() > CLOSED_LOG_BYTES_MAX {
-            self.wake_reclaiming();
+        let WorkerState { reclaim, group, store, running, .. } = &*self.state;
+        let progress = Some([group.applied(), store.durable_index(), group.purged_index()]);
+        let has_progressed = std::mem::replace(&mut *reclaim.closing.lock(), progress) != progress;
+        let is_reclaimed = self.has_reclaimed_all();
+        if !is_reclaimed || group.log_bytes() > CLOSED_LOG_BYTES_MAX {
+            // Passes of the replicas that only wait for their seal would take the CPU time of the seals.
+            if has_progressed || is_reclaimed {
+                self.wake_reclaiming();
+            }
             return false;
         }
         Arc::strong_count(running) == 1
@@ -204,7 +209,7 @@ impl WorkerState {
     pub(super) async fn reclaim(self: &Arc<WorkerState>) -> Result<(), Fault> {
         let applied = self.group.applied();
         let pause = self.reclaim.write_pause.elapsed(self.store.last_change());
-        let is_closing = self.reclaim.closing_index.load(Ordering::SeqCst) == applied;
+        let is_closing = self.reclaim.closing.lock().is_some_and(|[index, ..]| index == applied);
         let urgency = match self.reclaim.erasure.load(Ordering::SeqCst) {
             0 if self.permits.resources.disk().is_low => Urgency::LowDisk,
             0 if is_closing || pause >= self.options.reclaim_after => Urgency::AtRest,

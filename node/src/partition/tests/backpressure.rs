@@ -106,3 +106,24 @@ async fn worker_stops_while_other_builds_hold_all_permits() {
     drop((builds, replica));
     node.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_write_waits_for_the_seals_of_many_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = worker::Options { behind_max: TEST_TIMEOUT, ..Default::default() };
+    let node = ReplicaTestNode::open_with(dir.path(), 2, options).await;
+    let [used, unused] = [node.replica(1).await.unwrap(), node.replica(2).await.unwrap()];
+    upsert(&used, 0..1).await.unwrap();
+    let mut seals = Vec::new();
+    for _ in 0..70 {
+        let mut seal = Box::pin(node.permits.hold_seal());
+        let turn = futures::poll!(&mut seal);
+        seals.push((seal, turn));
+    }
+    let mut first_write = Box::pin(unused.worker.wait_while_behind());
+    assert!(futures::poll!(&mut first_write).is_pending());
+    assert!(futures::poll!(Box::pin(used.worker.wait_while_behind())).is_ready());
+    drop(seals);
+    first_write.await.unwrap();
+    node.close().await;
+}

@@ -84,6 +84,15 @@ impl FairQueue {
         self.0.lock().flows.values().map(|flow| flow.by_age.len()).sum()
     }
 
+    /// Whether more than `max` turns wait, and another one of `owner` would exceed its equal share of them.
+    /// Work outside of requests has the owner 0.
+    pub fn is_crowded_for(&self, owner: u64, max: usize) -> bool {
+        let state = self.0.lock();
+        let waiting: usize = state.flows.values().map(|flow| flow.by_age.len()).sum();
+        let own = state.flows.get(&owner).map_or(0, |flow| flow.by_age.len());
+        waiting > max && (own + 1) * (state.flows.len() + 1) > waiting
+    }
+
     /// Waits for a turn of the current request. All work outside of requests has one owner.
     pub async fn acquire(&self) -> Turn {
         self.acquire_for(None).await
