@@ -44,8 +44,7 @@ const RESERVE_FILE_SEGMENT_DIVISOR: u64 = 8;
 /// Returns the time until the next sample of the memory: that in which requests could fill the rest of the
 /// limit, at 8 MiB per millisecond. A limit of 0 is unknown.
 pub fn sample_interval(used: u64, limit: u64) -> Duration {
-    let free = if limit == 0 { u64::MAX } else { limit.saturating_sub(used) };
-    Duration::from_millis((free >> 23).clamp(20, 250))
+    Duration::from_millis(if limit == 0 { 250 } else { (limit.saturating_sub(used) >> 23).clamp(20, 1_000) })
 }
 
 /// Memory and disk limits.

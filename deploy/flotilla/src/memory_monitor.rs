@@ -1,8 +1,10 @@
 //! Measures the memory of a server process, for the budget of its requests.
 //!
 //! The allocator keeps freed memory for at least a second, which saves page faults. Large requests free
-//! hundreds of megabytes in that time. So above half of the limit, the monitor returns it to the system.
+//! hundreds of megabytes in that time. So above half of the limit, the monitor returns it to the system. It
+//! also does so when the process is idle.
 
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use flotilla_node::env::memory;
@@ -15,6 +17,14 @@ use tokio::runtime::Handle;
 const LIMIT_MIN: u64 = 192 << 20;
 /// Number of idle threads that release their memory between two samples.
 const THREADS_PER_SAMPLE: u32 = 4;
+/// The process is idle if it uses less CPU time than this in a period.
+const IDLE_CPU_SECONDS_MAX: f64 = 1.0;
+const IDLE_PERIOD: Duration = Duration::from_secs(15);
+/// An idle process with more memory releases the unused part, on up to this number of blocking threads.
+const IDLE_BYTES_MAX: u64 = 128 << 20;
+const IDLE_THREADS_MAX: usize = 16;
+/// A pause that makes the runtime give the next task to another thread.
+const HANDOVER_TIME: Duration = Duration::from_millis(1);
 
 // SAFETY: this is the signature in `mimalloc.h`. Any thread may call the function at any time.
 unsafe extern "C" {
@@ -31,7 +41,14 @@ pub(crate) fn start(limit: u64) -> io::Result<()> {
 }
 
 fn run(limit: u64, runtime: &Handle) {
+    let mut period = (Instant::now(), memory::cpu_seconds());
     loop {
+        if period.0.elapsed() >= IDLE_PERIOD {
+            let (_, cpu_seconds) = std::mem::replace(&mut period, (Instant::now(), memory::cpu_seconds()));
+            if period.1 - cpu_seconds < IDLE_CPU_SECONDS_MAX && memory::used() > Some(IDLE_BYTES_MAX) {
+                release_all(runtime);
+            }
+        }
         let mut used = memory::used().unwrap_or(0);
         let interval = sample_interval(used, limit);
         if used > limit / 2 {
@@ -49,4 +66,19 @@ fn run(limit: u64, runtime: &Handle) {
             thread::sleep(interval / THREADS_PER_SAMPLE);
         }
     }
+}
+
+/// Lets the threads release their memory. They do so by themselves only when they allocate.
+fn release_all(runtime: &Handle) {
+    for _ in 0..IDLE_THREADS_MAX {
+        runtime.spawn_blocking(|| mi_collect(true));
+        thread::sleep(HANDOVER_TIME);
+    }
+    for _ in 0..runtime.metrics().num_workers() {
+        runtime.spawn(async {
+            mi_collect(true);
+            thread::sleep(HANDOVER_TIME);
+        });
+    }
+    mi_collect(true);
 }

@@ -88,12 +88,14 @@ async fn update_timers(registry: &Registry, heartbeat: Duration) {
         for replica in without_leader {
             replica.group().defer_election(!elections.has_turn(replica.id()));
         }
+        registry.wait_while_all_closed().await;
         clock::sleep(heartbeat / 2).await;
     }
 }
 
 async fn repeat_announcements(registry: &Registry, peers: &Peers, interval: Duration) {
     loop {
+        registry.wait_while_all_closed().await;
         let next = (clock::now() + interval).to_tokio();
         announce_idle_groups(registry.serving(), peers, interval * 2).await;
         tokio::time::sleep_until(next).await;

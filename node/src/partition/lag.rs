@@ -197,6 +197,9 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
     let mut pending = BTreeSet::new();
     let mut pause = ScanPause::default();
     loop {
+        if requests.is_empty() {
+            registry.wait_while_all_closed().await;
+        }
         let next = (clock::now() + interval).to_tokio();
         let wakeups = peers.wakeups();
         let mut active = Vec::new();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_meta::catalogue::Change;
-use flotilla_model::ids::{Epoch, PartitionId};
+use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
@@ -76,14 +76,15 @@ impl MembershipReconciler {
     pub async fn run(self) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Groups that match the map of this epoch, with these silent nodes.
+        // Groups that match this map, with these silent nodes.
         let mut settled = HashSet::<PartitionId>::new();
-        let mut settled_for = (Epoch(0), Vec::new());
+        let mut settled_for = (self.node.meta.map(), Vec::new());
         let mut pause = ScanPause::default();
         for tick in 0_u64.. {
             ticks.tick().await;
-            let situation = (self.node.meta.map().epoch, self.node.peers.contacts().silent());
-            let state = (self.node.peers.wakeups(), situation.clone());
+            let map = self.node.meta.map();
+            let silent = self.node.peers.contacts().silent();
+            let state = (self.node.peers.wakeups(), map.epoch, silent.clone());
             if pause.continues(&state) {
                 continue;
             }
@@ -94,9 +95,12 @@ impl MembershipReconciler {
             self.history.lock().retain(|id, _| led_ids.contains(id));
             self.replaces.retain(|id| led_ids.contains(&id));
             let is_moving = self.slots.reconcile(&led).await;
-            if situation != settled_for {
-                settled_for = situation;
+            let (former, former_silent) = std::mem::replace(&mut settled_for, (map.clone(), silent.clone()));
+            if former.nodes != map.nodes || former_silent != silent {
                 settled.clear();
+            }
+            for changed in map.collections.changes_since(&former.collections).filter_map(|(_, new)| new) {
+                changed.partitions.iter().for_each(|partition| _ = settled.remove(&partition.id));
             }
             settled.retain(|id| led_ids.contains(id));
             // A pause skips ticks.
@@ -105,6 +109,7 @@ impl MembershipReconciler {
             led.retain(|r| !settled.contains(&r.id()) || self.needs_check(r, checks_settled));
             if is_asleep && led.is_empty() && !is_moving {
                 pause.begin(state);
+                self.node.registry.wait_while_all_closed().await;
             }
             let newly_settled = Mutex::new(Vec::new());
             futures::stream::iter(&led)

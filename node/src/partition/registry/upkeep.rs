@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use flotilla_env::{clock, task};
 use flotilla_model::ids::PartitionId;
+use flotilla_storage::store::Store;
 use tokio::sync::{oneshot, watch};
 
 use super::table::{ClosedContent, ClosedReplica};
@@ -28,7 +29,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// first searches after an opening take longer.
 const RECORDS_PER_IDLE_TIME: u64 = 10_000;
 /// All closed replicas together are checked at most at the rate of this number of open ones.
-const CHECK_RATE_MAX: u64 = 30;
+const CHECK_RATE_MAX: u64 = 60;
 /// A check counts once more for each of these sizes.
 const CHECK_BYTES: u64 = 64 << 20;
 /// Number of closed replicas among which one round looks for files to check.
@@ -51,6 +52,7 @@ impl Registry {
             };
             let closing = async {
                 loop {
+                    registry.wait_while_all_closed().await;
                     clock::sleep(interval).await;
                     for replica in registry.select_idle() {
                         registry.close(replica).await;
@@ -78,6 +80,7 @@ impl Registry {
         }
         let is_short = self.resources().pressure_step() > PressureStep::Normal;
         let mut excess = replicas.len().saturating_sub(if is_short { 0 } else { self.kept_open() });
+        let is_crowded = mode.has_many && excess > 0;
         let idle_after = self.shared.open_limits.idle_after;
         if mode.has_many {
             replicas.sort_by_cached_key(|replica| std::cmp::Reverse(replica.idle_time()));
@@ -85,6 +88,9 @@ impl Registry {
         replicas.retain(|replica| {
             let idle = replica.idle_time();
             let is_requested = &replica.closing.is_requested;
+            if is_crowded && idle >= 2 * self.heartbeat() && replica.requests() > 0 {
+                replica.group.hibernate_soon();
+            }
             // A cut needs the files of its view, which a reopened store would not keep for it.
             if !replica.group.is_hibernating() || self.cuts.has_pinned(replica.id) {
                 is_requested.store(false, Ordering::Relaxed);
@@ -153,7 +159,7 @@ impl Registry {
         }));
     }
 
-    /// Opens one closed replica after the other, and checks its files.
+    /// Checks the files of one closed replica after the other. Opens those with a fault, which repairs it.
     async fn check_closed_files(&self) {
         let every = self.shared.worker.verify_every;
         if every.is_zero() {
@@ -167,6 +173,11 @@ impl Registry {
             checked_bytes = 0;
             let Some((id, bytes)) = self.next_with_files(&mut next) else { continue };
             checked_bytes = bytes;
+            let folder = self.folder_of(id);
+            // If a request opens the replica meanwhile, a false alarm only causes a second check.
+            if let Ok(Ok(())) = task::spawn_background(move || Store::verify_folder(&folder)).await {
+                continue;
+            }
             self.open_for_work(id);
             if let Some(ReplicaEntry::Serving(replica)) = self.opened_entry(id).await
                 && let Err(error) = replica.check_files().await

@@ -94,6 +94,22 @@ impl Store {
         };
         Ok((store, RestoredState { applied, machine: manifest.machine }))
     }
+
+    /// Verifies every byte of a store that is not open. Changes nothing.
+    ///
+    /// # Errors
+    /// The first damage, or a failed read.
+    pub fn verify_folder(dir: &Path) -> Result<(), Fault> {
+        let manifest = Manifest::read(dir)?;
+        for entry in &manifest.segments {
+            let segment = open_segment(dir, entry, &manifest.shapes.as_slice().into())?;
+            if segment.graphs().len() < entry.graphs.len() {
+                return Err(Fault::damaged(segment.dir(), 0, "one of its indexes does not open"));
+            }
+            segment.verify()?;
+        }
+        Ok(())
+    }
 }
 
 /// Reads the manifest, or creates the first one in a folder without a store. Segments without a manifest mean
