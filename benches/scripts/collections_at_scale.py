@@ -1,6 +1,6 @@
 """Measures what many small collections cost: creation, memory, idle CPU, restart, the first search, and failover.
 
-  python collections_at_scale.py --bin FLOTILLA [--count 100000] [--nodes 1|3] [--empty]
+  python collections_at_scale.py --bin FLOTILLA [--count 100000] [--nodes 1|3] [--vectors all|large|none]
 
 Each collection has one partition and 384 dimensions. Every 20th has 100 vectors, and the others have 10. Three nodes have three
 replicas and one router. Lists of figures have one value per process, with the router last. Memory is the resident anonymous memory
@@ -173,6 +173,7 @@ def run(cluster, options):
         report("failover with one collection", seconds=[measure_failover(cluster, [0]) for _ in range(3)])
     base_kb = cluster.memory_kb()
 
+    is_filled = lambda number: options.vectors == "all" or options.vectors == "large" and number % 20 == 0
     numbers = range(1, options.count)
     sample = min(SAMPLE, len(numbers) // 2)
     report("first creations", **cluster.measure(cluster.create, numbers[:sample]))
@@ -180,7 +181,7 @@ def run(cluster, options):
     def load(number):
         if number > sample:
             cluster.create(number)
-        if not options.empty:
+        if is_filled(number):
             cluster.fill(number)
 
     with ThreadPoolExecutor(options.clients) as pool:
@@ -188,24 +189,29 @@ def run(cluster, options):
             batch = numbers[:-sample][start : start + 10_000]
             report("load", collections=batch[-1], seconds=timed(lambda: list(pool.map(load, batch))), cpu_s=cluster.cpu_s())
     report("last creations", **cluster.measure(cluster.create, numbers[-sample:]))
-    for number in [] if options.empty else numbers[-sample:]:
+    for number in filter(is_filled, numbers[-sample:]):
         cluster.fill(number)
     measure_idle("idle", cluster, base_kb, options)
 
     # The older half is closed for the longest time.
-    older = numbers[: len(numbers) // 2]
+    filled = list(filter(is_filled, numbers))
+    older = (filled or numbers)[: len(filled or numbers) // 2]
+    sample = min(sample, len(older))
     searched = RANDOM.sample(older, sample)
     for step in "first search", "second search":
         report(step, **cluster.measure(cluster.search, searched))
+    calls = {"cluster/summary": {}, "collections/list": {"prefix": name_of(numbers[-1])[:-2], "page_size": 100}, "cluster/describe": {"collections": [name_of(1)]}}
+    for method, request in calls.items():
+        report(method, **cluster.measure(lambda _: cluster.call(method, **request), range(20)))
     if options.nodes > 1:
-        report("failover", seconds=[measure_failover(cluster, RANDOM.sample(numbers, 16)) for _ in range(3)])
+        report("failover", seconds=[measure_failover(cluster, RANDOM.sample(filled or numbers, 16)) for _ in range(3)])
 
     cluster.kill()
     cluster.start()
     report("search after kill -9 of all processes", seconds=timed(cluster.search, numbers[-1]), cpu_s=cluster.cpu_s())
     measure_idle("idle after the restart", cluster, base_kb, options)
     report("first search after the restart", **cluster.measure(cluster.search, RANDOM.sample(older, sample)))
-    assert options.empty or all(len(cluster.search(number)) == 10 for number in RANDOM.sample(numbers, sample)), "records are lost"
+    assert all(len(cluster.search(number)) == 10 for number in RANDOM.sample(filled, min(sample, len(filled)))), "records are lost"
 
 
 def main():
@@ -213,7 +219,7 @@ def main():
     parser.add_argument("--bin", required=True)
     parser.add_argument("--count", type=int, default=100_000, help="at least 20")
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)
-    parser.add_argument("--empty", action="store_true", help="write no vectors")
+    parser.add_argument("--vectors", choices=("all", "large", "none"), default="all", help="the collections that get vectors; large: those with 100")
     parser.add_argument("--clients", type=int, default=8, help="concurrent requests of the load")
     parser.add_argument("--settle", type=float, default=90, help="seconds before an idle measurement")
     parser.add_argument("--seconds", type=float, default=30, help="duration of an idle measurement")
