@@ -89,6 +89,8 @@ struct Measurement<'a> {
     index: &'a AnyIndex,
     rows: Rows<'a>,
     distance: Distance,
+    /// See [`COSTLY_SEARCH_DISTANCES`].
+    is_costly: bool,
 }
 
 impl Calibration {
@@ -98,7 +100,8 @@ impl Calibration {
     /// [`Cancelled`] if `progress` was cancelled before the end.
     pub fn measure(index: &AnyIndex, input: BuildInput<'_>) -> Result<Calibration, Cancelled> {
         let BuildInput { rows, distance, progress, .. } = input;
-        let measurement = Measurement { index, rows, distance };
+        let mut measurement = Measurement { index, rows, distance, is_costly: false };
+        measurement.is_costly = matches!(index, AnyIndex::Clusters(_)) && measurement.has_costly_searches();
         let queries = measurement.sample();
         let results = input.map_chunks(&queries, |queries| {
             let mut recalls = Vec::with_capacity(queries.len());
@@ -183,7 +186,7 @@ impl Measurement<'_> {
         let len = self.rows.len();
         let count = len.min(match self.index {
             AnyIndex::Clusters(clusters) if clusters.is_coarse() => COARSE_SAMPLE_ROWS,
-            AnyIndex::Clusters(_) if self.has_costly_searches() => GROUP_QUERIES,
+            AnyIndex::Clusters(_) if self.is_costly => GROUP_QUERIES,
             _ => (len / ROWS_PER_SAMPLE).clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX),
         });
         let step = len.checked_div(count).unwrap_or(0);
@@ -218,8 +221,9 @@ impl Measurement<'_> {
     /// Returns the true nearest rows of each query.
     fn nearest(&self, queries: &[SampleQuery], progress: &Progress) -> Result<Vec<Vec<Neighbor>>, Cancelled> {
         let clusters = match self.index {
-            // A scan of all lists misses almost no row, and reads few vectors.
-            AnyIndex::Clusters(clusters) if clusters.has_error_bounds() => clusters,
+            // A scan of all lists misses almost no row, and reads few vectors. Without structure, it reads
+            // a large part of them for each query, one by one.
+            AnyIndex::Clusters(clusters) if clusters.has_error_bounds() && !self.is_costly => clusters,
             _ => return self.scan(queries, progress),
         };
         let mut nearest = Vec::with_capacity(queries.len());
