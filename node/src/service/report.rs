@@ -79,7 +79,7 @@ impl NodeReporter {
     }
 
     async fn resources(&self) -> v1::NodeResources {
-        let disk = self.disk.shares().await;
+        let disk = self.disk.shares(&self.registry).await;
         let limits = self.registry.resources();
         let (memory_bytes, memory_limit_bytes) = limits.memory();
         let space = limits.disk();

@@ -834,6 +834,8 @@ export type ConsistentCut = {
    * the instant, in milliseconds since 1970, by the clocks of the nodes
    */
   time_ms: Int64;
+  /** closed collections that still have the fingerprints of the request; without partitions */
+  unchanged: CutCollection[];
   /** version of Flotilla */
   version: string;
 };
@@ -932,6 +934,10 @@ export type CutCollection = {
 export type CutPartition = {
   /** only in stored backups */
   content?: PartitionContent;
+  /**
+   * changes with the records, the segments and the schema; 0: unknown
+   */
+  fingerprint: Int64;
   history?: HistoryPosition;
   id: Int64;
   /**
@@ -949,6 +955,10 @@ export type CutRequest = {
   allows_omissions?: boolean;
   /** names or aliases; empty: all collections */
   collections?: string[];
+  /** With `page_after`: the fingerprints of at most 4,096 partitions in an earlier backup, by their ids. */
+  fingerprints?: {
+    [key: string]: Int64;
+  };
   /** ids of the collections that the previous cut has omitted; the cut waits 1 s for them */
   omitted_before?: string[];
   /** Allows a cut of only some collections after this name, if the nodes cannot open all at once. Starts empty. */
@@ -1018,6 +1028,8 @@ export type DescribeCutRequest = {
 export type DescribeRequest = {
   /** return the first message that Watch would return */
   accepts_parts?: boolean;
+  /** return only those with these names or aliases, at most 10,000; empty: all */
+  collections?: string[];
   /**
    * as in WatchRequest
    */
@@ -1028,6 +1040,10 @@ export type DescribeRequest = {
 
 export type DescribeResponse = {
   placement?: PlacementMap;
+  /**
+   * the highest one of all collections; 0 unless the caller may see all
+   */
+  replication_factor_max: number;
   /** version of the server */
   version: string;
 };
@@ -4072,11 +4088,20 @@ export type UpsertStreamResponse = {
 };
 
 export type UsageRequest = {
+  /** only tenants with greater names */
+  after?: string;
+  /**
+   * maximum number of tenants; 0: all
+   */
+  page_size?: number;
   /** empty: the tenant of the caller; for operators, all tenants */
   tenant?: string;
 };
 
 export type UsageResponse = {
+  /** `after` for the next page; empty: this is the last one */
+  next_after: string;
+  /** ordered by name */
   tenants: TenantUsage[];
 };
 

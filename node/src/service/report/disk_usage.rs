@@ -1,15 +1,20 @@
 //! Measures the data folder by purpose.
 //!
 //! The sizes are those of the file system, not of the stores. Their sum therefore equals the result of `du`,
-//! including preallocated space and files that no replica uses any more.
+//! including preallocated space and files that no replica uses any more. Only a node with many replicas
+//! adds the known sizes of the closed ones instead of visiting their files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::v1;
 use tokio::sync::watch;
+
+use crate::partition::registry::Registry;
 
 /// A measurement is cached this long for each file, so that its CPU share does not grow with their number.
 const CACHE_TIME_PER_FILE: Duration = Duration::from_millis(3);
@@ -26,17 +31,19 @@ enum DiskPurpose {
     VectorIndexes,
     Records,
     FieldIndexes,
+    Closed,
     Log,
     Transfers,
     Reserve,
     Other,
 }
 
-const DISK_PURPOSES: [(DiskPurpose, &str, &str); 8] = [
+const DISK_PURPOSES: [(DiskPurpose, &str, &str); 9] = [
     (DiskPurpose::Vectors, "vectors", "Full vectors, including deleted ones until the next merge."),
     (DiskPurpose::VectorIndexes, "vector indexes", "Graphs, clusters and quantized vectors."),
     (DiskPurpose::Records, "records", "Keys and payloads, including deleted ones until the next merge."),
     (DiskPurpose::FieldIndexes, "field indexes", "Indexes for filters, aggregations and full-text search."),
+    (DiskPurpose::Closed, "closed replicas", "All data of the replicas that are not in use."),
     (
         DiskPurpose::Log,
         "write-ahead log",
@@ -75,10 +82,18 @@ struct FolderWalk {
     bytes: [u64; DISK_PURPOSES.len()],
     files: u32,
     visited: BTreeSet<(u64, u64)>,
+    /// The partitions to skip, in ascending order.
+    closed: Vec<PartitionId>,
 }
 
 impl FolderWalk {
     fn visit(&mut self, path: &Path, components: &[&str]) {
+        if let ["partitions", replica] | ["tenants", _, replica] = components
+            && replica.parse().is_ok_and(|id| self.closed.binary_search(&PartitionId(id)).is_ok())
+        {
+            self.files = self.files.saturating_add(1);
+            return;
+        }
         // Merges delete files during the walk.
         let Ok(allocation) = fs::allocation(path) else { return };
         self.files = self.files.saturating_add(1);
@@ -100,7 +115,9 @@ impl FolderWalk {
             bytes: self.bytes[purpose as usize],
             description: description.to_owned(),
         });
-        shares.into()
+        let is_listed =
+            |(ordinal, _): &(usize, _)| *ordinal != DiskPurpose::Closed as usize || !self.closed.is_empty();
+        shares.into_iter().enumerate().filter(is_listed).map(|(_, share)| share).collect()
     }
 }
 
@@ -123,12 +140,12 @@ impl DiskMeter {
     }
 
     /// Returns the size of each purpose, or nothing if no recent measurement is available in time.
-    pub async fn shares(&self) -> Vec<v1::UsageShare> {
+    pub async fn shares(&self, registry: &Arc<Registry>) -> Vec<v1::UsageShare> {
         let is_due = self.latest.send_if_modified(|latest| {
             latest.expiry <= clock::now() && !std::mem::replace(&mut latest.is_refreshing, true)
         });
         if is_due {
-            self.start_measurement();
+            self.start_measurement(registry.clone());
         }
         let mut updates = self.latest.subscribe();
         drop(tokio::time::timeout(WAIT_MAX, updates.wait_for(|latest| !latest.is_refreshing)).await);
@@ -137,11 +154,16 @@ impl DiskMeter {
     }
 
     /// The measurement continues if its report is canceled, so that a later report can use it.
-    fn start_measurement(&self) {
+    fn start_measurement(&self, registry: Arc<Registry>) {
         let folder = self.folder.clone();
         let latest = self.latest.clone();
         drop(task::spawn(task::spawn_cpu(move || {
             let mut walk = FolderWalk::default();
+            if registry.has_many() {
+                walk.closed = registry.closed_ids();
+                walk.bytes[DiskPurpose::Closed as usize] = registry.closed_totals().disk_bytes;
+            }
+            drop(registry);
             walk.visit(&folder, &[]);
             let expiry = clock::now() + CACHE_TIME_PER_FILE * walk.files;
             latest.send_replace(DiskMeasurement { shares: walk.shares(), expiry, is_refreshing: false });
