@@ -31,9 +31,9 @@ const CATALOGUE: &str = "CATALOGUE";
 /// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues
 /// are written less often, and the next boot replays the changes since then.
 const DERIVED_BYTES_PER_CHANGE: usize = 64 << 10;
-/// A catalogue with more collections is only stored by checkpoints. The derived store would keep a second
-/// copy in memory.
-const DERIVED_COLLECTIONS_MAX: usize = 1_000;
+/// A catalogue with more collections is only stored by checkpoints. sled keeps many former values in
+/// memory: 60 MB after the creation of 1,000 collections.
+const DERIVED_COLLECTIONS_MAX: usize = 100;
 /// Number of epochs for which a router can request the changes instead of the whole map.
 const RECENT_EPOCHS: u64 = 256;
 /// The work of a change that parses no word list.
