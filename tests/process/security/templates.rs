@@ -1,6 +1,7 @@
 //! Templates, further tenant classes and the deletion of a tenant, in real servers.
 
 use flotilla_client::{AliasChange, CollectionChange, CollectionSpec, ErrorKind, FieldType, Record};
+use flotilla_proto::v1;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::http;
 use flotilla_tests::wait::eventually;

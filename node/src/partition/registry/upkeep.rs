@@ -80,7 +80,6 @@ impl Registry {
         }
         let is_short = self.resources().pressure_step() > PressureStep::Normal;
         let mut excess = replicas.len().saturating_sub(if is_short { 0 } else { self.kept_open() });
-        let is_crowded = mode.has_many && excess > 0;
         let idle_after = self.shared.open_limits.idle_after;
         if mode.has_many {
             replicas.sort_by_cached_key(|replica| std::cmp::Reverse(replica.idle_time()));
@@ -88,7 +87,8 @@ impl Registry {
         replicas.retain(|replica| {
             let idle = replica.idle_time();
             let is_requested = &replica.closing.is_requested;
-            if is_crowded && idle >= 2 * self.heartbeat() && replica.requests() > 0 {
+            // Most of many replicas get single requests. The heartbeats after one would cost more than it.
+            if mode.has_many && idle >= 2 * self.heartbeat() && replica.requests() > 0 {
                 replica.group.hibernate_soon();
             }
             // A cut needs the files of its view, which a reopened store would not keep for it.
