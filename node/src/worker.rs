@@ -33,6 +33,7 @@
 pub mod build_rate;
 pub(crate) mod expiry;
 mod file_check;
+mod permits;
 mod reclaim;
 pub mod slot_moves;
 pub(crate) mod write_pause;
@@ -42,10 +43,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_index::{BuildThreads, Device, Progress};
+use flotilla_index::{Device, Progress};
 use flotilla_model::ids::CollectionId;
 use flotilla_model::tenant::split_qualified_name;
-use flotilla_port::schedule::{self, FairQueue};
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
 use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload, WriteStall};
@@ -57,10 +58,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
+pub use self::permits::WorkPermits;
 use self::reclaim::ReclaimState;
 use self::write_pause::WritePause;
 use crate::machine::WorkerSignals;
-use crate::resources::{PressureStep, ResourceLimits};
+use crate::resources::PressureStep;
 
 /// Time without a write after which growing rows are frozen.
 const FREEZE_AFTER_IDLE: Duration = Duration::from_secs(1);
@@ -98,42 +100,6 @@ pub struct Options {
     /// Time without writes after which a replica frees the disk space of deleted data (default 10 s).
     #[default(Duration::from_secs(10))]
     pub reclaim_after: Duration,
-}
-
-/// Limits the number of background jobs that run at the same time on a node.
-#[derive(Clone, Debug)]
-pub struct WorkPermits {
-    resources: Arc<ResourceLimits>,
-    sealing: FairQueue,
-    building: FairQueue,
-    merging: FairQueue,
-    threads: Arc<BuildThreads>,
-}
-
-impl WorkPermits {
-    /// Creates the permits. Two seals can run at a time: writes wait for them, and partitions with equal load
-    /// are full at the same time. Two graph builds or merges can run at a time, but only one merge, so that a
-    /// missing graph never waits for merges. No builds or merges start while memory is short.
-    pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
-        // The last turn of each queue is for another tenant, so that it never waits for a foreign backlog.
-        let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
-        let merging = FairQueue::with_owner_capacity(2, |_| 1);
-        let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
-        WorkPermits { resources, sealing, building, merging, threads }
-    }
-}
-
-#[cfg(test)]
-impl WorkPermits {
-    /// Waits for a turn to seal, like a collection without a tenant.
-    pub(crate) async fn hold_seal(&self) -> schedule::Turn {
-        self.sealing.acquire().await
-    }
-
-    /// Prevents graph builds and merges without a tenant while the returned turns are held.
-    pub(crate) async fn hold_builds(&self) -> [schedule::Turn; 2] {
-        [self.building.acquire().await, self.building.acquire().await]
-    }
 }
 
 /// A kind of background work.

@@ -74,7 +74,7 @@ struct NewKeyArgs {
     #[arg(long, requires = "tenant")]
     class: Option<String>,
     /// Validity in days [default: until it is revoked]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long)]
     days: Option<u32>,
     /// The key reads and writes only the records that match this filter
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true)]

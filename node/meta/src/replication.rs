@@ -144,8 +144,8 @@ pub fn impossible_moves<'a>(
     impossible.map(|m| m.id).collect()
 }
 
-/// Returns the target node and the bytes of each running copy. Skips the partitions in `without_quorum`: their moves copy
-/// nothing, and would block all other moves to the same nodes.
+/// Returns the target node and the bytes of each running copy. Skips the partitions in `without_quorum`:
+/// their moves copy nothing, and would block all other moves to the same nodes.
 pub fn copy_targets<'a>(
     open_moves: impl Iterator<Item = &'a Move>,
     without_quorum: &BTreeSet<PartitionId>,

@@ -160,7 +160,7 @@ const ENTERPRISE_LIMITS: TenantLimits = TenantLimits {
 };
 
 impl Hub {
-    /// Returns the limits that a node enforces. `None` if none are set, so that it keeps those of the cluster.
+    /// Returns the limits that a node enforces. With `None`, it keeps those of the cluster.
     pub fn node_classes(&self) -> Option<ClassLimits> {
         let is_set = self.tenant_classes.is_some() || self.tenant_limits != TenantClasses::default();
         Hub { enabled: self.enabled || is_set, ..self.clone() }.settings().map(|hub| hub.classes)

@@ -1,0 +1,44 @@
+//! The queues in which the workers of all replicas take turns.
+
+use std::sync::Arc;
+
+use flotilla_index::BuildThreads;
+use flotilla_port::schedule::{self, FairQueue};
+
+use crate::resources::ResourceLimits;
+
+/// Limits the number of background jobs that run at the same time on a node.
+#[derive(Clone, Debug)]
+pub struct WorkPermits {
+    pub(super) resources: Arc<ResourceLimits>,
+    pub(super) sealing: FairQueue,
+    pub(super) building: FairQueue,
+    pub(super) merging: FairQueue,
+    pub(super) threads: Arc<BuildThreads>,
+}
+
+impl WorkPermits {
+    /// Creates the permits. Two seals can run at a time: writes wait for them, and partitions with equal load
+    /// are full at the same time. Two graph builds or merges can run at a time, but only one merge, so that a
+    /// missing graph never waits for merges. No builds or merges start while memory is short.
+    pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
+        // The last turn of each queue is for another tenant, so that it never waits for a foreign backlog.
+        let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
+        let merging = FairQueue::with_owner_capacity(2, |_| 1);
+        let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
+        WorkPermits { resources, sealing, building, merging, threads }
+    }
+}
+
+#[cfg(test)]
+impl WorkPermits {
+    /// Waits for a turn to seal, like a collection without a tenant.
+    pub(crate) async fn hold_seal(&self) -> schedule::Turn {
+        self.sealing.acquire().await
+    }
+
+    /// Prevents graph builds and merges without a tenant while the returned turns are held.
+    pub(crate) async fn hold_builds(&self) -> [schedule::Turn; 2] {
+        [self.building.acquire().await, self.building.acquire().await]
+    }
+}
