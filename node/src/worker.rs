@@ -242,7 +242,7 @@ impl Worker {
         let WorkerState { permits, store, options, .. } = &*self.state;
         let owner = self.state.tenant().unwrap_or(0);
         let started = clock::now();
-        while store.unsealed_bytes() == 0
+        while store.last_change() == 0
             && permits.sealing.is_crowded_for(owner, QUEUED_SEALS_MAX)
             && started.elapsed() < options.behind_max
         {
@@ -413,7 +413,8 @@ impl WorkerState {
             (false, true) => Workload::BulkLoad,
             (false, false) => Workload::Idle,
         };
-        let previous = self.store.replace_conditions(WorkConditions { workload, memory_bytes }).workload;
+        let conditions = WorkConditions { workload, memory_bytes, is_closing: self.is_closing() };
+        let previous = self.store.replace_conditions(conditions).workload;
         if previous != workload && (previous == Workload::BulkLoad || workload == Workload::Searches) {
             self.index_wake.notify_one();
             self.merge_wake.notify_one();

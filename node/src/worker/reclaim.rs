@@ -205,11 +205,16 @@ impl WorkerState {
         let _ = tokio::time::timeout(pause, self.reclaim.wake.notified()).await;
     }
 
+    /// Whether the replica has applied no entry since the last attempt to close it.
+    pub(super) fn is_closing(&self) -> bool {
+        self.reclaim.closing.lock().is_some_and(|[index, ..]| index == self.group.applied())
+    }
+
     /// Runs one pass.
     pub(super) async fn reclaim(self: &Arc<WorkerState>) -> Result<(), Fault> {
         let applied = self.group.applied();
         let pause = self.reclaim.write_pause.elapsed(self.store.last_change());
-        let is_closing = self.reclaim.closing.lock().is_some_and(|[index, ..]| index == applied);
+        let is_closing = self.is_closing();
         let urgency = match self.reclaim.erasure.load(Ordering::SeqCst) {
             0 if self.permits.resources.disk().is_low => Urgency::LowDisk,
             0 if is_closing || pause >= self.options.reclaim_after => Urgency::AtRest,
@@ -292,6 +297,7 @@ impl WorkerState {
         }
         let lacks_checkpoint = needs_checkpoint && durable < applied;
         if lacks_checkpoint {
+            self.update_conditions();
             self.freeze_wanted.store(true, Ordering::SeqCst);
             let _ = self.group.checkpoint().await;
         }

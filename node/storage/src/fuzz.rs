@@ -56,10 +56,13 @@ pub fn manifest(bytes: &[u8]) {
     }
     match open(dir) {
         Ok(store) => {
-            assert!(parsed.segments.is_empty() && store.view().live() == 0);
+            assert!(parsed.segments.is_empty() && store.view().live() == parsed.rows.len() as u64);
             assert_eq!((store.durable_index(), &*store.durable_machine()), (parsed.applied, &parsed.machine));
         }
-        Err(_) => assert!(!parsed.segments.is_empty(), "a store does not open although nothing is missing"),
+        Err(_) => assert!(
+            !parsed.segments.is_empty() || !parsed.rows.is_empty(),
+            "a store does not open although nothing is missing"
+        ),
     }
     parsed.write(dir).expect("usable temp folder");
     assert_eq!(Manifest::read(dir).ok(), Some(parsed));

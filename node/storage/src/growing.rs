@@ -32,10 +32,11 @@ use flotilla_model::record::{Key, Payload, Vector};
 
 use super::column::{RowVisibility, VectorColumn, stored_vectors};
 use super::evaluate::{FilterNode, RowLookup};
+use super::manifest::InlineRows;
 use super::payload_filter::PayloadFilter;
 use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
-use super::shape::{Shapes, VectorShape, ordinal};
+use super::shape::{Shapes, VectorShape, ordinal, remove_dropped};
 use super::{
     Fault, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats, SumKey,
     TextField, WordIndexPart, vectors,
@@ -72,6 +73,27 @@ pub(super) fn fits(row: &StoredRow, shapes: &[VectorShape]) -> bool {
 }
 
 impl GrowingSegment {
+    /// Creates a segment with the rows of a manifest; `None` if one of them does not fit.
+    pub fn restore(rows: &InlineRows, shapes: &[VectorShape]) -> Option<GrowingSegment> {
+        let mut segment = GrowingSegment::default();
+        for command in rows.chunk_by(|(a, _), (b, _)| a == b) {
+            let rows = command.iter().map(|(_, row)| fits(row, shapes).then(|| row.clone()));
+            segment.append(command[0].0, &rows.collect::<Option<Vec<_>>>()?, shapes);
+        }
+        Some(segment)
+    }
+
+    /// Copies the live rows for a manifest, without dropped vectors.
+    pub fn inline_rows(&self, shapes: &Shapes) -> Result<InlineRows, Fault> {
+        let view = self.chunks().bind(LogIndex::MAX, self.live(), Arc::clone(shapes));
+        let rows = (0..self.rows).filter(|row| view.is_live(*row)).map(|row| {
+            let mut stored = StoredRow { version: view.version(row), ..view.stored(row)? };
+            remove_dropped(shapes, &mut stored);
+            Ok((view.write_index(row), stored))
+        });
+        rows.collect()
+    }
+
     /// Appends the rows of one command. Their keys must be distinct.
     pub fn append(&mut self, index: LogIndex, rows: &[StoredRow], shapes: &[VectorShape]) {
         if rows.is_empty() {

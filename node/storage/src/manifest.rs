@@ -4,6 +4,9 @@
 //! crash either the old or the new one exists. It describes exactly the state after the command at `applied`:
 //! replay starts after it. So it contains only deletions at or before `applied`; the replay repeats the later
 //! ones.
+//!
+//! **Inline rows.** A replica that closes stores a few growing rows in this file, and they stay in the growing
+//! segment. A sealed segment would need 17 files, however small it is.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Fault;
 use super::sealed::{GraphEntry, SealedSegment};
 use super::stamped_file::FileFormat;
+use crate::StoredRow;
 use crate::io_context::IoContext;
 
 pub(super) const MANIFEST: &str = "MANIFEST";
@@ -24,6 +28,11 @@ pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version:
 /// The format of a manifest with staged or committed segments. The body ends with the [`SegmentOrigin`] of
 /// each segment.
 const FORMAT_WITH_ORIGINS: FileFormat = FileFormat { version: 4, ..FORMAT };
+/// The format of a manifest with inline rows, which follow the origins.
+const FORMAT_WITH_ROWS: FileFormat = FileFormat { version: 5, ..FORMAT };
+
+/// Live rows that are in no sealed segment, each with its write index, in the order of their writes.
+pub(super) type InlineRows = Vec<(LogIndex, StoredRow)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -37,6 +46,8 @@ pub(super) struct Manifest {
     pub segments: Vec<SegmentEntry>,
     /// The vectors at `applied`; empty in the first manifest.
     pub shapes: Vec<crate::shape::VectorShape>,
+    #[serde(skip)]
+    pub rows: InlineRows,
 }
 
 /// A sealed segment in the manifest.
@@ -79,7 +90,9 @@ impl Manifest {
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
-        let (format, body) = if origins.iter().all(|origin| *origin == SegmentOrigin::Background) {
+        let (format, body) = if !self.rows.is_empty() {
+            (FORMAT_WITH_ROWS, postcard::to_allocvec(&(self, origins, &self.rows)))
+        } else if origins.iter().all(|origin| *origin == SegmentOrigin::Background) {
             (FORMAT, postcard::to_allocvec(self))
         } else {
             (FORMAT_WITH_ORIGINS, postcard::to_allocvec(&(self, origins)))
@@ -91,21 +104,25 @@ impl Manifest {
     fn decode(body: &[u8]) -> Result<Manifest, postcard::Error> {
         let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(body)?;
         if !rest.is_empty() {
-            let origins: Vec<SegmentOrigin> = postcard::from_bytes(rest)?;
+            let (origins, rest) = postcard::take_from_bytes::<Vec<SegmentOrigin>>(rest)?;
             manifest.segments.iter_mut().zip(origins).for_each(|(segment, origin)| segment.origin = origin);
+            if !rest.is_empty() {
+                manifest.rows = postcard::from_bytes(rest)?;
+            }
         }
         Ok(manifest)
     }
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
-        let body = FORMAT_WITH_ORIGINS.read_since(&dir.join(MANIFEST), FORMAT.version)?;
+        let body = FORMAT_WITH_ROWS.read_since(&dir.join(MANIFEST), FORMAT.version)?;
         let manifest = Manifest::decode(&body).map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
     }
 
-    /// Checks that the segment numbers are unique and less than `next_number`.
+    /// Checks that the segment numbers are unique and less than `next_number`, and that the inline rows belong
+    /// to the state.
     fn check(&self) -> Result<(), String> {
         if self.next_number == u64::MAX {
             return Err(format!("`next_number` is {}, so no number is left for a new segment", u64::MAX));
@@ -118,6 +135,10 @@ impl Manifest {
             if !numbers.insert(number) {
                 return Err(format!("segment {number} occurs twice"));
             }
+        }
+        let keys: BTreeSet<&[u8]> = self.rows.iter().map(|(_, row)| row.key.as_slice()).collect();
+        if keys.len() < self.rows.len() || self.rows.iter().any(|(index, _)| *index > self.applied) {
+            return Err("an inline row occurs twice, or is newer than the state".to_owned());
         }
         Ok(())
     }

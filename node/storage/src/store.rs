@@ -54,7 +54,7 @@ pub use self::segment_list::SegmentSummary;
 use self::staged::StagedSegment;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};
-use super::manifest::MANIFEST;
+use super::manifest::{InlineRows, MANIFEST};
 use super::sealed::{PART_BYTES_MIN, SealedSegment};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
@@ -150,7 +150,7 @@ pub struct StoreStatus {
     /// The part of them for which the background will build graphs; excludes the growing segment and segments
     /// that are too small for an index.
     pub waiting_vectors: u64,
-    /// Size of the sealed segments' files, in bytes.
+    /// Size of the sealed segments' files and of the rows in the manifest, in bytes.
     pub disk_bytes: u64,
     /// The part of it that [`Store::stage`] has written, and that is not visible.
     pub staged_bytes: u64,
@@ -196,6 +196,13 @@ struct DurableMachine {
     applied: LogIndex,
     machine: Arc<Vec<u8>>,
     shapes: Shapes,
+    inline_rows: Arc<InlineRows>,
+}
+
+impl DurableMachine {
+    fn inline_bytes(&self) -> u64 {
+        self.inline_rows.iter().map(|(_, row)| row.size() as u64).sum()
+    }
 }
 
 /// State shared by the writer and segment swaps.
@@ -222,6 +229,8 @@ struct State {
     digest: Digest,
     /// Log index of the manifest.
     durable: LogIndex,
+    /// Size of the inline rows of the manifest, in bytes.
+    inline_bytes: u64,
     /// Numbers of the segments that the background is working on.
     busy: BTreeSet<u64>,
     retired: Vec<RetiredSegment>,
@@ -243,11 +252,9 @@ struct RetiredSegment {
 
 /// A frozen state that waits to be sealed.
 struct FrozenState {
-    applied: LogIndex,
-    machine: Arc<Vec<u8>>,
-    shapes: Shapes,
+    state: DurableMachine,
     number: u64,
-    /// Rows written since the previous frozen state; may be empty.
+    /// The rows for a new segment; may be empty.
     rows: GrowingSegment,
 }
 
@@ -359,7 +366,7 @@ impl Store {
             status.memory_bytes += rows.bytes() as u64;
         }
         status.staged_bytes = state.staged_bytes();
-        status.disk_bytes = status.staged_bytes;
+        status.disk_bytes = status.staged_bytes + state.inline_bytes;
         status.waiting_vectors = state.graph_backlog(rows_min);
         let scale = state.index_scale(&self.options);
         for sealed in &state.sealed {

@@ -8,7 +8,7 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, FrozenState, State, Store};
+use super::{DurableMachine, Fault, FrozenState, State, Store};
 use crate::growing::{GrowingSegment, fits};
 use crate::row::StoredRow;
 use crate::shape::remove_dropped;
@@ -17,6 +17,8 @@ use crate::{OwnershipDiff, SegmentView, digest};
 /// Maximum number of frozen states that wait for the background. When it is reached, the growing segment
 /// keeps growing, and [`Store::needs_seal`] makes the caller slow the writers down.
 pub(super) const FROZEN_MAX: usize = 3;
+/// Maximum size of the inline rows of a manifest, in bytes. Each later manifest copies them.
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Number of records that a write changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,7 +260,7 @@ impl Store {
     /// limit: only a later state contains the deletions that free space.
     pub fn freeze(&self, applied: LogIndex, machine: Vec<u8>) -> bool {
         let mut state = self.state.lock();
-        let last = state.frozen.back().map_or(state.durable, |frozen| frozen.applied);
+        let last = state.frozen.back().map_or(state.durable, |frozen| frozen.state.applied);
         if applied <= last || applied < state.last_applied || state.is_full() && !state.is_seal_blocked {
             return false;
         }
@@ -269,13 +271,24 @@ impl Store {
         }
         state.last_applied = applied;
         state.has_staged_changes = false;
-        let rows: GrowingSegment = std::mem::take(&mut state.growing);
-        let number = state.growing_number;
-        assert!(!state.has_sealed(number), "the growing segment has an unused number");
-        state.growing_number = state.take_number();
-        let shapes = Arc::clone(&state.shapes);
-        state.frozen.push_back(FrozenState { applied, machine: Arc::new(machine), shapes, number, rows });
-        debug_assert!(state.frozen.iter().is_sorted_by(|a, b| a.applied < b.applied), "seals follow the log");
+        let is_inline = state.conditions.is_closing
+            && !state.is_worth_sealing(&self.options)
+            && state.growing.live_bytes() <= INLINE_BYTES_MAX;
+        let inline_rows = is_inline.then(|| state.growing.inline_rows(&state.shapes).ok()).flatten();
+        let mut number = state.take_number();
+        let mut rows = GrowingSegment::default();
+        if inline_rows.is_none() {
+            std::mem::swap(&mut rows, &mut state.growing);
+            std::mem::swap(&mut number, &mut state.growing_number);
+        }
+        assert!(!state.has_sealed(number), "a frozen state has an unused number");
+        let next = DurableMachine {
+            applied,
+            machine: Arc::new(machine),
+            shapes: Arc::clone(&state.shapes),
+            inline_rows: Arc::new(inline_rows.unwrap_or_default()),
+        };
+        state.frozen.push_back(FrozenState { state: next, number, rows });
         self.publish_locked(&state);
         true
     }

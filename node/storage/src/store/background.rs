@@ -113,10 +113,8 @@ impl Store {
         let seals_all = oldest_bytes as u64 > free_bytes && live_bytes < oldest_bytes;
         let count = if seals_all { state.frozen.len() } else { 1 };
         let frozen: Vec<&FrozenState> = state.frozen.iter().take(count).collect();
-        let Some(FrozenState { applied, machine, shapes, .. }) = frozen.last() else { return Ok(None) };
-        assert!(*applied > state.durable, "the frozen state at log index {applied} is already durable");
-        let next =
-            DurableMachine { applied: *applied, machine: Arc::clone(machine), shapes: Arc::clone(shapes) };
+        let Some(next) = frozen.last().map(|frozen| frozen.state.clone()) else { return Ok(None) };
+        assert!(next.applied > state.durable, "the state at log index {} is already durable", next.applied);
         let numbers = frozen.iter().map(|frozen| frozen.number).collect();
         let sources = frozen.iter().map(|frozen| Source::Frozen(frozen.rows.chunks())).collect();
         drop(state);
@@ -378,10 +376,15 @@ impl Store {
         let segments =
             listed.iter().map(|(segment, origin)| SegmentEntry::of(segment, *origin, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
-        let applied = next.applied;
-        let machine = next.machine.to_vec();
-        Manifest { applied, machine, next_number, segments, shapes: next.shapes.to_vec() }
-            .write(&self.dir)?;
+        let manifest = Manifest {
+            applied: next.applied,
+            machine: next.machine.to_vec(),
+            next_number,
+            segments,
+            shapes: next.shapes.to_vec(),
+            rows: next.inline_rows.to_vec(),
+        };
+        manifest.write(&self.dir)?;
         // Only now is the change durable. After an earlier error, the state in memory is unchanged.
         *commit = next;
         self.swap(commit, &change);
@@ -409,12 +412,13 @@ impl Store {
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
         assert!(
-            state.frozen.iter().all(|frozen| frozen.applied > durable.applied),
+            state.frozen.iter().all(|frozen| frozen.state.applied > durable.applied),
             "a manifest contains the rows of all frozen states up to its log index"
         );
         assert!(durable.applied >= state.durable, "the log may be purged up to the former durable index");
         assert!(durable.shapes.len() <= state.shapes.len(), "only commands add vectors");
         state.durable = durable.applied;
+        state.inline_bytes = durable.inline_bytes();
         state.durable_shapes = Arc::clone(&durable.shapes);
         // The writer may be within a batch, so the new view derives from the published one, not from `state`.
         let published = self.published.load();

@@ -43,6 +43,8 @@ pub struct WorkConditions {
     pub workload: Workload,
     /// The memory limit of the process in bytes, if it is known.
     pub memory_bytes: Option<u64>,
+    /// Whether the replica is about to close. A freeze then keeps few growing rows for the manifest.
+    pub is_closing: bool,
 }
 
 impl Store {

@@ -53,24 +53,33 @@ impl Store {
                 SegmentOrigin::Staged(set) => staged.push(StagedSegment::new(segment, set, manifest.applied)),
             }
         }
+        let growing = GrowingSegment::restore(&manifest.rows, &shapes)
+            .ok_or_else(|| Fault::damaged(dir.join(MANIFEST), 0, "a row does not fit the collection"))?;
         // Runs after all segments have opened, so that a failed opening keeps the unlisted files.
         remove_orphans(dir, &manifest)?;
         let applied = manifest.applied;
+        let durable = DurableMachine {
+            applied,
+            machine: Arc::new(manifest.machine.clone()),
+            shapes: shapes.clone(),
+            inline_rows: Arc::new(manifest.rows),
+        };
         let state = State {
             spec,
             shapes: shapes.clone(),
-            durable_shapes: shapes.clone(),
+            durable_shapes: shapes,
             sealed,
             staged,
             has_staged_changes: false,
             frozen: VecDeque::new(),
-            growing: GrowingSegment::default(),
+            growing,
             growing_number: manifest.next_number,
             next_number: manifest.next_number + 1,
             last_applied: applied,
             last_change: 0,
             digest: Digest::default(),
             durable: applied,
+            inline_bytes: durable.inline_bytes(),
             busy: BTreeSet::new(),
             retired: Vec::new(),
             is_seal_blocked: false,
@@ -78,14 +87,13 @@ impl Store {
             conditions: super::WorkConditions::default(),
             presence: Arc::default(),
         };
-        let machine = Arc::new(manifest.machine.clone());
         let store = Store {
             dir: dir.to_owned(),
             options,
             published: ArcSwap::from_pointee(state.published(applied)),
             sealing: Mutex::new(()),
             removing: Mutex::new(()),
-            commit: Mutex::new(DurableMachine { applied, machine, shapes }),
+            commit: Mutex::new(durable),
             state: Mutex::new(state),
             graph_builds: Default::default(),
             has_manifest: AtomicBool::new(has_manifest),

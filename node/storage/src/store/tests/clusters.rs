@@ -140,7 +140,7 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
         let dir = tempfile::tempdir().unwrap();
         let store =
             open_with(dir.path(), Arc::new(CollectionSpec { partitions, ..(*spec_with(vector)).clone() }));
-        store.replace_conditions(WorkConditions { workload: Workload::Searches, memory_bytes });
+        store.replace_conditions(WorkConditions { workload: Workload::Searches, memory_bytes, is_closing: false });
         write(&store, 0..rows);
         settle(&store);
         kinds(&store) == [true]
@@ -189,7 +189,7 @@ fn pairs_of_sparse_vectors_do_not_make_a_collection_large() {
 fn bulk_load_indexes_each_row_once_before_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with(dir.path(), spec_with(default_vector()));
-    store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, memory_bytes: None });
+    store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, ..Default::default() });
     let mut indexed = Vec::new();
     for start in (0..1_700).step_by(100) {
         write(&store, start..start + 100);
@@ -248,7 +248,7 @@ fn coarse_clusters_of_a_load_last_until_the_rest_or_the_first_search() {
     for is_searched in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let store = open_with(dir.path(), spec_with(default_vector()));
-        store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, memory_bytes: None });
+        store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, ..Default::default() });
         for (keys, coarse) in [(0..1_500, 0), (1_500..1_900, 1)] {
             write(&store, keys);
             settle(&store);

@@ -197,3 +197,25 @@ fn unusual_payloads_round_trip() {
     assert!(view.segment(segment).unwrap().payload(row).unwrap().is_empty());
     assert_eq!(view.segment(segment).unwrap().vector("a", row).unwrap(), None);
 }
+
+#[test]
+fn few_rows_of_a_closing_store_stay_in_the_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(5);
+    let mut oracle = Oracle::default();
+    // The last rows are worth a segment, which also receives the earlier ones.
+    for (index, rows, has_segment) in [(1, 6, false), (2, 6, false), (3, 50, true)] {
+        let (store, restored) = open(dir.path());
+        assert_eq!(restored.applied, index - 1);
+        compare(&store.view(), &oracle, &mut rng);
+        let command = upsert(&mut rng, rows);
+        assert_eq!(apply(&store, index, &command), oracle.apply(index, &command));
+        store.replace_conditions(WorkConditions { is_closing: true, ..Default::default() });
+        assert!(store.freeze(index, Vec::new()));
+        assert_eq!(store.seal().unwrap(), Some(index));
+        compare(&store.view(), &oracle, &mut rng);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1 + usize::from(has_segment));
+        assert!(store.status().disk_bytes > 0);
+    }
+    compare(&open(dir.path()).0.view(), &oracle, &mut rng);
+}

@@ -80,6 +80,8 @@ impl RandomHistory {
             }
             10..=12 => {
                 let index = self.index();
+                let is_closing = self.rng.one_in(3);
+                self.store().replace_conditions(WorkConditions { is_closing, ..Default::default() });
                 self.store().freeze(index, machine(index));
             }
             13..=14 => {
