@@ -28,6 +28,6 @@ mod tests;
 pub use dedup::rejection_bytes_max;
 pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};
 pub use flotilla_raft::machine::{Machine, RejectedRecord, Rejection, Reply};
-pub use partition::{Evaluator, PartitionMachine, WorkerSignals};
+pub use partition::{Evaluator, PartitionMachine, SharingSignals, WorkerSignals};
 pub use persisted_state::restored_state;
 pub use request_id::RequestId;

@@ -19,6 +19,7 @@ mod replace;
 mod report;
 mod scaling;
 mod search_result;
+mod segments;
 mod shard;
 mod splits;
 mod succession;

@@ -1,12 +1,15 @@
 //! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of
 //! the log.
 //!
-//! Each replica has four [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
+//! Each replica has five [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
 //! rows are frozen, and limits the size of memory and log regardless of other work. **Indexing** limits the
 //! vectors that searches must scan while segments are merged. **Merging** also checks stored data at a low
 //! rate, by reading one sealed segment at a time completely. Each job uses one of the node's [`WorkPermits`]
 //! and runs on a CPU thread, so that all replicas together stay within the node's share of cores. Shutdown
 //! interrupts jobs. The next start repeats their uncommitted work.
+//!
+//! **Sharing.** If a partition has several replicas, only its leader builds segments, and the others copy
+//! them: see [`sharing`].
 //!
 //! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if
 //! there are enough to seal. After a longer pause, it merges all segments into one: see
@@ -35,6 +38,8 @@ pub(crate) mod expiry;
 mod file_check;
 mod permits;
 mod reclaim;
+mod sealing;
+mod sharing;
 pub mod slot_moves;
 pub(crate) mod write_pause;
 
@@ -49,7 +54,7 @@ use flotilla_model::tenant::split_qualified_name;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
-use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload, WriteStall};
+use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
@@ -60,6 +65,8 @@ use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
 pub use self::permits::WorkPermits;
 use self::reclaim::ReclaimState;
+pub use self::sharing::CopyCounters;
+use self::sharing::SharingState;
 use self::write_pause::WritePause;
 use crate::machine::WorkerSignals;
 use crate::resources::PressureStep;
@@ -76,12 +83,6 @@ const RETIRED_INTERVAL: Duration = Duration::from_secs(10);
 const REST_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// A merge at rest may use at most this fraction of the memory limit: 1/2.
 const REST_MEMORY_DIVISOR: u64 = 2;
-/// While more seals wait on the node, the first write to a replica waits.
-const QUEUED_SEALS_MAX: usize = 64;
-/// Interval at which such a write checks the queue.
-const SEAL_QUEUE_INTERVAL: Duration = Duration::from_millis(20);
-/// Retry delay of a write that was rejected because background work is too far behind.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Options of the background workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
@@ -109,6 +110,13 @@ enum Track {
     Indexing,
     Merging,
     Reclaiming,
+    Sharing,
+}
+
+impl Track {
+    fn frees_memory(self) -> bool {
+        matches!(self, Track::Sealing | Track::Sharing)
+    }
 }
 
 /// The background worker of a replica.
@@ -145,6 +153,7 @@ struct WorkerState {
     /// Result of the last attempt to merge segments at rest.
     rest: Mutex<RestOutcome>,
     reclaim: ReclaimState,
+    sharing: SharingState,
     /// Each job holds a clone while it runs.
     running: Arc<()>,
     is_stopping: AtomicBool,
@@ -168,12 +177,13 @@ impl Worker {
         options: Options,
         device: &Arc<dyn Device>,
     ) -> Worker {
-        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals.clone();
+        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, sharing, .. } = signals.clone();
         let [indexing, merging, reclaiming] =
             [(); 3].map(|()| Progress::on_device(device.clone()).with_threads(permits.threads.clone()));
         let state = Arc::new(WorkerState {
             collection,
             store,
+            sharing: SharingState::new(sharing),
             group,
             wake,
             index_wake: Notify::new(),
@@ -196,58 +206,11 @@ impl Worker {
             running: Arc::default(),
             is_stopping: AtomicBool::new(false),
         });
-        let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];
+        state.role();
+        let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming, Track::Sharing];
         let mut tasks: Vec<_> = tracks.map(|track| task::spawn(state.clone().run_track(track))).into();
         tasks.push(task::spawn(state.clone().expire()));
         Worker { state, tasks: Mutex::new(tasks) }
-    }
-
-    /// Waits while the store's background work is too far behind. This limits memory usage and the rows that
-    /// searches scan.
-    ///
-    /// # Errors
-    /// [`ApiError::Exhausted`] if the work does not catch up in time. Nothing was written.
-    pub async fn wait_while_behind(&self) -> Result<(), ApiError> {
-        if self.state.permits.sealing.waiting() > QUEUED_SEALS_MAX {
-            Box::pin(self.wait_for_other_seals()).await;
-        }
-        if self.state.store.write_stall().is_none() {
-            return Ok(());
-        }
-        let mut done = self.state.done.subscribe();
-        let caught_up = async {
-            loop {
-                done.borrow_and_update();
-                if self.state.store.write_stall().is_none() || done.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        if tokio::time::timeout(self.state.options.behind_max, caught_up).await.is_ok() {
-            return Ok(());
-        }
-        let what = match self.state.store.write_stall() {
-            None => return Ok(()),
-            Some(WriteStall::Sealing) => "too many rows wait to be written to disk".to_owned(),
-            Some(WriteStall::Indexing(count)) => {
-                format!("{count} vectors of the partition wait for their index")
-            }
-        };
-        Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER })
-    }
-
-    /// Delays the first write to a replica for a limited time. Each replica with new rows needs a seal before
-    /// it closes. If they arrive faster, open replicas accumulate, and their work slows the seals further.
-    async fn wait_for_other_seals(&self) {
-        let WorkerState { permits, store, options, .. } = &*self.state;
-        let owner = self.state.tenant().unwrap_or(0);
-        let started = clock::now();
-        while store.last_change() == 0
-            && permits.sealing.is_crowded_for(owner, QUEUED_SEALS_MAX)
-            && started.elapsed() < options.behind_max
-        {
-            clock::sleep(SEAL_QUEUE_INTERVAL).await;
-        }
     }
 
     /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors;
@@ -303,6 +266,7 @@ impl WorkerState {
     fn wake_all(&self) {
         [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
             .into_iter()
+            .chain([&self.sharing.signals.wake])
             .for_each(Notify::notify_one);
     }
 
@@ -317,6 +281,7 @@ impl WorkerState {
             Track::Indexing => &self.index_wake,
             Track::Merging => &self.merge_wake,
             Track::Reclaiming => &self.reclaim.wake,
+            Track::Sharing => &self.sharing.signals.wake,
         }
     }
 
@@ -325,6 +290,7 @@ impl WorkerState {
         self.indexing.cancel();
         self.merging.cancel();
         self.reclaim.progress.cancel();
+        self.sharing.progress.cancel();
         self.done.send_modify(|_| {});
         self.wake_all();
     }
@@ -336,6 +302,7 @@ impl WorkerState {
                 Track::Indexing => self.index().await,
                 Track::Merging => self.merge().await,
                 Track::Reclaiming => self.reclaim().await,
+                Track::Sharing => Box::pin(self.share()).await,
             };
             match result {
                 Ok(()) if self.is_stopping.load(Ordering::SeqCst) => return,
@@ -344,6 +311,7 @@ impl WorkerState {
                     Track::Indexing => self.wait_for_unindexed_rows().await,
                     Track::Merging => self.wait_for_merge_or_verify().await,
                     Track::Reclaiming => self.wait_for_reclaim().await,
+                    Track::Sharing => self.wait_for_sharing().await,
                 },
                 Err(Fault::Cancelled) => {}
                 Err(fault @ Fault::Io { is_full: true, .. }) => {
@@ -366,26 +334,18 @@ impl WorkerState {
         }
     }
 
-    /// Waits until rows are ready to be sealed. After a time without writes, requests a freeze of the growing
-    /// rows. If there are too few of them, no timer runs until the next write.
-    async fn wait_for_frozen_rows(&self) {
-        let mut written = self.group.applied();
-        while tokio::time::timeout(FREEZE_AFTER_IDLE, self.wake.notified()).await.is_err() {
-            let now = self.group.applied();
-            if now == written && self.store.is_worth_sealing() {
-                self.freeze_wanted.store(true, Ordering::SeqCst);
-                if let Err(error) = self.group.checkpoint().await {
-                    tracing::warn!(%error, "could not freeze the growing rows");
-                    return self.wake.notified().await;
-                }
-            } else if now == written {
-                tokio::select! {
-                    () = self.wake.notified() => return,
-                    _ = self.group.wait_applied(now + 1) => {}
-                }
-            }
-            written = self.group.applied();
+    /// Returns `None` as soon as the worker stops.
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut done = self.done.subscribe();
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            _ = done.wait_for(|_| self.is_stopping.load(Ordering::SeqCst)) => None,
         }
+    }
+
+    fn is_searched(&self) -> bool {
+        self.last_search.lock().is_some_and(|at| at.elapsed() < BULK_LOAD_AFTER)
     }
 
     /// Waits until segments may need an index. Nothing announces the end of a bulk load, so a timer runs
@@ -403,17 +363,17 @@ impl WorkerState {
     /// Passes the present conditions to the store, and resumes the work that the previous ones have
     /// postponed.
     fn update_conditions(&self) {
-        let is_searched = self.last_search.lock().is_some_and(|at| at.elapsed() < BULK_LOAD_AFTER);
-        let is_paused = self.write_pause.elapsed(self.group.applied()) >= FREEZE_AFTER_IDLE;
+        let is_paused = self.write_pause.elapsed(self.store.last_change()) >= FREEZE_AFTER_IDLE;
         let is_loading = !is_paused || self.store.has_rows_to_seal();
         let (_, limit) = self.permits.resources.memory();
         let memory_bytes = Some(limit).filter(|limit| *limit > 0);
-        let workload = match (is_searched, is_loading) {
+        let workload = match (self.is_searched(), is_loading) {
             (true, _) => Workload::Searches,
             (false, true) => Workload::BulkLoad,
             (false, false) => Workload::Idle,
         };
-        let conditions = WorkConditions { workload, memory_bytes, is_closing: self.is_closing() };
+        let conditions =
+            WorkConditions { workload, memory_bytes, is_closing: self.is_closing() && self.is_upgraded() };
         let previous = self.store.replace_conditions(conditions).workload;
         if previous != workload && (previous == Workload::BulkLoad || workload == Workload::Searches) {
             self.index_wake.notify_one();
@@ -425,7 +385,7 @@ impl WorkerState {
         let every = self.options.verify_every;
         let verifies = !every.is_zero() && self.store.has_sealed_segments();
         let verify = verifies.then(|| every.saturating_sub(self.verified.lock().at.elapsed()));
-        let elapsed = self.write_pause.elapsed(self.group.applied());
+        let elapsed = self.write_pause.elapsed(self.store.last_change());
         let rest = match *self.rest.lock() {
             RestOutcome::Waiting(pause) => Some(pause.saturating_sub(elapsed).max(FREEZE_AFTER_IDLE)),
             RestOutcome::LacksResources => Some(REST_RETRY_INTERVAL),
@@ -457,7 +417,7 @@ impl WorkerState {
 
     /// Waits until enough memory is available for this kind of work, or the worker stops.
     async fn wait_for_memory(&self, track: Track) {
-        if track == Track::Sealing {
+        if track.frees_memory() {
             return;
         }
         while !self.is_stopping.load(Ordering::SeqCst) {
@@ -473,16 +433,6 @@ impl WorkerState {
         matches!(track, Track::Indexing | Track::Merging) && self.permits.resources.is_space_claimed()
     }
 
-    async fn seal(self: &Arc<WorkerState>) -> Result<(), Fault> {
-        while self.step(Track::Sealing, |state| Ok(state.store.seal()?.is_some())).await? {
-            self.notify_progress();
-            if let Err(error) = self.group.purge(self.store.durable_index()).await {
-                tracing::warn!(%error, "could not purge the log");
-            }
-        }
-        Ok(())
-    }
-
     async fn index(self: &Arc<WorkerState>) -> Result<(), Fault> {
         while self.step(Track::Indexing, WorkerState::build).await? {
             self.notify_progress();
@@ -492,6 +442,11 @@ impl WorkerState {
 
     fn build(&self) -> Result<bool, Fault> {
         self.drop_damaged_indexes()?;
+        if !self.builds_itself() {
+            // The leader may have the indexes that this replica has just dropped.
+            self.sharing.signals.wake.notify_one();
+            return Ok(false);
+        }
         let _timer = self.build_rate.begin(&self.indexing);
         self.store.build_graph(&self.indexing)
     }
@@ -506,10 +461,15 @@ impl WorkerState {
     fn merge_next(&self) -> Result<bool, Fault> {
         // After the last merge, no other step removes its sources.
         self.store.remove_retired();
+        if !self.builds_itself() {
+            *self.rest.lock() = RestOutcome::NotNeeded;
+            let last = self.last_list();
+            return last.map_or(Ok(false), |last| self.store.rewrite_unlisted(&last.list, &self.merging));
+        }
         if self.store.compact(&self.merging)? {
             return Ok(true);
         }
-        let pause = self.write_pause.elapsed(self.group.applied());
+        let pause = self.write_pause.elapsed(self.store.last_change());
         let budget = RestBudget {
             memory_max: self.permits.resources.spare_memory(REST_MEMORY_DIVISOR),
             disk_free_min: self.permits.resources.disk().reserve_with_margin(),
@@ -524,6 +484,7 @@ impl WorkerState {
         self.done.send_modify(|count| *count += 1);
         self.index_wake.notify_one();
         self.merge_wake.notify_one();
+        self.sharing.signals.wake.notify_one();
     }
 
     async fn step<T: Send + 'static>(
@@ -531,7 +492,7 @@ impl WorkerState {
         track: Track,
         work: impl Fn(&WorkerState) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<T, Fault> {
-        let WorkPermits { sealing, building, merging, .. } = &self.permits;
+        let WorkPermits { sealing, building, merging, comparing, .. } = &self.permits;
         while self.must_yield_space(track) && !self.is_stopping.load(Ordering::SeqCst) {
             let _ = tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
         }
@@ -540,20 +501,16 @@ impl WorkerState {
             Track::Sealing => vec![sealing],
             Track::Indexing => vec![building],
             Track::Merging | Track::Reclaiming => vec![merging, building],
+            Track::Sharing => vec![comparing],
         };
         let mut permits = Vec::with_capacity(queues.len());
         let tenant = self.tenant();
-        let mut done = self.done.subscribe();
         for queue in queues {
             // The removal of a replica must not wait for the long jobs of others.
-            tokio::select! {
-                biased;
-                permit = queue.acquire_for(tenant) => permits.push(permit),
-                _ = done.wait_for(|_| self.is_stopping.load(Ordering::SeqCst)) => return Err(Fault::Cancelled),
-            }
+            permits.push(self.unless_stopped(queue.acquire_for(tenant)).await.ok_or(Fault::Cancelled)?);
         }
         match track {
-            Track::Sealing => {}
+            Track::Sealing | Track::Sharing => {}
             Track::Indexing => self.indexing.reset(),
             Track::Merging => self.merging.reset(),
             Track::Reclaiming => self.reclaim.progress.reset(),
@@ -569,7 +526,7 @@ impl WorkerState {
         let started = clock::now();
         let result = task::spawn_cpu(move || {
             let _permits = permits;
-            if schedule::is_contended() || tenant.is_some() && track != Track::Sealing {
+            if schedule::is_contended() || tenant.is_some() && !track.frees_memory() {
                 task::run_with_low_priority(|| work(&state))
             } else {
                 work(&state)

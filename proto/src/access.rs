@@ -46,6 +46,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.peer.v1.Peer/Hibernate", Peer),
     ("flotilla.peer.v1.Peer/Join", Peer),
     ("flotilla.peer.v1.Peer/ReadIndexes", Peer),
+    ("flotilla.peer.v1.Peer/ReadSegment", Peer),
     ("flotilla.peer.v1.Peer/Status", Peer),
     ("flotilla.peer.v1.Peer/Submit", Peer),
     ("flotilla.peer.v1.Raft/Append", Peer),

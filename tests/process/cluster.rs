@@ -30,6 +30,7 @@ mod replica;
 mod rolling;
 mod scale;
 mod schema;
+mod segments;
 mod snapshot;
 mod split;
 mod storm;

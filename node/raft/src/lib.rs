@@ -346,6 +346,11 @@ impl Group {
         self.node
     }
 
+    /// Returns the connections to the other nodes.
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
     /// Proposes a command and waits until it is applied on this node.
     ///
     /// # Errors

@@ -131,6 +131,11 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
+    /// Whether [`Machine::publish`] must precede the next command.
+    fn must_publish(&self) -> bool {
+        false
+    }
+
     /// Ends a batch and makes all applied commands up to `index` visible. `mark` describes this position.
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault>;
 

@@ -5,7 +5,7 @@
 //! or the connection breaks. For each peer there are [`CONNECTIONS`] connections for groups, each with an
 //! [`AppendQueue`] for appends. The first one is for votes and heartbeats, so that large appends do not delay
 //! them; the second one is for small appends, and the others are for large ones. One more connection is for
-//! bulk data (Raft snapshots and moved rows).
+//! bulk data (Raft snapshots, segments and moved rows).
 //!
 //! If many nodes change their addresses at once, the meta group has no quorum to store the new ones. Each
 //! node therefore also uses the addresses that the others announce to it ([`Peers::use_announced_address`]),
@@ -346,6 +346,12 @@ impl Peers {
     /// Like [`Peers::peer`], on the connection for changes of the catalogue.
     pub fn submissions(&self, node: NodeId) -> Result<PeerClient<AuthenticatedChannel>, ApiError> {
         let client = PeerClient::new(self.with_peer(node, |peer| peer.submissions.clone())?);
+        Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Like [`Peers::peer`], on the connection for bulk data.
+    pub fn segments(&self, node: NodeId) -> Result<PeerClient<AuthenticatedChannel>, ApiError> {
+        let client = PeerClient::new(self.with_peer(node, |peer| peer.bulk.clone())?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -250,7 +250,8 @@ impl RaftStateMachine<Types> for StateMachine {
             })?;
             replies.extend(responder.map(|responder| (responder, reply)));
             count += 1;
-            if std::mem::take(&mut self.must_publish) || count == BATCH_MAX {
+            let must_publish = std::mem::take(&mut self.must_publish) || self.machine.lock().must_publish();
+            if must_publish || count == BATCH_MAX {
                 self.publish(&mut replies)?;
                 count = 0;
             }

@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::filter::Filter;
-use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::ids::{CollectionId, LogIndex, NodeId};
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
+use flotilla_storage::store::SegmentList;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::derived_vectors::DerivedVectors;
@@ -67,6 +68,26 @@ pub enum Operation {
     },
     /// Applies a step of a replacement.
     Replace(ReplacementStep),
+    /// Changes no records. Lets the replicas use the segments of the leader.
+    Segments(SegmentStep),
+}
+
+/// A step of building segments once for all replicas.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum SegmentStep {
+    /// Ends the growing segment.
+    Freeze,
+    /// Replaces the segments that the replicas should have.
+    List(LeaderSegments),
+}
+
+/// The sealed segments of a leader.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LeaderSegments {
+    /// The node that had all files when it proposed the list.
+    pub leader: NodeId,
+    /// The segments, and the log index of their state.
+    pub list: SegmentList,
 }
 
 /// The declared fields that the leader used to interpret a filter.

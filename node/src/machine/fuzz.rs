@@ -30,12 +30,13 @@ pub fn log_entry(bytes: &[u8]) {
 /// decoding.
 pub fn machine_state(bytes: &[u8]) {
     let Ok(state) = PersistedState::decode(bytes) else { return };
-    let PersistedState { mark, dedup, digest, moves, touched, replaces } = state;
-    let encoded = persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces)
-        .expect("a decoded state encodes");
+    let PersistedState { mark, dedup, digest, moves, touched, replaces, segments } = state;
+    let encoded =
+        persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces, segments.as_ref())
+            .expect("a decoded state encodes");
     let decoded = PersistedState::decode(&encoded).expect("an encoded state decodes");
     assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (mark, dedup, digest));
-    assert_eq!((decoded.moves, decoded.touched), (moves, touched));
+    assert_eq!((decoded.moves, decoded.touched, decoded.segments), (moves, touched, segments));
 }
 
 /// Returns a state with content in each part, for the corpus.
@@ -48,7 +49,7 @@ pub fn sample_state() -> Vec<u8> {
     dedup.own.record(RequestId::new(3, 4), 9, 2.into());
     let moves = SlotMoves { layout: 7, ..SlotMoves::default() };
     let touched = TouchedKeys::from([(vec![1, 2], 5)]);
-    persisted_state::encode(b"mark", &dedup, Default::default(), &moves, &touched, &Default::default())
+    persisted_state::encode(b"mark", &dedup, Default::default(), &moves, &touched, &Default::default(), None)
         .unwrap()
 }
 

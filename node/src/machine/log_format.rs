@@ -22,6 +22,7 @@
 //! | 8 | writes that keep versions, replacements of any size, JSON paths | |
 //! | 9 | one layout for each operation, evaluations of the leader | the version of the cluster |
 //! | 10 | | templates, further tenant classes, stored keys |
+//! | 11 | steps of shared segments | templates complete their fills at once |
 
 mod long_words;
 
@@ -119,6 +120,8 @@ impl LogOperation {
                 Self::DeleteMatching(filter, fields, layout)
             }
             Operation::Digest { deep } => Self::Digest(deep),
+            // No older layout has these steps. They change no records either.
+            Operation::Segments(_) => Self::Digest(false),
             Operation::Move(step) => Self::Move(step),
             Operation::Expire { until_ms, keys } => Self::Expire(until_ms, keys),
             Operation::Replace(step) => Self::Replace(step),

@@ -21,7 +21,7 @@ mod verdicts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use flotilla_meter::{self as meter, MILLISECOND, Usage};
@@ -32,13 +32,14 @@ use flotilla_model::tenant::split_qualified_name;
 use flotilla_raft::machine::{INLINE_WORK_MAX, Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, WriteCount};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::apply_error::{ApplyError, ApplyResult};
 pub use self::evaluator::Evaluator;
 use self::matching::KEY_WORK;
-use super::command::{Command, DeleteTarget, Operation};
+use super::command::{Command, DeleteTarget, LeaderSegments, Operation, SegmentStep};
 use super::dedup::Dedup;
 use super::digests::Digests;
 use super::evaluation::Evaluation;
@@ -61,6 +62,23 @@ pub struct WorkerSignals {
     pub digests: Arc<Digests>,
     /// Takes the replica out of service after a fault of the state machine or of the background work.
     pub quarantine: Arc<Quarantine>,
+    /// The steps of shared segments.
+    pub sharing: Arc<SharingSignals>,
+}
+
+/// Connects a state machine with the work that builds each segment once for all replicas.
+#[derive(Debug, Default)]
+pub struct SharingSignals {
+    /// Notified after each list, and while the growing segment is full.
+    pub wake: Notify,
+    /// Whether a full growing segment waits for [`SegmentStep::Freeze`].
+    pub is_enabled: AtomicBool,
+    /// Set to request that step although the growing segment is not full.
+    pub wants_freeze: AtomicBool,
+    /// The log index of the last such step.
+    pub last_freeze: AtomicU64,
+    /// The last list in the log. It is a part of the replicated state.
+    pub segments: Mutex<Option<Arc<LeaderSegments>>>,
 }
 
 /// Applies a partition's commands to its store.
@@ -81,6 +99,8 @@ pub struct PartitionMachine {
     /// Log index of the last publish.
     applied: LogIndex,
     signals: WorkerSignals,
+    /// Whether the last command was [`SegmentStep::Freeze`].
+    must_freeze: bool,
     /// The announced work of the current command, if it runs on a thread of the runtime.
     inline_work: Option<usize>,
     /// A cache of the highest write index of each sealed segment.
@@ -119,8 +139,9 @@ impl PartitionMachine {
         restored: RestoredState,
         signals: WorkerSignals,
     ) -> Result<PartitionMachine, Fault> {
-        let PersistedState { mark, dedup, digest, moves, touched, replaces } =
+        let PersistedState { mark, dedup, digest, moves, touched, replaces, segments } =
             decode(&store, &restored.machine)?;
+        *signals.sharing.segments.lock() = segments.map(Arc::new);
         let published_state = PublishedState::default();
         *published_state.dedup.lock() = dedup;
         *published_state.touched.lock() = touched;
@@ -143,6 +164,7 @@ impl PartitionMachine {
             published_state: Arc::new(published_state),
             applied: restored.applied,
             signals,
+            must_freeze: false,
             inline_work: None,
             last_writes: BTreeMap::new(),
         })
@@ -200,6 +222,17 @@ impl PartitionMachine {
             Operation::Move(step) => self.apply_move_step(index, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step, command.evaluation),
+            Operation::Segments(step) => {
+                match step {
+                    // The mark of this log index arrives with the publish.
+                    SegmentStep::Freeze => self.must_freeze = true,
+                    SegmentStep::List(segments) => {
+                        *self.signals.sharing.segments.lock() = Some(Arc::new(segments));
+                        self.signals.sharing.wake.notify_one();
+                    }
+                }
+                Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
+            }
         }
     }
 
@@ -234,13 +267,13 @@ impl PartitionMachine {
         self.store.set_presence(self.presence.clone());
     }
 
-    fn freeze(&mut self) -> Result<(), Fault> {
+    fn freeze(&mut self, freeze: fn(&Store, LogIndex, Vec<u8>) -> bool) -> Result<(), Fault> {
         let state = self.encode().map_err(|e| Fault::Io {
             file: self.store.manifest_path(),
             reason: format!("cannot encode the machine's state: {e}"),
             is_full: false,
         })?;
-        if self.store.freeze(self.applied, state) {
+        if freeze(&self.store, self.applied, state) {
             self.signals.frozen.notify_one();
         }
         Ok(())
@@ -258,7 +291,17 @@ impl PartitionMachine {
     /// Encodes the machine's state with these deduplication windows.
     fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, postcard::Error> {
         let touched = self.published_state.touched.lock();
-        persisted_state::encode(&self.mark, dedup, self.store.digest(), &self.moves, &touched, &self.replaces)
+        let segments = self.signals.sharing.segments.lock().clone();
+        let digest = self.store.digest();
+        persisted_state::encode(
+            &self.mark,
+            dedup,
+            digest,
+            &self.moves,
+            &touched,
+            &self.replaces,
+            segments.as_deref(),
+        )
     }
 }
 
@@ -319,10 +362,23 @@ impl Machine for PartitionMachine {
         if std::mem::take(&mut self.has_new_replacements) {
             self.published_state.replaces.send_replace(Arc::new(self.replaces.summary()));
         }
+        let sharing = &self.signals.sharing;
+        if std::mem::take(&mut self.must_freeze) {
+            sharing.last_freeze.store(index, Ordering::SeqCst);
+            return self.freeze(Store::freeze_with_others);
+        }
+        let mut is_due = self.store.needs_seal();
+        if is_due && sharing.is_enabled.load(Ordering::SeqCst) {
+            sharing.wake.notify_one();
+            is_due = self.store.is_seal_overdue();
+        }
         // The checkpoint of an early seal waits behind all committed entries.
-        let is_due = self.store.needs_seal()
-            || self.is_short_of_memory() && self.signals.freeze_wanted.load(Ordering::SeqCst);
-        if is_due && !self.store.is_full() { self.freeze() } else { Ok(()) }
+        is_due |= self.is_short_of_memory() && self.signals.freeze_wanted.load(Ordering::SeqCst);
+        if is_due && !self.store.is_full() { self.freeze(Store::freeze) } else { Ok(()) }
+    }
+
+    fn must_publish(&self) -> bool {
+        self.must_freeze
     }
 
     fn is_short_of_memory(&self) -> bool {
@@ -336,7 +392,7 @@ impl Machine for PartitionMachine {
 
     fn checkpoint(&mut self) -> Result<(), Fault> {
         if self.signals.freeze_wanted.swap(false, Ordering::SeqCst) {
-            self.freeze()?;
+            self.freeze(Store::freeze)?;
         }
         let machine = self.store.durable_machine();
         if !machine.is_empty() {

@@ -5,6 +5,7 @@ use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_storage::{Digest, Fault};
 use serde::{Deserialize, Serialize};
 
+use crate::machine::command::LeaderSegments;
 use crate::machine::dedup::Dedup;
 use crate::machine::moves::{SlotMoves, TouchedKeys};
 use crate::machine::replacements::PartitionReplacements;
@@ -20,6 +21,9 @@ pub struct PersistedState {
     pub touched: TouchedKeys,
     /// Staged records and results of replacements.
     pub replaces: PartitionReplacements,
+    /// The last list of segments in the log. It follows the additions.
+    #[serde(skip)]
+    pub segments: Option<LeaderSegments>,
 }
 
 /// The values that version 0.1.0 lacks. They follow the state, so that its layout stays the same.
@@ -38,18 +42,23 @@ pub fn encode(
     moves: &SlotMoves,
     touched: &TouchedKeys,
     replaces: &PartitionReplacements,
+    segments: Option<&LeaderSegments>,
 ) -> Result<Vec<u8>, postcard::Error> {
     let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
     let additions = Additions { version_offset: moves.version_offset, counts };
     let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
-    if additions == Additions::default() { Ok(bytes) } else { postcard::to_extend(&additions, bytes) }
+    match segments {
+        Some(segments) => postcard::to_extend(&(additions, segments), bytes),
+        None if additions == Additions::default() => Ok(bytes),
+        None => postcard::to_extend(&additions, bytes),
+    }
 }
 
 /// Encodes the state of a restored partition at `index`, with `node` as its only voter.
 pub fn restored_state(node: NodeId, index: LogIndex, digest: Digest) -> Result<Vec<u8>, Fault> {
     let PersistedState { dedup, moves, touched, replaces, .. } = PersistedState::default();
     let mark = flotilla_raft::types::restored_mark(node, index);
-    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces));
+    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces, None));
     state.map_err(|error| Fault::damaged("the restored state", 0, error.to_string()))
 }
 
@@ -57,7 +66,8 @@ impl PersistedState {
     pub fn decode(bytes: &[u8]) -> Result<PersistedState, postcard::Error> {
         let (mut state, rest) = postcard::take_from_bytes::<PersistedState>(bytes)?;
         if !rest.is_empty() {
-            let Additions { version_offset, counts } = postcard::from_bytes(rest)?;
+            let (Additions { version_offset, counts }, rest) = postcard::take_from_bytes(rest)?;
+            state.segments = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?;
             state.moves.version_offset = version_offset;
             for (applied, (unchanged, kept)) in state.replaces.applied.iter_mut().zip(counts) {
                 applied.unchanged = unchanged;
@@ -87,16 +97,24 @@ mod tests {
         let touched = TouchedKeys::from([(vec![1, 2], 5)]);
         let replaces = PartitionReplacements { generation: 5, ..PartitionReplacements::default() };
         let digest = Digest::default();
-        let bytes = encode(b"mark", &dedup, digest, &moves, &touched, &replaces).unwrap();
+        let bytes = encode(b"mark", &dedup, digest, &moves, &touched, &replaces, None).unwrap();
         let decoded = PersistedState::decode(&bytes).unwrap();
         assert_eq!(decoded.dedup.find_rejected_records(None, id), Some(&rejected));
         assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (b"mark".to_vec(), dedup, digest));
         assert_eq!((decoded.moves, decoded.touched, decoded.replaces), (moves, touched, replaces));
         let raised = SlotMoves { version_offset: 3, ..SlotMoves::default() };
-        let longer =
-            encode(b"mark", &Dedup::default(), digest, &raised, &TouchedKeys::new(), &Default::default())
-                .unwrap();
-        assert_eq!(PersistedState::decode(&longer).unwrap().moves, raised);
+        let segments = Some(LeaderSegments { leader: NodeId(2), ..LeaderSegments::default() });
+        let longer = encode(
+            b"mark",
+            &Dedup::default(),
+            digest,
+            &raised,
+            &TouchedKeys::new(),
+            &Default::default(),
+            segments.as_ref(),
+        );
+        let decoded = PersistedState::decode(&longer.unwrap()).unwrap();
+        assert_eq!((decoded.moves, decoded.segments), (raised, segments));
         assert!((0..bytes.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));
     }
 }

@@ -155,6 +155,11 @@ impl Registry {
         &self.shared.resources
     }
 
+    /// Returns the results of the copies of segments from other nodes.
+    pub fn segment_copies(&self) -> &crate::worker::CopyCounters {
+        &self.shared.work_permits.copies
+    }
+
     /// Returns the query cache, which all replicas of the node share.
     pub fn query_cache(&self) -> &Arc<QueryCache> {
         &self.shared.query_cache

@@ -6,6 +6,7 @@ use flotilla_raft::rollback::FolderState;
 use flotilla_raft::{Group, Members};
 
 use super::Node;
+use crate::worker::CopyCounters;
 
 /// A group, as its leader sees it.
 #[derive(Clone, Debug)]
@@ -34,6 +35,11 @@ impl Node {
         let replicas = self.registry.serving();
         let partitions = replicas.iter().filter_map(|replica| LedGroup::new(replica.group()));
         partitions.chain(LedGroup::new(&self.meta.group())).collect()
+    }
+
+    /// Returns the results of the copies of segments from other nodes.
+    pub fn segment_copies(&self) -> &CopyCounters {
+        self.registry.segment_copies()
     }
 
     /// Whether this node takes part in no group, because its data folder is an old copy.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use flotilla_env::usage::{MemoryUsage, PURPOSES};
 use flotilla_log::Lanes;
@@ -17,6 +18,7 @@ use prometheus::{GaugeVec, IntCounter, IntCounterVec, Opts};
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
 use crate::partition::usage::shared_memory;
+use crate::worker::CopyCounters;
 
 /// Number of collections with their own series. The memory of smaller ones is added to the node's own.
 const COLLECTIONS_MAX: usize = 100;
@@ -82,6 +84,7 @@ impl Collector for NodeMetrics {
         self.read_memory(&mut scrape);
         self.read_usage(&mut scrape);
         self.read_caches(&mut scrape);
+        self.read_copies(&mut scrape);
         self.read_device(&mut scrape);
         self.read_scaling(&mut scrape);
         let families = scrape.families().chain(self.divergences.iter().flat_map(Collector::collect));
@@ -236,6 +239,21 @@ impl NodeMetrics {
         }
         let help = "Answers shared with an identical concurrent request";
         scrape.counter("cache_shared_total", help, ("cache", "query"), query.shared);
+    }
+
+    fn read_copies(&self, scrape: &mut Scrape) {
+        let CopyCounters { adopted, failed, rejected, bytes } = self.registry.segment_copies();
+        let help = "Attempts to copy the segments of a leader instead of building them";
+        for (result, count) in [("adopted", adopted), ("failed", failed), ("rejected", rejected)] {
+            scrape.counter("segment_copies_total", help, ("result", result), count.load(Ordering::Relaxed));
+        }
+        let help = "Bytes of segments that this node has received instead of building them";
+        scrape.counter(
+            "segment_copy_bytes_total",
+            help,
+            ("source", "replica"),
+            bytes.load(Ordering::Relaxed),
+        );
     }
 
     /// A node without a GPU exports the same metrics, with zeros.

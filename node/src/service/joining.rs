@@ -46,6 +46,13 @@ impl peer_server::Peer for JoiningPeerService {
         not_a_member()
     }
 
+    async fn read_segment(
+        &self,
+        _: Request<peer::ReadSegmentRequest>,
+    ) -> RpcResult<peer::ReadSegmentResponse> {
+        not_a_member()
+    }
+
     async fn status(&self, _: Request<peer::StatusRequest>) -> RpcResult<peer::StatusResponse> {
         not_a_member()
     }

@@ -1,5 +1,5 @@
 //! gRPC service for other nodes, besides Raft: joining, changes of the catalogue, read indexes, hibernation,
-//! digests and status.
+//! digests, segments and status.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tonic::{Request, Response};
 
 use super::former_process::{check_former_process, check_ordinal};
 use super::node_handles::{NodeHandles, check_target};
-use super::{RpcResult, digests, node_status, respond, succession, time_left, with_timeout};
+use super::{RpcResult, digests, node_status, respond, segments, succession, time_left, with_timeout};
 
 /// Maximum time to reach the leader on behalf of a joining node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,6 +155,16 @@ impl peer_server::Peer for PeerService {
         let request = request.into_inner();
         check_target(&self.node.peers, request.to.as_ref())?;
         respond(timeout, digests::answer(&self.node.registry, request, timeout)).await
+    }
+
+    async fn read_segment(
+        &self,
+        request: Request<peer::ReadSegmentRequest>,
+    ) -> RpcResult<peer::ReadSegmentResponse> {
+        let timeout = time_left(&request);
+        let request = request.into_inner();
+        let id = check_target(&self.node.peers, request.to.as_ref())?;
+        respond(timeout, segments::read(&self.node.registry, id, request, timeout)).await
     }
 
     async fn status(&self, request: Request<peer::StatusRequest>) -> RpcResult<peer::StatusResponse> {

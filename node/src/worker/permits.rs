@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flotilla_index::BuildThreads;
 use flotilla_port::schedule::{self, FairQueue};
 
+use super::CopyCounters;
 use crate::resources::ResourceLimits;
 
 /// Limits the number of background jobs that run at the same time on a node.
@@ -14,7 +15,12 @@ pub struct WorkPermits {
     pub(super) sealing: FairQueue,
     pub(super) building: FairQueue,
     pub(super) merging: FairQueue,
+    /// One turn for each range of a segment that is in transit.
+    pub(super) fetching: FairQueue,
+    pub(super) comparing: FairQueue,
     pub(super) threads: Arc<BuildThreads>,
+    /// The results of the copies of segments.
+    pub copies: Arc<CopyCounters>,
 }
 
 impl WorkPermits {
@@ -26,7 +32,9 @@ impl WorkPermits {
         let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
         let merging = FairQueue::with_owner_capacity(2, |_| 1);
         let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
-        WorkPermits { resources, sealing, building, merging, threads }
+        let [fetching, comparing] = [(); 2].map(|()| FairQueue::with_owner_capacity(5, |_| 4));
+        let copies = Arc::default();
+        WorkPermits { resources, sealing, building, merging, fetching, comparing, threads, copies }
     }
 }
 

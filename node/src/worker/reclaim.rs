@@ -1,8 +1,8 @@
 //! Frees the disk space of dead data: deleted, replaced and expired records, dropped vectors, and applied log
 //! entries.
 //!
-//! Each replica decides for itself. A *pass* measures the dead data ([`ReclaimPlan`]) and takes the steps
-//! that are possible now:
+//! Each replica decides for itself, but a follower leaves most rewrites to its leader. A *pass* measures the
+//! dead data ([`ReclaimPlan`]) and takes the steps that are possible now:
 //!
 //! 1. A checkpoint makes the deletions durable: the state machine freezes its state, and the worker seals it.
 //! 2. A purge removes the log entries up to that state. The node then shrinks the files of the log.
@@ -151,6 +151,7 @@ impl Worker {
     /// the group's log.
     pub fn request_erasure(&self, index: LogIndex) {
         self.state.reclaim.erasure.fetch_max(index, Ordering::SeqCst);
+        self.state.sharing.is_copy_unerased.store(true, Ordering::SeqCst);
         self.wake_reclaiming();
     }
 
@@ -162,6 +163,9 @@ impl Worker {
     /// Starts the work that must precede the closing of the replica. Returns whether it is complete.
     pub fn prepare_closing(&self) -> bool {
         let WorkerState { reclaim, group, store, running, .. } = &*self.state;
+        if self.state.has_sharing_work() {
+            return false;
+        }
         let progress = Some([group.applied(), store.durable_index(), group.purged_index()]);
         let has_progressed = std::mem::replace(&mut *reclaim.closing.lock(), progress) != progress;
         let is_reclaimed = self.has_reclaimed_all();
@@ -210,6 +214,10 @@ impl WorkerState {
         self.reclaim.closing.lock().is_some_and(|[index, ..]| index == self.group.applied())
     }
 
+    pub(super) fn is_erasing(&self) -> bool {
+        self.reclaim.erasure.load(Ordering::SeqCst) != 0
+    }
+
     /// Runs one pass.
     pub(super) async fn reclaim(self: &Arc<WorkerState>) -> Result<(), Fault> {
         let applied = self.group.applied();
@@ -235,6 +243,7 @@ impl WorkerState {
         // full disk, it can make room for the checkpoint.
         let can_rewrite = !plan.needs_checkpoint || durable >= applied || urgency == Urgency::LowDisk;
         let outcome = match plan.rewrite {
+            Some(_) if urgency == Urgency::AtRest && !self.builds_itself() => ReclaimOutcome::Reached,
             Some(goal) if can_rewrite => self.rewrite(goal).await?,
             _ => ReclaimOutcome::Reached,
         };

@@ -163,6 +163,11 @@ impl GrowingSegment {
         due.filter_map(|(_, row)| locate(&self.chunks, *row).map(|(chunk, local)| chunk.key(local)))
     }
 
+    /// Returns the write index of the oldest row; the highest log index if there is none.
+    pub fn first_write_index(&self) -> LogIndex {
+        self.chunks.first().map_or(LogIndex::MAX, |chunk| chunk.write_index(0))
+    }
+
     /// Number of rows, including deleted ones.
     pub fn rows(&self) -> u32 {
         self.rows
@@ -215,6 +220,11 @@ impl ChunkList {
     /// Returns the chunk that contains a row, and the row's position in it.
     pub fn place(&self, row: u32) -> Option<(&Chunk, u32)> {
         locate(&self.list, row)
+    }
+
+    /// Iterates over all rows with this key, also the deleted ones.
+    pub fn rows_of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
+        self.list.iter().flat_map(move |chunk| chunk.rows_of(key).map(|row| chunk.base() + row))
     }
 
     /// Binds the chunks to a view at `at` that sees `live` rows.

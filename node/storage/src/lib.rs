@@ -72,7 +72,7 @@ use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
 use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
-pub use sealed::{IndexSize, SumKey};
+pub use sealed::{FileRange, IndexSize, SegmentName, SegmentRead, SumKey};
 pub use sparse::{SparseIndex, SparseStats};
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
 pub use view::View;

@@ -5,8 +5,8 @@
 //! replay starts after it. So it contains only deletions at or before `applied`; the replay repeats the later
 //! ones.
 //!
-//! **Inline rows.** A replica that closes stores a few growing rows in this file, and they stay in the growing
-//! segment. A sealed segment would need 17 files, however small it is.
+//! **Inline rows.** A replica that closes stores a few growing rows in this file, and they stay in the
+//! growing segment. A sealed segment would need 17 files, however small it is.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -121,8 +121,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Checks that the segment numbers are unique and less than `next_number`, and that the inline rows belong
-    /// to the state.
+    /// Checks that the segment numbers are unique and less than `next_number`, and that the inline rows
+    /// belong to the state.
     fn check(&self) -> Result<(), String> {
         if self.next_number == u64::MAX {
             return Err(format!("`next_number` is {}, so no number is left for a new segment", u64::MAX));

@@ -35,6 +35,7 @@
 mod bloom;
 mod column;
 mod column_writer;
+mod copy;
 mod damage;
 mod dead_bytes;
 mod deletion_log;
@@ -48,6 +49,7 @@ mod index_pages;
 mod index_size;
 mod keys;
 mod parts;
+mod row_matcher;
 mod row_numbers;
 mod versions;
 mod view;
@@ -60,6 +62,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use column::MappedColumn;
 pub(super) use column::PART_BYTES_MIN;
+pub(super) use copy::SegmentCopy;
+pub use copy::{FileRange, SegmentRead};
 use damage::CheckProgress;
 pub(super) use damage::SegmentDamage;
 use deletion_log::DeletionLog;
@@ -75,11 +79,13 @@ use flotilla_model::schema::FieldType;
 pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
+pub use header::SegmentName;
 pub(super) use header::{HEADER, SegmentHeader};
 use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
+pub(super) use row_matcher::RowMatcher;
 use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
 use versions::RowVersions;
@@ -120,6 +126,7 @@ pub(super) struct GraphEntry {
 #[derive(Debug)]
 struct Files {
     dir: PathBuf,
+    name: SegmentName,
     header: SegmentHeader,
     keys: Keys,
     versions: RowVersions,
@@ -182,6 +189,7 @@ impl SealedSegment {
         let deleted_at = (0..header.rows).map(|_| AtomicU64::new(0)).collect();
         let files = Arc::new(Files {
             dir: dir.to_owned(),
+            name: header.name(),
             header,
             keys,
             versions,
@@ -320,6 +328,11 @@ impl SealedSegment {
         &self.files.header.files
     }
 
+    /// Iterates over all files except the header.
+    fn entries(&self) -> impl Iterator<Item = &FileEntry> {
+        self.files().iter().chain(self.graphs.iter().flatten().map(|(graph, _)| &graph.file))
+    }
+
     /// Whether both have the same rows. Their graphs may differ.
     pub fn has_same_files(&self, other: &SealedSegment) -> bool {
         Arc::ptr_eq(&self.files, &other.files)
@@ -333,6 +346,10 @@ impl SealedSegment {
     /// Number of the segment and its folder.
     pub fn number(&self) -> u64 {
         self.files.header.number
+    }
+
+    pub fn name(&self) -> SegmentName {
+        self.files.name
     }
 
     /// The segment's folder.
@@ -462,9 +479,7 @@ impl SealedSegment {
     pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
         let dir = &self.files.dir;
         fs::create_dir_all(&payload_dir(target)).at_path(target)?;
-        let graphs = self.graphs.iter().flatten().map(|(entry, _)| &entry.file.name);
-        let names = self.files.header.files.iter().map(|entry| &entry.name).chain(graphs);
-        for name in names.map(String::as_str).chain([HEADER]) {
+        for name in self.entries().map(|entry| entry.name.as_str()).chain([HEADER]) {
             fs::hard_link(&dir.join(name), &target.join(name)).at_path(target)?;
         }
         for folder in [&payload_dir(target), target] {
@@ -475,8 +490,7 @@ impl SealedSegment {
 
     /// Size of the files, in bytes.
     pub fn disk_bytes(&self) -> u64 {
-        let graphs: u64 = self.graphs.iter().flatten().map(|(entry, _)| entry.file.len).sum();
-        self.files.header.files.iter().map(|entry| entry.len).sum::<u64>() + graphs
+        self.entries().map(|entry| entry.len).sum()
     }
 
     /// Number of bytes that searches may access: mapped keys, vectors and graphs, and the deletion marks.

@@ -6,8 +6,8 @@
 //!   works in memory and marks rows of sealed segments as deleted. It writes files only for [`Store::stage`];
 //! * **readers** take a [`View`], which costs one atomic load;
 //! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`],
-//!   [`Store::merge_at_rest`], [`Store::reclaim`]; each may run on its own thread) writes folders, then
-//!   commits a manifest, then swaps segments.
+//!   [`Store::merge_at_rest`], [`Store::reclaim`], [`Store::adopt`]; each may run on its own thread) writes
+//!   folders, then commits a manifest, then swaps segments.
 //!
 //! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is
 //! written), then `state` (held briefly, never while a file is written). The segments of the manifest change
@@ -19,6 +19,7 @@
 //! **Folders are removed last.** A folder that is no longer in the manifest is removed when no view uses it
 //! any more, or at the next start.
 
+mod adoption;
 mod apply;
 mod background;
 mod indexing;
@@ -45,6 +46,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType, VectorForm};
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
 
+pub use self::adoption::{Adoption, AdoptionError, SegmentList};
 pub use self::apply::WriteCount;
 pub use self::indexing::{WorkConditions, Workload};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
@@ -55,7 +57,7 @@ use self::staged::StagedSegment;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::{InlineRows, MANIFEST};
-use super::sealed::{PART_BYTES_MIN, SealedSegment};
+use super::sealed::{PART_BYTES_MIN, SealedSegment, SegmentName};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
 use super::{Compression, Digest, Fault, OwnershipDiff};
@@ -200,6 +202,11 @@ struct DurableMachine {
 }
 
 impl DurableMachine {
+    /// Returns the write index up to which all rows are in sealed segments.
+    fn sealed_until(&self) -> LogIndex {
+        self.inline_rows.first().map_or(self.applied, |(index, _)| index.saturating_sub(1))
+    }
+
     fn inline_bytes(&self) -> u64 {
         self.inline_rows.iter().map(|(_, row)| row.size() as u64).sum()
     }
@@ -231,9 +238,13 @@ struct State {
     durable: LogIndex,
     /// Size of the inline rows of the manifest, in bytes.
     inline_bytes: u64,
+    /// See [`DurableMachine::sealed_until`].
+    sealed_until: LogIndex,
     /// Numbers of the segments that the background is working on.
     busy: BTreeSet<u64>,
     retired: Vec<RetiredSegment>,
+    /// The last segments that [`Store::reclaim`] has rewritten. An adoption must not bring them back.
+    reclaimed: VecDeque<SegmentName>,
     /// Whether the last seal failed for lack of disk space.
     is_seal_blocked: bool,
     /// See [`PlanLimits::prefers_stale`](crate::plan::PlanLimits::prefers_stale).

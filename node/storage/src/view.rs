@@ -45,11 +45,11 @@ pub(super) fn next_serial() -> u64 {
 
 impl ViewState {
     /// Returns the same state, with the segments `removed` replaced by `added`.
-    pub fn with_replaced(&self, removed: &[u64], added: Option<ViewSegment>) -> ViewState {
+    pub fn with_replaced(&self, removed: &[u64], added: Vec<ViewSegment>) -> ViewState {
         let position = self.segments.iter().position(|part| removed.contains(&part.number));
         let mut parts: Vec<ViewSegment> =
             self.segments.iter().filter(|part| !removed.contains(&part.number)).cloned().collect();
-        if let Some(part) = added {
+        for part in added {
             debug_assert!(parts.iter().all(|other| other.number != part.number), "duplicate segment");
             parts.insert(position.unwrap_or(parts.len()).min(parts.len()), part);
         }

@@ -300,6 +300,37 @@ pub struct DigestResponse {
     #[prost(string, repeated, tag = "3")]
     pub repairs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadSegmentRequest {
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<To>,
+    /// the name of the segment in the log: 16 bytes
+    #[prost(bytes = "bytes", tag = "2")]
+    pub segment: ::prost::bytes::Bytes,
+    /// at most 2 MiB in total; none: the header of the segment
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<FileRange>,
+    /// the replica of the caller has answered a search in the last seconds
+    #[prost(bool, tag = "4")]
+    pub is_searched: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileRange {
+    /// relative to the folder of the segment
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// length
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSegmentResponse {
+    /// the ranges, one after the other
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
 /// The leader of the meta group polls each node and sends it the storage quotas of the tenants. Without `boot`, the node ignores
 /// the quotas.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -725,6 +756,15 @@ pub mod peer_client {
         ) -> CallResult<super::DigestResponse> {
             self.0.unary("/flotilla.peer.v1.Peer/Digest", request.into_request()).await
         }
+        ///Returns bytes of a sealed segment, for a replica that copies it instead of building it.
+        pub async fn read_segment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadSegmentRequest>,
+        ) -> CallResult<super::ReadSegmentResponse> {
+            self.0
+                .unary("/flotilla.peer.v1.Peer/ReadSegment", request.into_request())
+                .await
+        }
         ///Returns the load and the replicas of the node.
         pub async fn status(
             &mut self,
@@ -771,6 +811,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::DigestRequest>,
         ) -> CallResult<super::DigestResponse>;
+        ///Returns bytes of a sealed segment, for a replica that copies it instead of building it.
+        async fn read_segment(
+            &self,
+            request: tonic::Request<super::ReadSegmentRequest>,
+        ) -> CallResult<super::ReadSegmentResponse>;
         ///Returns the load and the replicas of the node.
         async fn status(
             &self,
@@ -825,6 +870,9 @@ pub mod peer_server {
                 }
                 "/flotilla.peer.v1.Peer/Digest" => {
                     call.unary(service, |service, request| service.digest(request))
+                }
+                "/flotilla.peer.v1.Peer/ReadSegment" => {
+                    call.unary(service, |service, request| service.read_segment(request))
                 }
                 "/flotilla.peer.v1.Peer/Status" => {
                     call.unary(service, |service, request| service.status(request))

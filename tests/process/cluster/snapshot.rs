@@ -13,8 +13,8 @@ use flotilla_tests::wait::eventually;
 
 use super::{COLLECTION, ClusterTest, assert_no_failures};
 
-const BULK: &str = "bulk";
-const DIMS: usize = 16;
+pub(super) const BULK: &str = "bulk";
+pub(super) const DIMS: usize = 16;
 const BATCH: u64 = 100;
 /// Maximum number of records written while the node is down. The test stops earlier, as soon as the required
 /// log is purged.
@@ -62,7 +62,7 @@ async fn node_behind_purged_log_recovers_by_snapshot() {
     assert_no_failures(&test.finish(load).await);
 }
 
-async fn write_rows(client: &Api, rows: std::ops::Range<u64>) {
+pub(super) async fn write_rows(client: &Api, rows: std::ops::Range<u64>) {
     let record = |row: u64| {
         let payload = vec![("row", api::int(row as i64)), ("text", api::text("filler ".repeat(40)))];
         api::record(api::number_key(row), unit_vector(row, DIMS), payload)

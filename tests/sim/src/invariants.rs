@@ -2,6 +2,7 @@
 //! lists all invariants).
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::ids::{NodeId, PartitionId};
@@ -26,6 +27,8 @@ pub fn record_panics() {
 pub struct InvariantChecker {
     /// By member name and node id. A member that joins anew has another id.
     observed: BTreeMap<(Arc<str>, NodeId), BTreeMap<PartitionId, SyncedState>>,
+    /// The number of adopted lists of segments, by member name and process.
+    adoptions: BTreeMap<(Arc<str>, u64), u64>,
 }
 
 /// The synced state of a replica.
@@ -43,6 +46,11 @@ impl InvariantChecker {
     /// Forgets the synced state of a member, because its disk was replaced.
     pub fn forget(&mut self, member: &str) {
         self.observed.retain(|(name, _), _| **name != *member);
+    }
+
+    /// Returns how often replicas have adopted the segments of another one.
+    pub fn adoptions(&self) -> u64 {
+        self.adoptions.values().sum()
     }
 
     /// Checks all running nodes. The callback returns whether a member's disk has ever had errors.
@@ -71,6 +79,16 @@ impl InvariantChecker {
             if let Some((group, reason)) = quarantined.first().filter(|_| !has_disk_errors(&name)) {
                 return Err(format!(
                     "invariant damage-has-cause: the replica of group {group} on {name} is damaged without a disk error: {reason}"
+                ));
+            }
+            let copies = node.segment_copies();
+            self.adoptions.insert((name.clone(), process), copies.adopted.load(Ordering::Relaxed));
+            // The damage can also be on the disk of the builder.
+            if copies.rejected.load(Ordering::Relaxed) > 0
+                && !self.adoptions.keys().any(|(member, _)| has_disk_errors(member))
+            {
+                return Err(format!(
+                    "invariant damage-has-cause: {name} rejects segments without a disk error"
                 ));
             }
             let observed = self.observed.entry((name.clone(), node.id())).or_default();

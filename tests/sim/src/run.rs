@@ -35,6 +35,8 @@ pub struct Report {
     pub hibernating_max: u64,
     /// How often a running node closed an idle replica during the faults.
     pub closed_replicas: u64,
+    /// How often replicas have adopted the segments of another one.
+    pub adoptions: u64,
     /// Number of acknowledged switches of an alias.
     pub alias_switches: u64,
     /// Number of acknowledged calls per verb.
@@ -94,6 +96,7 @@ pub fn run(seed: u64) -> Report {
         injected,
         hibernating_max,
         closed_replicas,
+        adoptions: cluster.invariant_checker.adoptions(),
         alias_switches,
         verbs,
         backups,

@@ -131,6 +131,11 @@ fn partitions_hibernate_between_calls() {
 }
 
 #[test]
+fn followers_adopt_segments() {
+    assert!((1..=10).any(|seed| reported_count(seed, "adoptions") >= 10), "few segments were adopted");
+}
+
+#[test]
 #[ignore = "slow"]
 fn single_node_closes_and_reopens_idle_replicas() {
     // There are at most 16 partitions, so some of them were closed again after a request had opened them.

@@ -145,7 +145,8 @@ impl Export {
         if let Some(last) = segments.iter().map(|entry| entry.number).max() {
             let applied = rows.view.at;
             let shapes = rows.view.shapes().to_vec();
-            let manifest = Manifest { applied, next_number: last + 1, segments, shapes, ..Manifest::default() };
+            let manifest =
+                Manifest { applied, next_number: last + 1, segments, shapes, ..Manifest::default() };
             let bytes = manifest.encode()?;
             let files = vec![BlobFile { path: MANIFEST.to_owned(), bytes: bytes.len() as u64 }];
             export

@@ -31,7 +31,7 @@ use crate::shape::VectorShape;
 use crate::{Fault, payload_index};
 
 /// Number of rows between two checks for cancellation.
-const CANCEL_CHECK_ROWS: u32 = 1_024;
+pub(super) const CANCEL_CHECK_ROWS: u32 = 1_024;
 
 /// A segment that provides rows.
 #[derive(Clone, Debug)]
@@ -41,14 +41,15 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    fn rows(&self) -> u32 {
+    pub(super) fn rows(&self) -> u32 {
         match self {
             Source::Frozen(chunks) => chunks.rows(),
             Source::Sealed(sealed) => sealed.rows(),
         }
     }
 
-    /// The log index at which the row was deleted; 0 if it is live.
+    /// The log index at which the row was deleted; 0 if it is live. A row that does not exist counts as
+    /// deleted.
     fn mark(&self, row: u32) -> LogIndex {
         let mark = match self {
             Source::Frozen(chunks) => {
@@ -56,10 +57,29 @@ impl Source {
             }
             Source::Sealed(sealed) => sealed.deleted_at().get(row as usize),
         };
-        mark.map_or(0, |mark| mark.load(Ordering::Relaxed))
+        mark.map_or(1, |mark| mark.load(Ordering::Relaxed))
     }
 
-    fn key(&self, row: u32) -> Result<&[u8], Fault> {
+    /// Whether the row is not deleted at or before `floor`.
+    pub(super) fn is_kept(&self, row: u32, floor: LogIndex) -> bool {
+        !(1..=floor).contains(&self.mark(row))
+    }
+
+    /// Whether a row that is live at `floor` was written after `index`.
+    pub fn keeps_rows_after(&self, index: LogIndex, floor: LogIndex) -> bool {
+        (0..self.rows()).any(|row| self.write_index(row) > index && self.is_kept(row, floor))
+    }
+
+    /// Returns the row with this key and write index, also if it is deleted.
+    pub(super) fn find(&self, key: &[u8], write_index: LogIndex) -> Result<Option<u32>, Fault> {
+        let is_wanted = |row: &u32| self.write_index(*row) == write_index;
+        match self {
+            Source::Frozen(chunks) => Ok(chunks.rows_of(key).find(is_wanted)),
+            Source::Sealed(sealed) => Ok(sealed.files.keys.find(key)?.filter(is_wanted)),
+        }
+    }
+
+    pub(super) fn key(&self, row: u32) -> Result<&[u8], Fault> {
         match self {
             Source::Frozen(chunks) => Ok(chunks.place(row).map_or(&[], |(chunk, local)| chunk.key(local))),
             Source::Sealed(sealed) => sealed.key_bytes(row),
@@ -73,7 +93,7 @@ impl Source {
         }
     }
 
-    fn write_index(&self, row: u32) -> LogIndex {
+    pub(super) fn write_index(&self, row: u32) -> LogIndex {
         match self {
             Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.write_index(local)),
             Source::Sealed(sealed) => sealed.versions().write_index(row),
@@ -101,7 +121,7 @@ impl Source {
 }
 
 /// A sealed segment that is ready to be written.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Draft {
     sources: Vec<Source>,
     /// The kept rows of each source, ascending.
@@ -114,24 +134,26 @@ pub(crate) struct Draft {
 impl Draft {
     /// Selects the rows that are live at `floor`.
     pub fn new(sources: Vec<Source>, floor: LogIndex) -> Draft {
-        let mut kept = Vec::new();
-        let mut starts = Vec::new();
-        let mut rows = 0_u32;
-        for source in &sources {
-            // The mark of a live row is 0.
-            let kept_rows: Vec<u32> =
-                (0..source.rows()).filter(|row| !(1..=floor).contains(&source.mark(*row))).collect();
+        let mut draft = Draft::default();
+        for source in sources {
+            let kept_rows: Vec<u32> = (0..source.rows()).filter(|row| source.is_kept(*row, floor)).collect();
             // Sealed sources are exempt, because their write indexes come from files.
             debug_assert!(
                 matches!(source, Source::Sealed(_))
                     || kept_rows.iter().all(|row| source.write_index(*row) <= floor),
                 "a frozen row is newer than the log index {floor} of its state"
             );
-            starts.push(rows);
-            rows = rows.saturating_add(u32::try_from(kept_rows.len()).unwrap_or(u32::MAX));
-            kept.push(kept_rows);
+            draft.push(source, kept_rows);
         }
-        Draft { sources, kept, starts, rows }
+        draft
+    }
+
+    /// Appends these rows of a source.
+    pub(super) fn push(&mut self, source: Source, rows: Vec<u32>) {
+        self.starts.push(self.rows);
+        self.rows = self.rows.saturating_add(u32::try_from(rows.len()).unwrap_or(u32::MAX));
+        self.sources.push(source);
+        self.kept.push(rows);
     }
 
     /// Returns the only source segment, if there is one and all its rows are kept.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use flotilla_model::schema::FieldType;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::file::FileEntry;
 use crate::Fault;
@@ -27,6 +28,10 @@ pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> Str
         0 => format!("vectors.{ordinal}.{datatype}"),
         _ => format!("vectors.{ordinal}.{datatype}.{part}"),
     }
+}
+
+pub(super) fn is_part(name: &str) -> bool {
+    name.starts_with("vectors.")
 }
 
 /// Name of the file with the row of each slot; exists if some rows lack the vector.
@@ -61,6 +66,11 @@ pub(super) fn graph_name(ordinal: usize) -> String {
     format!("graph.{ordinal}")
 }
 
+/// Identifies the files of a sealed segment on all replicas, which have their own numbers for it. Two builds
+/// never have the same name, because it covers the random file names of the payload index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SegmentName(pub [u8; 16]);
+
 /// Description of a sealed segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SegmentHeader {
@@ -89,22 +99,35 @@ pub(crate) struct ColumnHeader {
 }
 
 impl SegmentHeader {
+    /// Hashes everything except the number.
+    pub fn name(&self) -> SegmentName {
+        let SegmentHeader { number: _, rows, shapes, columns, fields, files } = self;
+        let bytes = postcard::to_allocvec(&(rows, shapes, columns, fields, files)).unwrap_or_default();
+        SegmentName(xxh3_128(&bytes).to_le_bytes())
+    }
+
+    /// Returns the body of the file.
+    pub fn encode(&self) -> Result<Vec<u8>, Fault> {
+        postcard::to_allocvec(self).map_err(|error| Fault::damaged(HEADER, 0, error.to_string()))
+    }
+
     /// Writes the header durably.
     pub fn write(&self, dir: &Path) -> Result<(), Fault> {
-        let path = dir.join(HEADER);
-        let body =
-            postcard::to_allocvec(self).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         let has_several_parts = (0..self.shapes.len()).any(|ordinal| self.parts(ordinal).len() > 1);
         let format = if has_several_parts { FORMAT } else { SINGLE_PART_FORMAT };
-        format.write(&path, &body)
+        format.write(&dir.join(HEADER), &self.encode()?)
     }
 
     /// Reads the header and checks its consistency.
     pub fn read(dir: &Path) -> Result<SegmentHeader, Fault> {
+        SegmentHeader::decode(dir, &FORMAT.read_since(&dir.join(HEADER), SINGLE_PART_FORMAT.version)?)
+    }
+
+    /// Like [`SegmentHeader::read`], for the body of the file.
+    pub fn decode(dir: &Path, body: &[u8]) -> Result<SegmentHeader, Fault> {
         let path = dir.join(HEADER);
-        let body = FORMAT.read_since(&path, SINGLE_PART_FORMAT.version)?;
         let header: SegmentHeader =
-            postcard::from_bytes(&body).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+            postcard::from_bytes(body).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         let columns_fit = header.columns.iter().all(|column| {
             if column.has_map { column.count < header.rows } else { column.count == header.rows }
         });

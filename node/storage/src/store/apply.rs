@@ -8,7 +8,7 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
 use serde::{Deserialize, Serialize};
 
-use super::{DurableMachine, Fault, FrozenState, State, Store};
+use super::{DurableMachine, Fault, FrozenState, Options, State, Store};
 use crate::growing::{GrowingSegment, fits};
 use crate::row::StoredRow;
 use crate::shape::remove_dropped;
@@ -250,6 +250,15 @@ impl Store {
         self.state.lock().needs_seal(&self.options)
     }
 
+    /// Whether the growing segment is 4 times as large as a leader lets it become. Its replica must then not
+    /// wait for the leader's command to freeze it.
+    pub fn is_seal_overdue(&self) -> bool {
+        let Options { seal_rows, seal_bytes, fan_in, .. } = self.options;
+        let state = self.state.lock();
+        state.growing.rows() as usize / 4 >= seal_rows.saturating_mul(fan_in)
+            || state.growing.bytes() / 4 >= seal_bytes
+    }
+
     /// Freezes the state after `applied`, the last command. The background makes it durable, together with
     /// `machine`, the state machine's state at that index. Returns immediately and publishes `applied`. Also
     /// works without new rows, so that deletions and the state machine's state reach the manifest and the log
@@ -259,9 +268,25 @@ impl Store {
     /// applied, or if the queue of frozen states is full. While seals lack disk space, the queue has no
     /// limit: only a later state contains the deletions that free space.
     pub fn freeze(&self, applied: LogIndex, machine: Vec<u8>) -> bool {
+        let state = self.state.lock();
+        let is_inline = state.conditions.is_closing
+            && !state.is_worth_sealing(&self.options)
+            && state.growing.live_bytes() <= INLINE_BYTES_MAX;
+        let has_room = !state.is_full() || state.is_seal_blocked;
+        drop(state);
+        has_room && self.freeze_state(applied, machine, is_inline)
+    }
+
+    /// Like [`Store::freeze`], for a log index at which all replicas end their growing segment. Ignores the
+    /// limit of the queue: the rows would need the same memory in the growing segment.
+    pub fn freeze_with_others(&self, applied: LogIndex, machine: Vec<u8>) -> bool {
+        self.freeze_state(applied, machine, false)
+    }
+
+    fn freeze_state(&self, applied: LogIndex, machine: Vec<u8>, is_inline: bool) -> bool {
         let mut state = self.state.lock();
         let last = state.frozen.back().map_or(state.durable, |frozen| frozen.state.applied);
-        if applied <= last || applied < state.last_applied || state.is_full() && !state.is_seal_blocked {
+        if applied <= last || applied < state.last_applied {
             return false;
         }
         if state.is_seal_blocked {
@@ -271,9 +296,6 @@ impl Store {
         }
         state.last_applied = applied;
         state.has_staged_changes = false;
-        let is_inline = state.conditions.is_closing
-            && !state.is_worth_sealing(&self.options)
-            && state.growing.live_bytes() <= INLINE_BYTES_MAX;
         let inline_rows = is_inline.then(|| state.growing.inline_rows(&state.shapes).ok()).flatten();
         let mut number = state.take_number();
         let mut rows = GrowingSegment::default();

@@ -37,11 +37,12 @@ pub(super) enum MergeKind {
     Erase,
 }
 
-struct SegmentChange {
+#[derive(Default)]
+pub(super) struct SegmentChange {
     /// Numbers of the removed segments: sealed or frozen ones.
-    removed: Vec<u64>,
-    /// The added segment with its draft; no draft if rows and deletion marks stay the same.
-    added: Option<(Arc<SealedSegment>, Option<Draft>)>,
+    pub removed: Vec<u64>,
+    /// The added segments, each with its draft; no draft if rows and deletion marks stay the same.
+    pub added: Vec<(Arc<SealedSegment>, Option<Draft>)>,
 }
 
 impl SegmentChange {
@@ -75,11 +76,11 @@ impl Store {
         let Some(&number) = removed.last() else { return Ok(None) };
         self.create_manifest()?;
         let added = match draft.rows() {
-            0 => None,
+            0 => Vec::new(),
             _ => {
                 let sealed = self
                     .clean_up_if_failed(number, self.write(number, &draft, &next.shapes, &Progress::new()))?;
-                Some((Arc::new(sealed), Some(draft)))
+                vec![(Arc::new(sealed), Some(draft))]
             }
         };
         let applied = next.applied;
@@ -136,7 +137,7 @@ impl Store {
         let _build_guard = self.graph_builds.begin(segment.build_bytes(build.scale));
         let graphs = segment.build_graphs(build)?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
-        let change = SegmentChange { removed: vec![segment.number()], added: Some((indexed, None)) };
+        let change = SegmentChange { removed: vec![segment.number()], added: vec![(indexed, None)] };
         self.commit_change(change)?;
         Ok(true)
     }
@@ -173,7 +174,7 @@ impl Store {
         let sources = claim.segments.iter().cloned().map(Source::Sealed).collect();
         let draft = Draft::new(sources, floor);
         let added = match draft.rows() {
-            0 => None,
+            0 => Vec::new(),
             _ => {
                 let write = || self.write_indexed(number, &draft, kind, progress);
                 // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at
@@ -192,7 +193,7 @@ impl Store {
                 };
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
                 let merged = self.clean_up_if_failed(number, merged)?;
-                Some((Arc::new(merged), Some(draft)))
+                vec![(Arc::new(merged), Some(draft))]
             }
         };
         let removed = claim.segments.iter().map(|segment| segment.number()).collect();
@@ -253,13 +254,13 @@ impl Store {
     /// it.
     pub(super) fn drop_graphs(&self, number: u64) -> Result<bool, Fault> {
         let Some(claim) = self.claim_one(number) else { return Ok(false) };
-        let added = claim.segments.first().map(|segment| (Arc::new(segment.without_graphs()), None));
+        let added = claim.segments.iter().map(|segment| (Arc::new(segment.without_graphs()), None)).collect();
         self.commit_change(SegmentChange { removed: vec![number], added }).map(|()| true)
     }
 
     /// Writes the manifest again, with the same content.
     pub(super) fn rewrite_manifest(&self) -> Result<(), Fault> {
-        self.commit_change(SegmentChange { removed: Vec::new(), added: None })
+        self.commit_change(SegmentChange::default())
     }
 
     /// Claims one segment; `None` if it is claimed already or no longer exists.
@@ -353,7 +354,7 @@ impl Store {
     }
 
     /// Commits the manifest for the changed segments and `next`, then swaps the segments.
-    fn commit_and_swap(
+    pub(super) fn commit_and_swap(
         &self,
         commit: &mut DurableMachine,
         next: DurableMachine,
@@ -361,7 +362,7 @@ impl Store {
     ) -> Result<(), Fault> {
         assert!(next.applied >= commit.applied, "the log index of the manifest must not decrease");
         assert!(next.shapes.len() >= commit.shapes.len(), "the manifest must keep all vector ordinals");
-        if let Some((segment, draft)) = &change.added {
+        for (segment, draft) in &change.added {
             copy_deletions(segment, draft.as_ref());
         }
         let state = self.state.lock();
@@ -395,7 +396,7 @@ impl Store {
     fn swap(&self, durable: &DurableMachine, change: &SegmentChange) {
         debug_assert!(self.commit.is_locked(), "the segments of the manifest change only under `commit`");
         let mut state = self.state.lock();
-        if let Some((segment, draft)) = &change.added {
+        for (segment, draft) in &change.added {
             // The writer may have deleted more rows while the manifest was written.
             copy_deletions(segment, draft.as_ref());
         }
@@ -419,6 +420,7 @@ impl Store {
         assert!(durable.shapes.len() <= state.shapes.len(), "only commands add vectors");
         state.durable = durable.applied;
         state.inline_bytes = durable.inline_bytes();
+        state.sealed_until = durable.sealed_until();
         state.durable_shapes = Arc::clone(&durable.shapes);
         // The writer may be within a batch, so the new view derives from the published one, not from `state`.
         let published = self.published.load();
@@ -426,7 +428,7 @@ impl Store {
         // The new segment lacks rows that were deleted up to the durable index. An older view would need
         // them.
         assert!(at >= durable.applied, "the published log index {at} is older than the manifest");
-        let added = change.added.as_ref().map(|(segment, _)| view_segment(segment, at));
+        let added = change.added.iter().map(|(segment, _)| view_segment(segment, at)).collect();
         let swapped: ViewState = published.with_replaced(&change.removed, added);
         self.published.store(Arc::new(swapped));
     }
@@ -527,7 +529,7 @@ impl State {
 /// Segments that one background call works on exclusively.
 pub(super) struct SegmentClaim<'a> {
     store: &'a Store,
-    segments: Vec<Arc<SealedSegment>>,
+    pub segments: Vec<Arc<SealedSegment>>,
 }
 
 impl Drop for SegmentClaim<'_> {

@@ -19,6 +19,8 @@ use crate::shape::{Shapes, lacks_drop};
 
 /// Free space that a rewrite leaves for the manifest and for deletes in the log, in bytes.
 const FREE_BYTES_MIN: u64 = 256 << 10;
+/// Number of rewritten segments that a store remembers.
+const RECLAIMED_MAX: usize = 64;
 
 /// Selects the segments that [`Store::reclaim`] rewrites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,10 +153,16 @@ impl Store {
             ReclaimGoal::DeadShare(_) => MergeKind::Reclaim,
             ReclaimGoal::Erase(_) => MergeKind::Erase,
         };
-        match candidates.iter().find_map(|candidate| self.claim_one(candidate.number)) {
-            Some(claim) => self.merge(claim, kind, progress).map(|_| ReclaimOutcome::Rewritten),
-            None => Ok(ReclaimOutcome::Busy),
+        let Some(claim) = candidates.iter().find_map(|candidate| self.claim_one(candidate.number)) else {
+            return Ok(ReclaimOutcome::Busy);
+        };
+        let mut state = self.state.lock();
+        if state.reclaimed.len() >= RECLAIMED_MAX {
+            state.reclaimed.pop_front();
         }
+        state.reclaimed.extend(claim.segments.iter().map(|segment| segment.name()));
+        drop(state);
+        self.merge(claim, kind, progress).map(|_| ReclaimOutcome::Rewritten)
     }
 
     fn candidates(&self, goal: ReclaimGoal) -> Result<Vec<Candidate>, Fault> {
@@ -215,7 +223,7 @@ impl Store {
     }
 }
 
-fn has_dead_data(segment: &SealedSegment, at: LogIndex, shapes: &Shapes) -> bool {
+pub(super) fn has_dead_data(segment: &SealedSegment, at: LogIndex, shapes: &Shapes) -> bool {
     segment.kept_at(at) < segment.rows()
         || segment.has_dropped_values(shapes)
         || segment.has_clusters_with(Clusters::has_removed_rows)

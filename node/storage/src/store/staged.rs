@@ -170,6 +170,11 @@ impl State {
         }
     }
 
+    /// Whether a set has ended after the durable index.
+    pub(super) fn has_ended_staging(&self) -> bool {
+        self.staged.iter().any(|staged| staged.ended_at.is_some())
+    }
+
     /// Returns the size of the segments of all open sets.
     pub(super) fn staged_bytes(&self) -> u64 {
         let open = self.staged.iter().filter(|staged| staged.ended_at.is_none());

@@ -1,5 +1,6 @@
 //! Tests that compare a store with a simple map of records.
 
+mod adoption;
 mod cancelled_reads;
 mod clusters;
 mod compat;

@@ -140,7 +140,11 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
         let dir = tempfile::tempdir().unwrap();
         let store =
             open_with(dir.path(), Arc::new(CollectionSpec { partitions, ..(*spec_with(vector)).clone() }));
-        store.replace_conditions(WorkConditions { workload: Workload::Searches, memory_bytes, is_closing: false });
+        store.replace_conditions(WorkConditions {
+            workload: Workload::Searches,
+            memory_bytes,
+            is_closing: false,
+        });
         write(&store, 0..rows);
         settle(&store);
         kinds(&store) == [true]

@@ -3,10 +3,10 @@
 use super::*;
 
 /// A store, the log of its commands, and its expected content.
-struct RandomHistory {
-    dir: tempfile::TempDir,
+pub(super) struct RandomHistory {
+    pub dir: tempfile::TempDir,
     store: Option<Store>,
-    log: Vec<Command>,
+    pub log: Vec<Command>,
     oracle: Oracle,
     /// Old views with their expected content, which must not change.
     old_views: Vec<(View, Oracle)>,
@@ -17,7 +17,7 @@ struct RandomHistory {
 }
 
 impl RandomHistory {
-    fn new(seed: u64) -> RandomHistory {
+    pub fn new(seed: u64) -> RandomHistory {
         let dir = tempfile::tempdir().unwrap();
         let store = Some(open(dir.path()).0);
         let log = Vec::new();
@@ -27,15 +27,15 @@ impl RandomHistory {
         RandomHistory { dir, store, log, oracle, old_views, rng, reopened: 0, merged: 0, indexed: 0 }
     }
 
-    fn store(&self) -> &Store {
+    pub fn store(&self) -> &Store {
         self.store.as_ref().unwrap()
     }
 
-    fn index(&self) -> LogIndex {
+    pub fn index(&self) -> LogIndex {
         self.log.len() as LogIndex
     }
 
-    fn command(&mut self, command: Command) {
+    pub fn command(&mut self, command: Command) {
         self.log.push(command);
         let index = self.index();
         let command = &self.log[self.log.len() - 1];
@@ -65,7 +65,7 @@ impl RandomHistory {
         self.reopened += 1;
     }
 
-    fn step(&mut self) {
+    pub fn step(&mut self) {
         let progress = Progress::new();
         match self.rng.below(20) {
             0..=6 => {
@@ -96,10 +96,21 @@ impl RandomHistory {
             _ => self.reopen(),
         }
     }
+
+    /// Compares the present view and the old ones with their expected content.
+    pub fn check(&mut self) {
+        compare(&self.store().view(), &self.oracle, &mut self.rng);
+        if self.old_views.len() > 4 {
+            self.old_views.remove(0);
+        }
+        for (view, oracle) in &self.old_views {
+            compare(view, oracle, &mut self.rng);
+        }
+    }
 }
 
 /// Returns the state machine's state at an index.
-fn machine(index: LogIndex) -> Vec<u8> {
+pub(super) fn machine(index: LogIndex) -> Vec<u8> {
     if index == 0 { Vec::new() } else { index.to_le_bytes().to_vec() }
 }
 
@@ -113,13 +124,7 @@ fn random_histories_match_the_map() {
         let mut history = RandomHistory::new(seed);
         for _ in 0..150 {
             history.step();
-            compare(&history.store().view(), &history.oracle, &mut history.rng);
-            if history.old_views.len() > 4 {
-                history.old_views.remove(0);
-            }
-            for (view, oracle) in &history.old_views {
-                compare(view, oracle, &mut history.rng);
-            }
+            history.check();
         }
         let status = history.store().status();
         assert_eq!(status.records, history.oracle.0.len() as u64);
