@@ -12,6 +12,7 @@ use flotilla_model::tenant::WILDCARD;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, Change, ChangeError, Outcome, Owner};
+use crate::command_sets::TENANTS_COMMAND_SET;
 
 /// Maximum number of collections that a step visits. All versions must use the same limits.
 const STEP_COLLECTIONS_MAX: usize = 256;
@@ -82,6 +83,14 @@ impl Catalogue {
             first_rejection: None,
         };
         self.apply_to(name, change)?;
+        // A template has no records to fill. While it waited for that, the former model would only cancel the
+        // change, and the collections that have completed it would keep the new one.
+        if self.command_set > TENANTS_COMMAND_SET {
+            let spec = self.collection(name)?.spec.clone();
+            for vector in spec.embeddings.keys() {
+                self.complete_fill(update.template, spec.column_name(vector));
+            }
+        }
         self.set_status(name, Some("the last change has not reached all collections".to_owned()));
         self.continue_update(update)?;
         Ok(Outcome::Epoch(self.map.epoch))

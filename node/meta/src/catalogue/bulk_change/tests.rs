@@ -115,6 +115,7 @@ fn rejected_change_is_reported_and_can_be_repeated() {
 #[test]
 fn new_model_replaces_an_unfinished_one() {
     let mut catalogue = with_templates(&["*"]).unwrap();
+    catalogue.command_set = crate::COMMAND_SET;
     for (vector, model) in [("v", "first"), ("v.next", "second"), ("v.next", "third")] {
         let replaces = (vector != "v").then(|| "v".to_owned());
         let embedding =
@@ -122,8 +123,6 @@ fn new_model_replaces_an_unfinished_one() {
         let embeddings = [(vector.to_owned(), embedding)].into();
         update(&mut catalogue, "*", &CollectionChange { embeddings, ..add_vector(vector) }).unwrap();
         first_write(&mut catalogue, model);
-        let template = catalogue.map.collection("*").unwrap().clone();
-        catalogue.complete_fill(template.id, template.spec.column_name(vector));
         assert_eq!(spec(&catalogue, model).embeddings, spec(&catalogue, "*").embeddings);
     }
     let models: Vec<_> = spec(&catalogue, "first").embeddings.into_values().map(|e| e.model).collect();
