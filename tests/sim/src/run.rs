@@ -73,6 +73,7 @@ pub fn run(seed: u64) -> Report {
     });
     let faults = storm.fault_injector.injected().iter().map(|(kind, times)| (format!("{kind:?}"), *times));
     let injected = faults.chain(storm.self_running.iter().flat_map(SelfRunning::counts)).collect();
+    let adoptions = storm.invariant_checker.adoptions();
     let BackupHistory { sequence, restored, counts: backups } =
         std::mem::take(&mut *cluster.state.backups.lock());
     let verdict = cluster.check_history(outcome).and_then(|summary| {
@@ -96,7 +97,7 @@ pub fn run(seed: u64) -> Report {
         injected,
         hibernating_max,
         closed_replicas,
-        adoptions: cluster.invariant_checker.adoptions(),
+        adoptions,
         alias_switches,
         verbs,
         backups,
