@@ -12,12 +12,13 @@ use flotilla_model::tenant::WILDCARD;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, Change, ChangeError, Outcome, Owner};
-use crate::command_sets::TENANTS_COMMAND_SET;
 
 /// Maximum number of collections that a step visits. All versions must use the same limits.
 const STEP_COLLECTIONS_MAX: usize = 256;
 /// A step ends after it has checked word lists and annotations of this size.
 const STEP_BYTES_MAX: usize = 1 << 20;
+/// The first command set in which a template completes its fills with its update.
+const COMPLETED_FILLS_COMMAND_SET: u32 = 11;
 const REASON_CHARS_MAX: usize = 500;
 /// The room for [`INCOMPLETE_ANNOTATION`] among the annotations of a template.
 const STATUS_BYTES_MAX: usize = 4 << 10;
@@ -85,7 +86,7 @@ impl Catalogue {
         self.apply_to(name, change)?;
         // A template has no records to fill. While it waited for that, the former model would only cancel the
         // change, and the collections that have completed it would keep the new one.
-        if self.command_set > TENANTS_COMMAND_SET {
+        if self.command_set >= COMPLETED_FILLS_COMMAND_SET {
             let spec = self.collection(name)?.spec.clone();
             for vector in spec.embeddings.keys() {
                 self.complete_fill(update.template, spec.column_name(vector));
