@@ -196,6 +196,12 @@ groups:
         annotations:
           summary: Replicas differ
           description: "A replica of partition {{ $labels.partition }} was found to differ from the others."
+      - alert: FlotillaSegmentsRejected
+        expr: sum by (namespace, release, pod) (increase(flotilla_segment_copies_total{$own,result="rejected"}[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A replica has rejected the segments of its leader
+          description: "{{ $labels.pod }} has received damaged segments, or segments with other records than its own."
       - alert: FlotillaReplicaQuarantined
         expr: max by (namespace, release, pod, partition) (flotilla_replica_quarantined{$own}) > 0
         for: 5m
