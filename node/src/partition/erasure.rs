@@ -28,7 +28,6 @@ impl Replica {
     /// Starts or continues the erasure up to `index`. Returns the remaining work as a predicate, or `None` if
     /// it is complete.
     pub(super) async fn erase(&self, index: LogIndex) -> Result<Option<String>, ApiError> {
-        let is_copying = self.worker.exclude_erased_copies();
         if self.group.applied() < index {
             return Ok(Some(format!("has not applied log index {index} yet")));
         }
@@ -40,7 +39,7 @@ impl Replica {
         let checked = task::spawn_cpu(move || (store.is_erased(index), store.retains_dead_data(index))).await;
         let (is_erased, is_retained) = checked.map_err(|error| ApiError::Internal(error.to_string()))?;
         if is_erased && self.group.purged_index() >= index {
-            if is_copying {
+            if self.worker.is_copy_unerased() {
                 return Ok(Some("copies segments from another replica".to_owned()));
             }
             return Ok(

@@ -1,12 +1,18 @@
 //! The queues in which the workers of all replicas take turns.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use flotilla_env::clock;
 use flotilla_index::BuildThreads;
 use flotilla_port::schedule::{self, FairQueue};
+use parking_lot::Mutex;
 
 use super::CopyCounters;
 use crate::resources::ResourceLimits;
+
+/// The caller of an erasure repeats its call on each node until all have finished, at a shorter interval.
+const ERASURE_CALL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Limits the number of background jobs that run at the same time on a node.
 #[derive(Clone, Debug)]
@@ -21,6 +27,7 @@ pub struct WorkPermits {
     pub(super) threads: Arc<BuildThreads>,
     /// The results of the copies of segments.
     pub copies: Arc<CopyCounters>,
+    last_erasure_call: Arc<Mutex<Option<clock::Instant>>>,
 }
 
 impl WorkPermits {
@@ -34,7 +41,26 @@ impl WorkPermits {
         let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
         let [fetching, comparing] = [(); 2].map(|()| FairQueue::with_owner_capacity(5, |_| 4));
         let copies = Arc::default();
-        WorkPermits { resources, sealing, building, merging, fetching, comparing, threads, copies }
+        WorkPermits {
+            resources,
+            sealing,
+            building,
+            merging,
+            fetching,
+            comparing,
+            threads,
+            copies,
+            last_erasure_call: Arc::default(),
+        }
+    }
+
+    /// Prevents the adoption of segments with erased data for some time: other nodes may not have finished.
+    pub(crate) fn record_erasure_call(&self) {
+        *self.last_erasure_call.lock() = Some(clock::now());
+    }
+
+    pub(super) fn is_erasure_running(&self) -> bool {
+        self.last_erasure_call.lock().is_some_and(|at| at.elapsed() < ERASURE_CALL_INTERVAL_MAX)
     }
 }
 

@@ -24,7 +24,7 @@ use flotilla_meta::SHARED_SEGMENTS_COMMAND_SET;
 use flotilla_model::ids::NodeId;
 use flotilla_proto::peer;
 use flotilla_storage::store::{Adoption, AdoptionError};
-use flotilla_storage::{Fault, SegmentRead};
+use flotilla_storage::{Fault, FileRange, SegmentRead};
 use parking_lot::Mutex;
 
 use super::write_pause::WritePause;
@@ -35,11 +35,9 @@ use crate::resources::PressureStep;
 
 /// Time after which a follower stops waiting for the segments of its leader.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The pause after a failed copy is as long as the copies have failed, within these limits.
+/// The pause after a useless transfer is as long as the copies have failed, within these limits.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Time after an erasure on this replica during which the leader may still list the erased data.
-const ERASURE_TIME: Duration = Duration::from_secs(600);
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -69,8 +67,6 @@ pub struct CopyCounters {
 pub(super) struct SharingState {
     pub signals: Arc<SharingSignals>,
     pub progress: Progress,
-    /// When an operator has last asked for an erasure.
-    pub erased_at: Mutex<Option<clock::Instant>>,
     /// Whether the running copy has begun before an erasure was complete here.
     pub is_copy_unerased: AtomicBool,
     /// Set from an adoption until the sealing track has purged the log.
@@ -79,9 +75,18 @@ pub(super) struct SharingState {
     is_copying: AtomicBool,
     /// The last list that this replica has tried to adopt.
     attempted: Mutex<Option<Arc<LeaderSegments>>>,
-    /// The times of the first and of the last failure since the last adoption.
-    failures: Mutex<Option<(clock::Instant, clock::Instant)>>,
+    failures: Mutex<Option<Failures>>,
+    /// Whether the running attempt has received bytes.
+    has_received: AtomicBool,
     postponed_seal: WritePause,
+}
+
+/// The failed attempts since the last adoption.
+#[derive(Clone, Copy)]
+struct Failures {
+    first: clock::Instant,
+    last: clock::Instant,
+    pause: Duration,
 }
 
 impl SharingState {
@@ -89,36 +94,44 @@ impl SharingState {
         SharingState {
             signals,
             progress: Progress::new(),
-            erased_at: Mutex::default(),
             is_copy_unerased: AtomicBool::new(false),
             has_adopted: AtomicBool::new(false),
             role: Mutex::new(Role::Alone),
             is_copying: AtomicBool::new(false),
             attempted: Mutex::default(),
             failures: Mutex::default(),
+            has_received: AtomicBool::new(false),
             postponed_seal: WritePause::new(),
         }
     }
 
     fn has_given_up(&self) -> bool {
-        self.failures.lock().is_some_and(|(first, last)| last.duration_since(first) >= WAIT_MAX)
+        self.failures
+            .lock()
+            .is_some_and(|Failures { first, last, .. }| last.duration_since(first) >= WAIT_MAX)
     }
 
     /// Returns the time until the next attempt, if the last one has failed.
     fn retry_pause(&self) -> Option<Duration> {
-        let (first, last) = (*self.failures.lock())?;
-        Some(
-            last.duration_since(first).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX).saturating_sub(last.elapsed()),
-        )
+        self.failures.lock().map(|Failures { last, pause, .. }| pause.saturating_sub(last.elapsed()))
+    }
+
+    fn end_attempt(&self, is_success: bool) {
+        let last = clock::now();
+        let mut failures = self.failures.lock();
+        let first = failures.map_or(last, |failures| failures.first);
+        let has_received = self.has_received.swap(false, Ordering::SeqCst);
+        let pause_max = if has_received { RETRY_PAUSE_MAX } else { RETRY_PAUSE_MIN };
+        let pause = last.duration_since(first).clamp(RETRY_PAUSE_MIN, pause_max);
+        *failures = (!is_success).then_some(Failures { first, last, pause });
+        self.is_copying.store(false, Ordering::SeqCst);
     }
 }
 
 impl Worker {
-    /// Prevents the adoption of segments with data that an erasure removes. Returns whether a running copy
-    /// may still contain such data.
-    pub fn exclude_erased_copies(&self) -> bool {
-        let SharingState { erased_at, is_copying, is_copy_unerased, .. } = &self.state.sharing;
-        *erased_at.lock() = Some(clock::now());
+    /// Whether a running copy may contain data that an erasure has removed from this replica.
+    pub fn is_copy_unerased(&self) -> bool {
+        let SharingState { is_copying, is_copy_unerased, .. } = &self.state.sharing;
         is_copying.load(Ordering::SeqCst) && is_copy_unerased.load(Ordering::SeqCst)
     }
 }
@@ -252,8 +265,7 @@ impl WorkerState {
 
     async fn attempt_adoption(self: &Arc<WorkerState>, segments: Arc<LeaderSegments>) -> Result<(), Fault> {
         let sharing = &self.sharing;
-        // A leader tries each list only once. A follower that has given up waits for a new list and the
-        // pause.
+        // A leader tries each list only once. A follower that has given up needs a new list after the pause.
         let is_new = sharing.attempted.lock().as_ref() != Some(&segments);
         let is_paused = sharing.retry_pause().is_some_and(|pause| !pause.is_zero());
         let is_due = if sharing.has_given_up() { is_new && !is_paused } else { is_new || !is_paused };
@@ -264,12 +276,9 @@ impl WorkerState {
         sharing.is_copying.store(true, Ordering::SeqCst);
         let result = self.adopt(&segments).await;
         *sharing.attempted.lock() = Some(segments);
-        sharing.is_copying.store(false, Ordering::SeqCst);
+        sharing.end_attempt(result.is_ok());
         let counters = &self.permits.copies;
         let partition = self.group.id().0;
-        let now = clock::now();
-        let failures = Some((sharing.failures.lock().map_or(now, |(first, _)| first), now));
-        *sharing.failures.lock() = failures.filter(|_| result.is_err());
         match result {
             Ok(()) => {
                 counters.adopted.fetch_add(1, Ordering::Relaxed);
@@ -300,7 +309,9 @@ impl WorkerState {
         let started = clock::now();
         let adoption = loop {
             let segments = segments.clone();
-            let begin = move |state: &WorkerState| Ok(state.store.begin_adoption(&segments.list));
+            let begin = move |state: &WorkerState| {
+                Ok(state.store.begin_adoption(&segments.list, state.permits.is_erasure_running()))
+            };
             match self.step(Track::Sharing, begin).await? {
                 // The leader has frozen this state by itself, for example to purge its log.
                 Err(AdoptionError::NeedsFreeze) if started.elapsed() < RETRY_PAUSE_MIN => {
@@ -338,6 +349,7 @@ impl WorkerState {
                 continue;
             };
             self.permits.copies.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            self.sharing.has_received.store(true, Ordering::SeqCst);
             let resources = &self.permits.resources;
             let free_min =
                 if resources.is_space_claimed() { u64::MAX } else { resources.disk().reserve_with_margin() };
@@ -350,7 +362,7 @@ impl WorkerState {
         loop {
             let adoption = adoption.clone();
             let adopt = move |state: &WorkerState| {
-                let has_erased = state.sharing.erased_at.lock().is_some_and(|at| at.elapsed() < ERASURE_TIME);
+                let has_erased = state.permits.is_erasure_running();
                 Ok(state.store.adopt(&mut adoption.lock(), has_erased, &state.sharing.progress))
             };
             match self.step(Track::Sharing, adopt).await? {
@@ -364,12 +376,12 @@ impl WorkerState {
     async fn fetch(&self, node: NodeId, read: SegmentRead) -> Option<Bytes> {
         let peers = self.group.peers();
         let ranges = read.ranges.into_iter();
+        let ranges =
+            ranges.map(|FileRange { file, offset, len }| peer::FileRange { file, offset, bytes: len });
         let request = peer::ReadSegmentRequest {
             to: Some(peers.recipient(node, self.group.id())),
             segment: Bytes::copy_from_slice(&read.segment.0),
-            ranges: ranges
-                .map(|r| peer::FileRange { file: r.file, offset: r.offset, bytes: r.len })
-                .collect(),
+            ranges: ranges.collect(),
             is_searched: self.is_searched(),
         };
         let mut client = peers.segments(node).ok()?;

@@ -243,7 +243,7 @@ struct State {
     /// Numbers of the segments that the background is working on.
     busy: BTreeSet<u64>,
     retired: Vec<RetiredSegment>,
-    /// The last segments that [`Store::reclaim`] has rewritten. An adoption must not bring them back.
+    /// The last segments that [`Store::reclaim`] has rewritten. During an erasure, they must not return.
     reclaimed: VecDeque<SegmentName>,
     /// Whether the last seal failed for lack of disk space.
     is_seal_blocked: bool,

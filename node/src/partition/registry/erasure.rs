@@ -53,6 +53,7 @@ impl Registry {
         only: Option<CollectionId>,
         log_indexes: &BTreeMap<u64, LogIndex>,
     ) -> Result<ErasureProgress, ApiError> {
+        self.shared.work_permits.record_erasure_call();
         let deadline = clock::now() + WAIT_MAX;
         let on_disk = self.folders.on_disk();
         // Partitions that are not in the map belong to deleted collections.

@@ -229,10 +229,11 @@ impl Store {
         Ok(ReplacedRows { sealed: numbers, frozen, sources, next, floor })
     }
 
-    /// Checks that the store can adopt the list. Reads the write indexes of the rows that it replaces.
-    pub fn begin_adoption(&self, list: &SegmentList) -> Result<Adoption, AdoptionError> {
+    /// Checks that the store can adopt the list. Reads the write indexes of the rows that it replaces. For
+    /// `has_erased`, see [`Store::adopt`].
+    pub fn begin_adoption(&self, list: &SegmentList, has_erased: bool) -> Result<Adoption, AdoptionError> {
         let state = self.state.lock();
-        if list.segments.iter().any(|listed| state.reclaimed.contains(&listed.name)) {
+        if has_erased && list.segments.iter().any(|listed| state.reclaimed.contains(&listed.name)) {
             return Err(AdoptionError::Unsuitable(
                 "this replica has removed dead data from a listed segment",
             ));

@@ -9,7 +9,7 @@ fn copy(
     store: &Store,
     mut change: impl FnMut(&mut [u8]),
 ) -> Result<Adoption, AdoptionError> {
-    let mut adoption = store.begin_adoption(&builder.segment_list())?;
+    let mut adoption = store.begin_adoption(&builder.segment_list(), false)?;
     while let Some(read) = adoption.next_read() {
         let mut bytes = builder.read_segment(&read).unwrap().unwrap();
         change(&mut bytes);
@@ -184,7 +184,7 @@ fn reclaimed_segment_is_not_copied_again() {
     store.seal().unwrap();
     store.reclaim(ReclaimGoal::Erase(2), &Progress::new()).unwrap();
     assert!(matches!(
-        store.begin_adoption(&builder.store().segment_list()),
+        store.begin_adoption(&builder.store().segment_list(), true),
         Err(AdoptionError::Unsuitable(_))
     ));
 }
@@ -192,7 +192,7 @@ fn reclaimed_segment_is_not_copied_again() {
 #[test]
 fn copy_leaves_the_disk_reserve_free() {
     let [builder, follower] = builder_and_follower(records(0..30));
-    let mut adoption = follower.store().begin_adoption(&builder.store().segment_list()).unwrap();
+    let mut adoption = follower.store().begin_adoption(&builder.store().segment_list(), false).unwrap();
     let header = builder.store().read_segment(&adoption.next_read().unwrap()).unwrap().unwrap();
     let result = follower.store().receive(&mut adoption, &header, u64::MAX);
     assert!(matches!(result, Err(AdoptionError::Unsuitable(_))), "{result:?}");
@@ -201,7 +201,7 @@ fn copy_leaves_the_disk_reserve_free() {
 #[test]
 fn only_files_of_the_segment_can_be_read() {
     let [builder, follower] = builder_and_follower(records(0..30));
-    let adoption = follower.store().begin_adoption(&builder.store().segment_list()).unwrap();
+    let adoption = follower.store().begin_adoption(&builder.store().segment_list(), false).unwrap();
     let segment = adoption.next_read().unwrap().segment;
     for (file, offset, len, is_valid) in [
         ("keys", 1, 8, true),
