@@ -36,13 +36,14 @@ impl PlantedBug {
     /// that has found them last, to save time.
     fn first_seed(self) -> u64 {
         match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 20,
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 22,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
             PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
             PlantedBug::Node(Bug::BootGateOff, _) => 49,
             PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
-            PlantedBug::Node(Bug::EpochUnchecked, _) => 63,
+            PlantedBug::Node(Bug::EpochUnchecked, _) => 87,
+            PlantedBug::Node(Bug::WindowDropped, _) => 36,
             _ => 1,
         }
     }
