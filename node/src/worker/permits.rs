@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::CopyCounters;
 use crate::resources::ResourceLimits;
 
-/// The caller of an erasure repeats its call on each node until all have finished, at a shorter interval.
+/// An erasure counts as running for this time after its last call. Callers poll all nodes more often.
 const ERASURE_CALL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Limits the number of background jobs that run at the same time on a node.

@@ -35,7 +35,7 @@ use crate::resources::PressureStep;
 
 /// Time after which a follower stops waiting for the segments of its leader.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The pause after a useless transfer is as long as the copies have failed, within these limits.
+/// Limits of the backoff after a failed transfer. Between them, it equals the time since the first failure.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 const BUSY_PAUSE: Duration = Duration::from_millis(100);

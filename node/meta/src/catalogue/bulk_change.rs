@@ -84,8 +84,8 @@ impl Catalogue {
             first_rejection: None,
         };
         self.apply_to(name, change)?;
-        // A template has no records to fill. While it waited for that, the former model would only cancel the
-        // change, and the collections that have completed it would keep the new one.
+        // A template has no records, so its fills end at once. Otherwise a change back to the former model
+        // could cancel the fill here after some collections have completed it.
         if self.command_set >= COMPLETED_FILLS_COMMAND_SET {
             let spec = self.collection(name)?.spec.clone();
             for vector in spec.embeddings.keys() {

@@ -92,7 +92,7 @@ pub(super) async fn find_unchanged(
     let is_unchanged = |member: CutMember<'_>| {
         let id = member.1.0;
         let Some(known) = fingerprints.get(&id) else { return false };
-        // Each replica has segments of its own, so only one has the fingerprint.
+        // A fingerprint covers the node and its numbers for the segments, so only one replica has it.
         let equal = ends.0.values().find(|node| node.fingerprints.get(&id) == Some(known));
         equal.and_then(|node| node.log_indexes.get(&id)).is_some_and(|end| ends.has_majority_at(member, *end))
     };
