@@ -21,6 +21,7 @@
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod machine;
+pub mod objects;
 pub mod partition;
 pub mod resources;
 pub mod server;

@@ -22,6 +22,7 @@ mod partition;
 pub(crate) mod persisted_state;
 pub mod replacements;
 mod request_id;
+pub mod stored_objects;
 #[cfg(test)]
 mod tests;
 

@@ -82,7 +82,7 @@ use self::quota::StorageQuotas;
 pub use self::read_view::ReadTerms;
 use self::recall::{RecallEstimate, RecallMonitor};
 pub use self::record_batch::RecordBatch;
-use self::record_encoder::RecordEncoder;
+use self::record_encoder::{REQUESTED_ROWS_MAX, RecordEncoder};
 pub use self::scan::{RecordPage, ScanQuery, ScanStart};
 pub use self::search::PartitionSearchResult;
 use self::views::ViewCache;
@@ -339,6 +339,7 @@ impl Replica {
         let is_short = keys.len() <= INLINE_KEYS_MAX;
         let read = move || {
             let mut reader = RecordEncoder::new(&spec, &parts, keys.len(), Reservation::empty());
+            view.request(keys.iter().take(REQUESTED_ROWS_MAX).cloned(), parts.payload, parts.vectors);
             for key in keys.iter().filter(|key| !hidden.contains(*key)) {
                 let position = view.find(key)?;
                 let position = position.and_then(|(ordinal, row)| Some((view.segment(ordinal)?, row)));

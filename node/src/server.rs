@@ -71,6 +71,7 @@ use self::meta_controller::MetaController;
 pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
+use crate::objects::ObjectTier;
 use crate::partition::backup_runner::BackupRunner;
 use crate::partition::divergence::DivergenceChecker;
 use crate::partition::hibernation::run_hibernation;
@@ -166,6 +167,18 @@ impl Node {
         let meta =
             MetaGroup::open(&folder.path().join("meta"), lanes.clone(), start, context.clone()).await?;
         let meta = Arc::new(meta);
+        let objects =
+            ObjectTier::open(folder.path(), options.objects.clone(), meta.clone(), membership.cluster);
+        let objects = match objects.await {
+            Ok(objects) => objects,
+            Err(fault) => {
+                meta.stop().await;
+                lanes.close().await;
+                return Err(fault);
+            }
+        };
+        let mut work_permits = worker::WorkPermits::new(resources.clone());
+        work_permits.objects = Some(objects.clone());
         let threads = options.threads.max(1);
         segment_file::set_mapping_enabled(options.is_mmap_enabled);
         let bytes_max = options.vector_cache.bytes_max.min(resources.memory_fraction(VECTOR_CACHE_DIVISOR));
@@ -175,7 +188,7 @@ impl Node {
             store: options.store,
             device: options.device.clone(),
             home: context.clone(),
-            work_permits: worker::WorkPermits::new(resources.clone()),
+            work_permits,
             worker: options.worker,
             recall: RecallSampling::new(options.recall_interval),
             query_cache: Arc::new(QueryCache::new(options.query_cache, resources.clone())),
@@ -219,6 +232,7 @@ impl Node {
             tasks.push(task::spawn(announce));
         }
         tasks.push(registry.start_upkeep().await);
+        tasks.push(task::spawn(objects.run()));
         let pressure = PressureController::new(registry.clone(), threads);
         tasks.push(task::spawn(pressure.run()));
         let disk = DiskController::new(registry.clone(), folder.path(), reserve_file);

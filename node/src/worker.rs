@@ -1,7 +1,7 @@
 //! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of
 //! the log.
 //!
-//! Each replica has five [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
+//! Each replica has six [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
 //! rows are frozen, and limits the size of memory and log regardless of other work. **Indexing** limits the
 //! vectors that searches must scan while segments are merged. **Merging** also checks stored data at a low
 //! rate, by reading one sealed segment at a time completely. Each job uses one of the node's [`WorkPermits`]
@@ -9,7 +9,7 @@
 //! interrupts jobs. The next start repeats their uncommitted work.
 //!
 //! **Sharing.** If a partition has several replicas, only its leader builds segments, and the others copy
-//! them: see [`sharing`].
+//! them: see [`sharing`]. With an object store, [`offloading`] then moves their files there.
 //!
 //! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if
 //! there are enough to seal. After a longer pause, it merges all segments into one: see
@@ -36,8 +36,10 @@
 pub mod build_rate;
 pub(crate) mod expiry;
 mod file_check;
+mod offloading;
 mod permits;
 mod reclaim;
+mod releasing;
 mod sealing;
 mod sharing;
 pub mod slot_moves;
@@ -47,7 +49,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flotilla_env::{clock, task};
+use flotilla_env::{clock, objects, task};
 use flotilla_index::{Device, Progress};
 use flotilla_model::ids::CollectionId;
 use flotilla_model::tenant::split_qualified_name;
@@ -63,8 +65,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
+use self::offloading::OffloadingState;
 pub use self::permits::WorkPermits;
 use self::reclaim::ReclaimState;
+pub use self::releasing::HeldObjectsQuery;
 pub use self::sharing::CopyCounters;
 use self::sharing::SharingState;
 use self::write_pause::WritePause;
@@ -111,6 +115,7 @@ enum Track {
     Merging,
     Reclaiming,
     Sharing,
+    Offloading,
 }
 
 impl Track {
@@ -154,6 +159,7 @@ struct WorkerState {
     rest: Mutex<RestOutcome>,
     reclaim: ReclaimState,
     sharing: SharingState,
+    offloading: OffloadingState,
     /// Each job holds a clone while it runs.
     running: Arc<()>,
     is_stopping: AtomicBool,
@@ -177,13 +183,14 @@ impl Worker {
         options: Options,
         device: &Arc<dyn Device>,
     ) -> Worker {
-        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, sharing, .. } = signals.clone();
+        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, sharing, objects, .. } = signals.clone();
         let [indexing, merging, reclaiming] =
             [(); 3].map(|()| Progress::on_device(device.clone()).with_threads(permits.threads.clone()));
         let state = Arc::new(WorkerState {
             collection,
             store,
             sharing: SharingState::new(sharing),
+            offloading: OffloadingState::new(objects),
             group,
             wake,
             index_wake: Notify::new(),
@@ -207,7 +214,14 @@ impl Worker {
             is_stopping: AtomicBool::new(false),
         });
         state.role();
-        let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming, Track::Sharing];
+        let tracks = [
+            Track::Sealing,
+            Track::Indexing,
+            Track::Merging,
+            Track::Reclaiming,
+            Track::Sharing,
+            Track::Offloading,
+        ];
         let mut tasks: Vec<_> = tracks.map(|track| task::spawn(state.clone().run_track(track))).into();
         tasks.push(task::spawn(state.clone().expire()));
         Worker { state, tasks: Mutex::new(tasks) }
@@ -266,7 +280,7 @@ impl WorkerState {
     fn wake_all(&self) {
         [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
             .into_iter()
-            .chain([&self.sharing.signals.wake])
+            .chain([&self.sharing.signals.wake, &self.offloading.signals.wake])
             .for_each(Notify::notify_one);
     }
 
@@ -282,6 +296,7 @@ impl WorkerState {
             Track::Merging => &self.merge_wake,
             Track::Reclaiming => &self.reclaim.wake,
             Track::Sharing => &self.sharing.signals.wake,
+            Track::Offloading => &self.offloading.signals.wake,
         }
     }
 
@@ -291,8 +306,15 @@ impl WorkerState {
         self.merging.cancel();
         self.reclaim.progress.cancel();
         self.sharing.progress.cancel();
+        self.offloading.progress.cancel();
         self.done.send_modify(|_| {});
         self.wake_all();
+    }
+
+    fn stop_for(&self, fault: &Fault, track: Track) {
+        tracing::error!(%fault, ?track, "background work failed and stops");
+        self.quarantine.enter_for_fault(fault);
+        self.stop();
     }
 
     async fn run_track(self: Arc<WorkerState>, track: Track) {
@@ -303,6 +325,7 @@ impl WorkerState {
                 Track::Merging => self.merge().await,
                 Track::Reclaiming => self.reclaim().await,
                 Track::Sharing => Box::pin(self.share()).await,
+                Track::Offloading => return Box::pin(self.run_offloading()).await,
             };
             match result {
                 Ok(()) if self.is_stopping.load(Ordering::SeqCst) => return,
@@ -311,7 +334,7 @@ impl WorkerState {
                     Track::Indexing => self.wait_for_unindexed_rows().await,
                     Track::Merging => self.wait_for_merge_or_verify().await,
                     Track::Reclaiming => self.wait_for_reclaim().await,
-                    Track::Sharing => self.wait_for_sharing().await,
+                    Track::Sharing | Track::Offloading => self.wait_for_sharing().await,
                 },
                 Err(Fault::Cancelled) => {}
                 Err(fault @ Fault::Io { is_full: true, .. }) => {
@@ -322,11 +345,12 @@ impl WorkerState {
                     let _ =
                         tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
                 }
-                Err(fault) => {
-                    tracing::error!(%fault, ?track, "background work failed and stops");
-                    self.quarantine.enter_for_fault(&fault);
-                    return self.stop();
+                Err(Fault::Unavailable(reason)) => {
+                    tracing::warn!(reason, ?track, "background work waits for the object store");
+                    *self.offloading.download_failure.lock() = Some(clock::now());
+                    self.unless_stopped(clock::sleep(self.options.space_pause)).await;
                 }
+                Err(fault) => return self.stop_for(&fault, track),
             }
             if self.is_stopping.load(Ordering::SeqCst) {
                 return;
@@ -372,8 +396,12 @@ impl WorkerState {
             (false, true) => Workload::BulkLoad,
             (false, false) => Workload::Idle,
         };
-        let conditions =
-            WorkConditions { workload, memory_bytes, is_closing: self.is_closing() && self.is_upgraded() };
+        let conditions = WorkConditions {
+            workload,
+            memory_bytes,
+            is_closing: self.is_closing() && self.is_upgraded(),
+            remote: self.remote_conditions(),
+        };
         let previous = self.store.replace_conditions(conditions).workload;
         if previous != workload && (previous == Workload::BulkLoad || workload == Workload::Searches) {
             self.index_wake.notify_one();
@@ -485,6 +513,7 @@ impl WorkerState {
         self.index_wake.notify_one();
         self.merge_wake.notify_one();
         self.sharing.signals.wake.notify_one();
+        self.offloading.signals.wake.notify_one();
     }
 
     async fn step<T: Send + 'static>(
@@ -492,7 +521,7 @@ impl WorkerState {
         track: Track,
         work: impl Fn(&WorkerState) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<T, Fault> {
-        let WorkPermits { sealing, building, merging, comparing, .. } = &self.permits;
+        let WorkPermits { sealing, building, merging, comparing, offloading, .. } = &self.permits;
         while self.must_yield_space(track) && !self.is_stopping.load(Ordering::SeqCst) {
             let _ = tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
         }
@@ -502,6 +531,7 @@ impl WorkerState {
             Track::Indexing => vec![building],
             Track::Merging | Track::Reclaiming => vec![merging, building],
             Track::Sharing => vec![comparing],
+            Track::Offloading => vec![offloading],
         };
         let mut permits = Vec::with_capacity(queues.len());
         let tenant = self.tenant();
@@ -510,7 +540,7 @@ impl WorkerState {
             permits.push(self.unless_stopped(queue.acquire_for(tenant)).await.ok_or(Fault::Cancelled)?);
         }
         match track {
-            Track::Sealing | Track::Sharing => {}
+            Track::Sealing | Track::Sharing | Track::Offloading => {}
             Track::Indexing => self.indexing.reset(),
             Track::Merging => self.merging.reset(),
             Track::Reclaiming => self.reclaim.progress.reset(),
@@ -526,6 +556,7 @@ impl WorkerState {
         let started = clock::now();
         let result = task::spawn_cpu(move || {
             let _permits = permits;
+            let work = |state: &WorkerState| objects::reading(|| work(state));
             if schedule::is_contended() || tenant.is_some() && !track.frees_memory() {
                 task::run_with_low_priority(|| work(&state))
             } else {

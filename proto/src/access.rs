@@ -43,6 +43,7 @@ use Right::{Admin, Backup, Monitor, Open, Peer, Read, Write};
 pub const RULES: &[(&str, Right)] = &[
     ("flotilla.peer.v1.Peer/Contact", Peer),
     ("flotilla.peer.v1.Peer/Digest", Peer),
+    ("flotilla.peer.v1.Peer/HeldObjects", Peer),
     ("flotilla.peer.v1.Peer/Hibernate", Peer),
     ("flotilla.peer.v1.Peer/Join", Peer),
     ("flotilla.peer.v1.Peer/ReadIndexes", Peer),

@@ -227,6 +227,7 @@ pub struct PipelineResponse {
 
 /// [`v1::pipeline_response::Response`].
 #[derive(Clone, PartialEq, prost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each search")]
 pub enum Answer {
     /// The read failed.
     #[prost(message, tag = "1")]

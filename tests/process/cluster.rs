@@ -20,6 +20,7 @@ mod links;
 mod lost_folder;
 mod memory;
 mod moves;
+mod objects;
 mod old_folder;
 mod pause;
 #[cfg(feature = "sim")]

@@ -207,6 +207,14 @@ impl Cluster {
         &self.nodes[index]
     }
 
+    /// Replaces [`ClusterOptions::settings`] for all later starts.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be written.
+    pub fn replace_settings(&self, settings: &str) -> anyhow::Result<()> {
+        std::fs::write(self.dir.path().join("flotilla.yaml"), settings).context("cannot write the settings")
+    }
+
     /// Returns all nodes and replicas.
     pub fn nodes(&self) -> &[Member] {
         &self.nodes

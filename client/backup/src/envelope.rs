@@ -10,6 +10,7 @@
 //! 5869). So the number of objects is not limited by the size of the nonce.
 
 use anyhow::{Context as _, anyhow, ensure};
+use flotilla_env::objects::ObjectKey;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{aead, digest, hkdf, hmac};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -32,14 +33,27 @@ impl std::fmt::Debug for EncryptionKey {
 impl EncryptionKey {
     /// Reads a file with 64 hexadecimal digits, as `openssl rand -hex 32` writes it.
     pub fn read(path: &std::path::Path) -> anyhow::Result<EncryptionKey> {
+        let mut keys = EncryptionKey::read_all(path)?;
+        ensure!(keys.len() == 1, "{}: must contain one key, but has {}", path.display(), keys.len());
+        Ok(keys.remove(0))
+    }
+
+    /// Like [`EncryptionKey::read`], for a file with one or more keys, each on its own line.
+    pub fn read_all(path: &std::path::Path) -> anyhow::Result<Vec<EncryptionKey>> {
         let name = path.display();
         let text = Zeroizing::new(std::fs::read(path).with_context(|| format!("cannot read {name}"))?);
-        let digits = text.trim_ascii();
-        let key: Option<Vec<u8>> = digits.chunks_exact(2).map(parse_hex_byte).collect();
-        let key = key.filter(|_| digits.len() == KEY_BYTES * 2).map(Zeroizing::new);
-        key.map(EncryptionKey).with_context(|| {
+        let keys = text.trim_ascii().split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).map(|digits| {
+            let key: Option<Vec<u8>> = digits.chunks_exact(2).map(parse_hex_byte).collect();
+            key.filter(|_| digits.len() == KEY_BYTES * 2).map(Zeroizing::new).map(EncryptionKey)
+        });
+        keys.collect::<Option<_>>().with_context(|| {
             format!("{name}: must contain 64 hexadecimal digits; create a key with `openssl rand -hex 32`")
         })
+    }
+
+    /// Returns the same key for the objects of segments.
+    pub fn to_object_key(&self) -> ObjectKey {
+        ObjectKey::from(std::array::from_fn(|position| self.0[position]))
     }
 
     fn derive<L: hkdf::KeyType, K: for<'a> From<hkdf::Okm<'a, L>>>(

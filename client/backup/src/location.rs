@@ -65,7 +65,10 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
             let exists = std::path::Path::new(path).is_dir();
             ensure!(exists, "{url} contains no backups: the folder does not exist");
             let folder = LocalFileSystem::new_with_prefix(path)?;
-            return Ok((Arc::new(folder.with_fsync(true)), Path::default()));
+            return Ok((
+                Arc::new(folder.with_fsync(true).with_automatic_cleanup(options.removes_empty_folders)),
+                Path::default(),
+            ));
         }
         Location::Bucket { scheme, bucket, prefix } => (scheme, bucket, prefix),
     };

@@ -47,19 +47,23 @@ fn failure(reason: String) -> Error {
 }
 
 impl StoreClient {
-    fn path(&self, name: &str) -> Path {
+    pub fn path(&self, name: &str) -> Path {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
     /// Limits the time of a step that transfers this many bytes.
-    async fn timed<T>(&self, bytes: u64, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub async fn timed<T>(
+        &self,
+        bytes: u64,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let limit =
             (self.retry_time / ATTEMPTS).max(TIMEOUT_MIN) + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let result = tokio::time::timeout(limit, step).await;
         result.unwrap_or_else(|_| Err(failure(format!("no response within {} s", limit.as_secs()))))
     }
 
-    async fn retried<T, F>(&self, action: &str, name: &str, attempt: impl Fn() -> F) -> anyhow::Result<T>
+    pub async fn retried<T, F>(&self, action: &str, name: &str, attempt: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -71,16 +75,21 @@ impl StoreClient {
                 Err(error) => break error,
             }
         };
+        Err(self.describe(action, name, &error))
+    }
+
+    /// Returns the message for a failed request, without secrets.
+    pub fn describe(&self, action: &str, name: &str, error: &Error) -> anyhow::Error {
         // The text already contains most of the causes.
         let text = error.to_string();
-        let cause = anyhow::Chain::new(&error).last().map(ToString::to_string);
+        let cause = anyhow::Chain::new(error).last().map(ToString::to_string);
         let cause =
             cause.filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}")).unwrap_or_default();
         let mut reason = without_secrets(&(text + &cause));
         if reason.contains("UnknownIssuer") {
             reason += "; for a private CA, set --ca-file or backup.ca_file";
         }
-        Err(anyhow!("cannot {action} {}/{name}: {reason}", self.url))
+        anyhow!("cannot {action} {}/{name}: {reason}", self.url)
     }
 
     pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {

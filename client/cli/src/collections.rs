@@ -12,7 +12,10 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
-use flotilla_model::schema::{CollectionSpec, FieldType, IndexKind, Strategy, TargetRecall, VectorSpec};
+use flotilla_model::schema::{
+    CollectionSpec, FieldType, IndexKind, STORAGE_ANNOTATION, StorageClass, Strategy, TargetRecall,
+    VectorSpec,
+};
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
@@ -231,6 +234,10 @@ pub(crate) struct UpdateArgs {
     /// Number of replicas per partition: 1, 2, 3 or 5. The cluster adds or removes them in the background
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
+    /// With object storage: `cached` (default) fetches data when it is read, `warm` also loads it into the
+    /// caches now, and `local` keeps it on the disks
+    #[arg(long, value_name = "CLASS", value_parser = StorageClass::NAMES)]
+    storage: Option<String>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -323,7 +330,11 @@ impl UpdateArgs {
         let change = flotilla_client::CollectionChange {
             add_fields: self.fields.into_iter().collect(),
             text_settings: self.text_settings.load()?,
-            annotations: BTreeMap::new(),
+            annotations: self
+                .storage
+                .map(|class| (STORAGE_ANNOTATION.to_owned(), class))
+                .into_iter()
+                .collect(),
             is_lenient: self.lenient,
             drop_fields: self.drop_fields,
             add_vectors,

@@ -7,6 +7,7 @@
 mod estimate;
 mod index_costs;
 mod measurements;
+mod storage_costs;
 mod worksheet;
 
 use clap::{Args, ValueEnum};

@@ -375,6 +375,11 @@ impl SearchArgs {
                     "cpu_micros": cost.cpu_micros, "memory_bytes": cost.memory_bytes,
                     "bytes_read": cost.bytes_read, "model_tokens": cost.model_tokens,
                 });
+                if let Some(v1::ObjectReads { requests, bytes, round_trips, cache_hits }) = cost.objects {
+                    document["cost"]["objects"] = json!({
+                        "requests": requests, "bytes": bytes, "round_trips": round_trips, "cache_hits": cache_hits,
+                    });
+                }
             }
             document["plans"] = result.plans.iter().map(output::plan_json).collect();
             if let Some(plan) = &result.text_plan {
@@ -417,12 +422,22 @@ fn format_passage(key: &Key, passage: &v1::Passage) -> String {
 }
 
 fn format_cost(cost: v1::RequestCost) -> String {
+    let objects = cost.objects.map(|objects| {
+        format!(
+            "object storage: {} in {}, {}, {}\n",
+            output::counted(objects.requests, "request"),
+            output::counted(objects.round_trips, "round trip"),
+            output::size_text(objects.bytes),
+            output::counted(objects.cache_hits, "cache hit")
+        )
+    });
     format!(
-        "\ncost: {:.2} ms of CPU, {} of memory, {} read, {}\n",
+        "\ncost: {:.2} ms of CPU, {} of memory, {} read, {}\n{}",
         cost.cpu_micros as f64 / 1e3,
         output::size_text(cost.memory_bytes),
         output::size_text(cost.bytes_read),
-        output::counted(cost.model_tokens, "model token")
+        output::counted(cost.model_tokens, "model token"),
+        objects.unwrap_or_default()
     )
 }
 

@@ -77,7 +77,7 @@ impl Options {
         options.listen = Some(SocketAddr::new(config.server.bind, config.server.port));
         options.qdrant_listen = config.qdrant_addresses();
         options.server = server_options(config, Some(data_dir));
-        configure(&mut options.node, config);
+        configure(&mut options.node, config)?;
         options.router = router_options(config)?;
         options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
@@ -87,7 +87,11 @@ impl Options {
 }
 
 /// Copies the configuration into the settings of a node, and opens its GPU.
-pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
+///
+/// # Errors
+/// If a file with keys or certificates of the object store is missing or invalid.
+pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) -> anyhow::Result<()> {
+    node.objects = crate::object_store::options(config)?;
     if config.performance.threads > 0 {
         node.threads = config.performance.threads;
         node.store.index_threads = config.performance.threads;
@@ -138,6 +142,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.autoscale = config.autoscale.options();
     node.healing.heal_after = Duration::from_secs(config.cluster.heal_after_seconds);
     node.healing.balance_after = node.healing.balance_after.filter(|_| config.cluster.auto_balance);
+    Ok(())
 }
 
 /// Returns the settings for the ports of a router, without their security. Only a single server has a

@@ -56,6 +56,7 @@ mod mcp;
 mod memory_monitor;
 mod models;
 pub mod node;
+mod object_store;
 mod open;
 mod operator;
 mod private_router;

@@ -254,7 +254,7 @@ async fn serve(
     let data_address = data.local_addr()?;
     let peer_address = peers.local_addr()?;
     let mut options = Options::new(folder.clone());
-    embedded::configure(&mut options, &config);
+    embedded::configure(&mut options, &config)?;
     options.raft.entries_kept = config.raft.entries_kept;
     options.address = host_and_port(&host, data_address.port());
     tokio::pin!(stop);

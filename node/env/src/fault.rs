@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-/// A local failure. The replica must stop serving from the affected files. Never used for invalid requests.
+/// A failure of the node. After damage, the replica must stop serving from the affected files. Never used
+/// for invalid requests.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Fault {
     /// The content of a file does not match its checksum, or the file is missing or too short.
@@ -34,6 +35,9 @@ pub enum Fault {
         /// Whether the disk or the quota is full.
         is_full: bool,
     },
+    /// Data in the object store cannot be read at present. The replica itself is intact.
+    #[error("{0}")]
+    Unavailable(String),
     /// The work was cancelled.
     #[error("cancelled")]
     Cancelled,
@@ -60,6 +64,9 @@ impl Fault {
     /// Converts an I/O error for `file`. A missing file and an unexpected end of the file are damage.
     pub fn io(file: impl Into<PathBuf>, error: &std::io::Error) -> Fault {
         use std::io::ErrorKind::{NotFound, QuotaExceeded, StorageFull, UnexpectedEof};
+        if let Some(fault) = error.get_ref().and_then(|inner| inner.downcast_ref::<Fault>()) {
+            return fault.clone();
+        }
         match error.kind() {
             UnexpectedEof | NotFound => Fault::damaged(file, 0, error.to_string()),
             kind => Fault::Io {

@@ -1,4 +1,4 @@
-//! The environment of a node: clock, randomness, tasks, files and memory.
+//! The environment of a node: clock, randomness, tasks, files, objects and memory.
 //!
 //! All calls with results that may differ between two runs go through this crate. They are free functions and
 //! thin types with static dispatch. The simulator replaces their bodies, so the layers above need no changes
@@ -21,6 +21,7 @@ pub mod fs;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod memory;
+pub mod objects;
 mod open_mode;
 mod page_buffer;
 #[cfg(any(test, feature = "sim"))]

@@ -36,10 +36,12 @@ pub enum Bug {
     CutUnconfirmed,
     /// A node that has started from an old copy of its data folder votes like any other.
     OldCopyVotes,
+    /// A leader deletes an object without asking whether other replicas still use it.
+    EarlyDeletion,
 }
 
 /// All bugs with their names.
-pub const BUGS: [(Bug, &str); 13] = [
+pub const BUGS: [(Bug, &str); 14] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
     (Bug::NoSync, "no-sync"),
     (Bug::VoteForgotten, "vote-forgotten"),
@@ -53,6 +55,7 @@ pub const BUGS: [(Bug, &str); 13] = [
     (Bug::ManifestFirst, "manifest-first"),
     (Bug::CutUnconfirmed, "cut-unconfirmed"),
     (Bug::OldCopyVotes, "old-copy-votes"),
+    (Bug::EarlyDeletion, "early-deletion"),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

@@ -10,6 +10,9 @@
 //! A local file is a memory map. [`set_mapping_enabled`] makes the process read files into memory instead.
 //! Then a disk failure cannot end the process, but the memory must hold all files.
 //!
+//! A **remote** file is a map of the [cache of objects](crate::objects). Its readers must
+//! [load](SegmentFile::load) each range before they read it, except for the local blocks of its stub.
+//!
 //! **Invariant (sealed):** a file is complete before it is opened here. Afterwards it is never written. It
 //! stays readable until its last clone is dropped, also after a [`removal`]. If an operator truncates a
 //! mapped file, the process ends with SIGBUS. The checksums of the readers detect changed bytes.
@@ -23,10 +26,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use memmap2::{Advice, Mmap, UncheckedAdvice};
+use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
 
 use self::unmapped::UnmappedReader;
-use super::{fs, removal};
+use super::objects::{FileSource, ObjectFile};
+use super::{Fault, fs, removal};
 
 /// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by
 /// default.
@@ -69,6 +73,9 @@ pub struct SegmentFile {
 struct MappedFile {
     map: Arc<Mmap>,
     reader: Arc<UnmappedReader>,
+    /// The start of the map in the file that `reader` reads.
+    offset: u64,
+    object: Option<Arc<ObjectFile>>,
 }
 
 impl AsRef<[u8]> for MappedFile {
@@ -78,9 +85,12 @@ impl AsRef<[u8]> for MappedFile {
 }
 
 impl SegmentFile {
-    /// Opens the sealed file at `path`. Keeps no file descriptor.
+    /// Opens the sealed file at `path`, or else its stub. Keeps no file descriptor.
     pub fn open(path: &Path) -> io::Result<SegmentFile> {
-        let file = fs::open(path)?;
+        let file = match FileSource::open(path)? {
+            FileSource::Local(file) => file,
+            FileSource::Remote(object) => return SegmentFile::open_remote(path, object),
+        };
         let Some(file) = file.real().filter(|_| MAPPING_ENABLED.load(Ordering::Relaxed)) else {
             return fs::read(path).map(SegmentFile::from);
         };
@@ -92,8 +102,51 @@ impl SegmentFile {
         // SAFETY: sealed files are never changed (see the module docs), and a removal does not truncate a
         // protected file. The bytes therefore stay the same as long as the map exists.
         let map = Arc::new(unsafe { Mmap::map(file) }?);
-        let mapped = MappedFile { map, reader: Arc::new(UnmappedReader::new(path, &metadata)) };
-        Ok(SegmentFile { bytes: Bytes::from_owner(mapped.clone()), mapped: Some(mapped) })
+        let reader = Arc::new(UnmappedReader::new(path, &metadata));
+        Ok(SegmentFile::of(MappedFile { map, reader, offset: 0, object: None }))
+    }
+
+    fn open_remote(path: &Path, mut object: ObjectFile) -> io::Result<SegmentFile> {
+        let (file, cache_path, offset) = object.prepare_map(path).map_err(io::Error::other)?;
+        let len = object.location().len as usize;
+        // SAFETY: the file of the cache keeps its length. The cache changes only blocks that are not loaded,
+        // which no reader may read.
+        let map = Arc::new(unsafe { MmapOptions::new().offset(offset).len(len).map(&file) }?);
+        let reader = Arc::new(UnmappedReader::new(&cache_path, &file.metadata()?));
+        let remote = SegmentFile::of(MappedFile { map, reader, offset, object: Some(Arc::new(object)) });
+        // Read-ahead would fill the page cache with the zeros of absent blocks.
+        remote.disable_read_ahead();
+        Ok(remote)
+    }
+
+    fn of(mapped: MappedFile) -> SegmentFile {
+        SegmentFile { bytes: Bytes::from_owner(mapped.clone()), mapped: Some(mapped) }
+    }
+
+    /// Returns `None` unless the file is remote.
+    #[inline]
+    pub fn remote(&self) -> Option<&ObjectFile> {
+        self.mapped.as_ref()?.object.as_deref()
+    }
+
+    /// Starts to fetch a range of a remote file. Returns whether it can be read without the store.
+    pub fn request(&self, range: Range<usize>) -> bool {
+        self.remote().is_none_or(|file| file.request(range.start as u64..range.end as u64))
+    }
+
+    /// See [`ObjectFile::load`]. Does nothing for a local file.
+    #[inline]
+    pub fn load(&self, range: Range<usize>) -> Result<(), Fault> {
+        self.remote().map_or(Ok(()), |file| file.load(range.start as u64..range.end as u64))
+    }
+
+    /// Like [`SegmentFile::load`], for code that cannot return a failure: see
+    /// [`reading`](crate::objects::reading).
+    #[inline]
+    pub fn load_or_stop(&self, range: Range<usize>) {
+        if let Err(fault) = self.load(range) {
+            flotilla_meter::stop(fault);
+        }
     }
 
     /// Returns the content without a copy. It keeps the file readable.
@@ -124,7 +177,10 @@ impl SegmentFile {
 
     /// Starts to load a range, and returns immediately. The range may exceed the file.
     pub fn prefetch(&self, range: Range<usize>) {
-        let Some(MappedFile { map, .. }) = &self.mapped else { return };
+        let Some(MappedFile { map, .. }) = self.mapped.as_ref().filter(|_| self.request(range.clone()))
+        else {
+            return;
+        };
         let end = range.end.min(map.len());
         for start in (range.start..end).step_by(PREFETCH_BYTES_MAX) {
             let len = PREFETCH_BYTES_MAX.min(end - start);
@@ -135,9 +191,11 @@ impl SegmentFile {
     }
 
     /// Removes a range from the resident set, with the pages that reads of it may have mapped too. The pages
-    /// stay in the page cache, and remain readable. The range may exceed the file.
+    /// stay in the page cache, and remain readable. The range may exceed the file. For a remote file, it
+    /// also [ends all loads](ObjectFile::release).
     pub fn release(&self, range: Range<usize>) {
-        let Some(MappedFile { map, .. }) = &self.mapped else { return };
+        let Some(MappedFile { map, object, .. }) = &self.mapped else { return };
+        object.iter().for_each(|object| object.release());
         let end = range.end.min(map.len());
         if range.start >= end {
             return;
@@ -153,8 +211,9 @@ impl SegmentFile {
         }
     }
 
-    fn reader(&self) -> Option<&UnmappedReader> {
-        self.mapped.as_ref().map(|mapped| &*mapped.reader)
+    /// Returns the reader, and the position of this offset in its file.
+    fn reader_at(&self, offset: usize) -> Option<(&UnmappedReader, u64)> {
+        self.mapped.as_ref().map(|mapped| (&*mapped.reader, mapped.offset + offset as u64))
     }
 }
 
@@ -169,13 +228,14 @@ pub struct RangeRead<'a> {
     pub buffer: &'a mut [u8],
 }
 
-/// Copies several ranges, and waits about as long as for one. The files do not become resident.
+/// Copies several ranges, and waits about as long as for one. The files do not become resident. Ranges
+/// of remote files must be loaded.
 ///
 /// # Errors
 /// `UnexpectedEof` if a range exceeds its file. The content of all buffers is then unspecified.
 pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
     reads.retain_mut(|RangeRead { file, offset, buffer }| {
-        let is_cached = file.reader().is_some_and(|reader| reader.read_cached(buffer, *offset as u64));
+        let is_cached = file.reader_at(*offset).is_some_and(|(reader, at)| reader.read_cached(buffer, at));
         if !is_cached {
             file.prefetch(*offset..offset.saturating_add(buffer.len()));
         }
@@ -183,7 +243,7 @@ pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
     });
     // The disk now works on all missing ranges, so one wait serves all of them.
     for RangeRead { file, offset, buffer } in reads {
-        if file.reader().is_none_or(|reader| reader.read(buffer, offset as u64).is_err()) {
+        if file.reader_at(offset).is_none_or(|(reader, at)| reader.read(buffer, at).is_err()) {
             // A merge may have removed the file, or no descriptor is free. The slice is always readable.
             let range = offset..offset.saturating_add(buffer.len());
             buffer.copy_from_slice(file.get(range).ok_or(io::ErrorKind::UnexpectedEof)?);

@@ -64,8 +64,17 @@ pub trait IndexFile: fmt::Debug + Send + Sync {
     fn begin_search(&self) -> bool;
 
     /// Starts to load this range of bytes unless it is probably in memory, and returns without waiting. A
-    /// search requests all ranges of one step before it reads the first.
-    fn request(&self, bytes: Range<usize>);
+    /// search requests all ranges of one step before it reads the first. Returns false if the bytes must come
+    /// from another machine, so that each further step takes long.
+    fn request(&self, bytes: Range<usize>) -> bool;
+
+    /// Is called before a search reads bytes of [`Clusters::scanned_ranges`].
+    fn load(&self, _bytes: Range<usize>) {}
+
+    /// Whether the file is on another machine. It then verifies the bytes that it loads, and lacks the others.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }
 
 /// Lists of one-bit codes around centroids.
@@ -131,7 +140,22 @@ impl Clusters {
 
     /// Sets the file over whose bytes the index was opened.
     pub fn set_file(&mut self, file: Arc<dyn IndexFile>) {
+        self.checksums.take_if(|_| file.is_remote());
         self.file = Some(file);
+    }
+
+    /// See [`IndexFile::is_remote`].
+    pub fn is_remote(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.is_remote())
+    }
+
+    /// Returns the ranges of the file with the sketches of the rows, of which a search reads a small part.
+    /// Opening reads neither.
+    pub fn scanned_ranges(&self) -> Vec<Range<usize>> {
+        let blocks = HEADER + self.layout.blocks.start..HEADER + self.layout.blocks.end;
+        let Range { start, end } = self.header.row_codes();
+        let sketches = self.row_codes.as_ref().map(|codes| start + codes.sketch_range(0..0).start..end);
+        [blocks].into_iter().chain(sketches).collect()
     }
 
     /// Returns the approximate size of the index for rows of `words` words, in bytes per row.
@@ -175,6 +199,7 @@ impl Clusters {
     fn verify_all(&self) -> bool {
         self.checksums.iter().for_each(|checksums| checksums.forget());
         self.request(HEADER..self.header.row_codes().end);
+        self.load(HEADER..self.header.row_codes().end);
         self.verify_reads()
     }
 
@@ -186,19 +211,22 @@ impl Clusters {
     pub(super) fn request_row_codes(&self, rows: Option<&Bitset>) {
         let Some(codes) = &self.row_codes else { return };
         self.begin_search();
-        let Some(rows) = rows else { return self.request(self.header.row_codes()) };
-        let start = self.header.row_codes().start;
+        let Range { start, end } = self.header.row_codes();
+        let mut runs = Vec::new();
         // The first run contains the centre.
-        let mut run = start..start + codes.sketch_range(0..0).start;
+        let mut run = start..if rows.is_some() { start + codes.sketch_range(0..0).start } else { end };
+        let words = rows.map(Bitset::words).unwrap_or_default();
         // One range for each word of the set is precise enough: it covers about one page.
-        for (word, _) in rows.words().iter().enumerate().filter(|(_, bits)| **bits != 0) {
+        for (word, _) in words.iter().enumerate().filter(|(_, bits)| **bits != 0) {
             let bytes = codes.sketch_range(word * 64..(word + 1) * 64);
             if run.end != start + bytes.start {
-                self.request(std::mem::replace(&mut run, start + bytes.start..0));
+                runs.push(std::mem::replace(&mut run, start + bytes.start..0));
             }
             run.end = start + bytes.end;
         }
-        self.request(run);
+        runs.push(run);
+        runs.iter().for_each(|run| _ = self.request(run.clone()));
+        runs.into_iter().for_each(|run| self.load(run));
     }
 
     fn begin_search(&self) {
@@ -209,13 +237,17 @@ impl Clusters {
         }
     }
 
-    /// Announces that a search reads these bytes of the file.
-    fn request(&self, bytes: Range<usize>) {
+    /// Announces that a search reads these bytes of the file: see [`IndexFile::request`].
+    fn request(&self, bytes: Range<usize>) -> bool {
         if let Some(checksums) = &self.checksums {
             checksums.note(&bytes);
         }
+        self.file.as_ref().is_none_or(|file| file.request(bytes))
+    }
+
+    fn load(&self, bytes: Range<usize>) {
         if let Some(file) = &self.file {
-            file.request(bytes);
+            file.load(bytes);
         }
     }
 
@@ -268,7 +300,14 @@ impl<'a> IndexBody<'a> {
     }
 
     fn blocks(&self, list: &List) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
-        self.blocks_in(self.block_range(list))
+        let range = self.block_range(list);
+        self.index.load(HEADER + range.start..HEADER + range.end);
+        self.blocks_in(range)
+    }
+
+    /// Unlike the range of a damaged list, the result is bounded by the file.
+    fn block_count(&self, list: &List) -> usize {
+        self.bytes.get(self.block_range(list)).map_or(0, |bytes| bytes.len() / self.layout.block_len)
     }
 
     fn blocks_in(&self, range: Range<usize>) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
@@ -295,8 +334,8 @@ impl<'a> IndexBody<'a> {
         prefetch(self.bytes.get(start..start + self.layout.block_len).unwrap_or_default(), BLOCK_LINES_MAX);
     }
 
-    fn request_blocks(&self, list: &List) {
-        self.request(self.block_range(list));
+    fn request_blocks(&self, list: &List) -> bool {
+        self.request(self.block_range(list))
     }
 
     /// Requests the centroids and the blocks of consecutive lists.
@@ -314,10 +353,10 @@ impl<'a> IndexBody<'a> {
         self.request(start..start + self.width * 4);
     }
 
-    fn request(&self, range: Range<usize>) {
-        if !range.is_empty() && range.end <= self.bytes.len() {
-            self.index.request(HEADER + range.start..HEADER + range.end);
-        }
+    fn request(&self, range: Range<usize>) -> bool {
+        range.is_empty()
+            || range.end > self.bytes.len()
+            || self.index.request(HEADER + range.start..HEADER + range.end)
     }
 }
 

@@ -19,11 +19,21 @@ pub trait RowReader: fmt::Debug + Sync {
     /// read. Returns `None` if it is better to read all rows in place.
     fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>>;
 
+    /// Starts to fetch these rows if they are on another machine.
+    fn request(&self, _rows: &[u32]) {}
+
     /// See [`Rows::will_read`].
     fn will_read(&self, rows: Range<usize>);
 
     /// See [`Rows::release`].
     fn release(&self, rows: Range<usize>);
+}
+
+/// Provides the bytes of a buffer that is filled on demand.
+pub trait PartLoader: fmt::Debug + Send + Sync {
+    /// Is called before each read of these bytes. They stay valid until the end of the computation, or until
+    /// a [release](Rows::release).
+    fn load(&self, bytes: Range<usize>);
 }
 
 /// Vectors of equal length in one row-major slice, or in several ([`RowPartTable`]). Narrower values are
@@ -80,8 +90,8 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Removes these rows from the resident set after a pass over them, if they stay on disk. They remain
-    /// readable.
+    /// Removes these rows from the resident set after a pass over them, if they stay on disk. They can be
+    /// read again, but the caller must have dropped all slices of any rows.
     pub fn release(&self, rows: Range<usize>) {
         if let Some(file) = self.file {
             file.release(rows);
@@ -144,6 +154,7 @@ pub struct RowPartTable {
 struct RowPart {
     bytes: Bytes,
     rows: Range<usize>,
+    loader: Option<Arc<dyn PartLoader>>,
 }
 
 impl RowPart {
@@ -170,7 +181,7 @@ impl RowPartTable {
             if len > MAX_ROWS {
                 return Err(invalid);
             }
-            parts.push(RowPart { bytes, rows });
+            parts.push(RowPart { bytes, rows, loader: None });
         }
         let block_shift = (len / (parts.len() * BLOCKS_PER_PART).max(1)).max(1).ilog2();
         let block_starts = (0..len).step_by(1 << block_shift);
@@ -179,12 +190,17 @@ impl RowPartTable {
         Ok(Self { parts, blocks, block_shift, dims, len })
     }
 
+    /// Declares that the buffer of a part is filled on demand.
+    pub fn set_loader(&mut self, part: usize, loader: Arc<dyn PartLoader>) {
+        self.parts[part].loader = Some(loader);
+    }
+
     /// Returns the rows of all parts.
     pub fn rows(&self) -> Rows<'_> {
         let empty = Rows { data: &[], dims: self.dims, parts: None, file: None };
         match self.parts.as_slice() {
             _ if self.len == 0 => empty,
-            [part] => Rows { data: part.values(), ..empty },
+            [part] if part.loader.is_none() => Rows { data: part.values(), ..empty },
             _ => Rows { parts: Some(self), ..empty },
         }
     }
@@ -214,7 +230,12 @@ impl RowPartTable {
     fn values(&self, rows: Range<usize>) -> Option<&[f32]> {
         let part = self.parts.get(self.part_of(rows.start)?)?;
         let start = (rows.start - part.rows.start) * self.dims;
-        part.values().get(start..start + rows.len() * self.dims)
+        let values = part.values().get(start..start + rows.len() * self.dims)?;
+        if let Some(loader) = &part.loader {
+            let offset = start * size_of::<f32>();
+            loader.load(offset..offset + size_of_val(values));
+        }
+        Some(values)
     }
 }
 

@@ -15,6 +15,8 @@ use crate::metered;
 const COMPACTION_MIN: usize = 256;
 /// Maximum number of rows in the second round of reads. It doubles with each round, up to [`ROUND_ROWS_MAX`].
 const ROUND_ROWS_MIN: usize = 16;
+/// The first round reads this many further rows, and twice `k`, if it waits for another machine.
+const REMOTE_ROWS: usize = 44;
 /// Limits the memory for vectors that are read from disk.
 const ROUND_ROWS_MAX: usize = 1024;
 
@@ -34,6 +36,7 @@ pub struct Shortlist {
     candidates: Vec<ShortlistEntry>,
     /// Number of candidates at which those beyond the bound are removed.
     compaction_len: usize,
+    has_remote_rows: bool,
 }
 
 impl Shortlist {
@@ -45,6 +48,7 @@ impl Shortlist {
             distance_max: f32::INFINITY,
             candidates: Vec::with_capacity(COMPACTION_MIN / 4),
             compaction_len: COMPACTION_MIN,
+            has_remote_rows: false,
         }
     }
 
@@ -53,6 +57,11 @@ impl Shortlist {
     #[must_use]
     pub fn with_distance_max(self, distance_max: f32) -> Shortlist {
         Shortlist { distance_max: distance_max.min(f32::INFINITY), ..self }
+    }
+
+    /// Enlarges the first round of [`Shortlist::finish`], so that it is usually the only one.
+    pub(crate) fn expect_remote_rows(&mut self) {
+        self.has_remote_rows = true;
     }
 
     /// Returns the `k`-th smallest upper bound so far, or the maximum distance if that is smaller. Never NaN.
@@ -110,7 +119,9 @@ impl Shortlist {
     ) -> Vec<Neighbor> {
         self.compact();
         let k = self.upper_bounds.k();
-        let first_len = rerank_count.unwrap_or(k).min(self.candidates.len());
+        let first_len =
+            if self.has_remote_rows { k.saturating_mul(2).saturating_add(REMOTE_ROWS) } else { k };
+        let first_len = rerank_count.unwrap_or(first_len).min(self.candidates.len());
         if first_len < self.candidates.len() {
             self.candidates.select_nth_unstable_by_key(first_len, |candidate| {
                 (to_ordered(candidate.estimate), candidate.row)

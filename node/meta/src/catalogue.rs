@@ -17,6 +17,7 @@ mod keys;
 pub mod lost_nodes;
 pub mod moves;
 mod nodes;
+pub mod objects;
 pub mod replacements;
 pub mod replica_placement;
 pub mod restore;
@@ -219,6 +220,15 @@ pub enum Change {
         /// The tenant that the key must have; empty: any.
         tenant: String,
     },
+    /// Sets an entry of the map if it has the expected value: see [`objects`].
+    SwapEntry {
+        /// The name of the entry.
+        name: String,
+        /// `None` if the entry must not exist.
+        expected: Option<Bytes>,
+        /// The new value.
+        value: Bytes,
+    },
 }
 
 /// The tenant that owns a new collection.
@@ -411,6 +421,9 @@ impl Catalogue {
             }
             Change::AddKey { id, tenant, definition } => self.add_key(&id, &tenant, &definition),
             Change::RevokeKey { id, tenant } => Ok(self.revoke_key(&id, &tenant)),
+            Change::SwapEntry { name, expected, value } => {
+                Ok(self.swap_entry(name, expected.as_ref(), value))
+            }
             Change::ReadEpoch => Ok(Outcome::Epoch(self.map.epoch)),
             Change::Grow { name, partitions, alive, splits } => self.grow(&name, partitions, &alive, splits),
             Change::Replace { collection, id, turn } => self.replace(collection, id, turn),

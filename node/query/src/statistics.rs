@@ -146,8 +146,15 @@ fn field_stats(
     let field = TextField::new(&request.name, &request.analyzer);
     let mut stats = FieldStats { containing: vec![0; request.words.len()], ..FieldStats::default() };
     let mut expanded = vec![TopWords::new(words_max); request.expansions.len()];
-    for (segment, rows) in segments {
-        for part in &segment.words(&field)? {
+    let parts = segments.iter().map(|(segment, _)| segment.words(&field)).collect::<Result<Vec<_>, _>>()?;
+    for follows_stems in [false, true] {
+        parts
+            .iter()
+            .flatten()
+            .try_for_each(|part| part.index.request(request.words.iter(), follows_stems))?;
+    }
+    for ((segment, rows), parts) in segments.iter().zip(&parts) {
+        for part in parts {
             let selected = rows.as_ref().map(|rows| Numbering::Words(part).numbers(rows.iter()));
             let counter = RowCounter { segment: *segment, field: &field, part, selected };
             stats.totals.add(counter.totals()?);

@@ -49,6 +49,13 @@ pub(super) fn segment(
         plan.unindexed += accepted;
     }
     let parts = fields.iter().map(|field| segment.words(field)).collect::<Result<Vec<_>, _>>()?;
+    // The statistics may come from another replica, so the lists can still be in the object store.
+    for follows_stems in [false, true] {
+        for pattern in query.patterns() {
+            let mut indexes = parts[pattern.field].iter().map(|part| &part.index);
+            indexes.try_for_each(|index| index.request(pattern.slots.iter().flatten(), follows_stems))?;
+        }
+    }
     let mut found = Vec::new();
     for pass in passes(query) {
         let mut best = BestRows::new(segment, rows.as_ref(), round.limit, bound);

@@ -23,6 +23,7 @@ use crate::machine::evaluation::Evaluation;
 use crate::machine::moves::{ImportBatch, MoveStep};
 use crate::machine::replacements::ReplacementStep;
 use crate::machine::request_id::RequestId;
+use crate::machine::stored_objects::ObjectStep;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -70,6 +71,8 @@ pub enum Operation {
     Replace(ReplacementStep),
     /// Changes no records. Lets the replicas use the segments of the leader.
     Segments(SegmentStep),
+    /// Changes no records. Decides which objects exist, and which files the replicas read from them.
+    Objects(ObjectStep),
 }
 
 /// A step of building segments once for all replicas.
@@ -176,6 +179,18 @@ impl Operation {
             | Operation::Replace(ReplacementStep::Stage { rows, .. }) => rows,
             _ => &[],
         }
+    }
+
+    /// Returns the keys of the single records that the operation reads.
+    pub fn read_keys(&self) -> impl Iterator<Item = Key> {
+        let (patched, stepped, written): (&[PatchRow], &[Key], &[StoredRow]) = match self {
+            Operation::Patch(PatchTarget::Keys(rows, ..), _) => (rows, &[], &[]),
+            Operation::Patch(PatchTarget::Matching(_, Some(PatchStep::Change(keys))), _) => (&[], keys, &[]),
+            Operation::Upsert(upsert) if self.filter().is_some() => (&[], &[], &upsert.rows),
+            _ => Default::default(),
+        };
+        let encoded = patched.iter().map(|row| &row.key).chain(written.iter().map(|row| &row.key));
+        encoded.filter_map(|key| Key::from_bytes(key)).chain(stepped.iter().cloned())
     }
 
     /// Whether the work of the operation depends on the contents of stored records.

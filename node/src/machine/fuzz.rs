@@ -30,13 +30,12 @@ pub fn log_entry(bytes: &[u8]) {
 /// decoding.
 pub fn machine_state(bytes: &[u8]) {
     let Ok(state) = PersistedState::decode(bytes) else { return };
-    let PersistedState { mark, dedup, digest, moves, touched, replaces, segments } = state;
-    let encoded =
-        persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces, segments.as_ref())
-            .expect("a decoded state encodes");
+    let PersistedState { mark, dedup, digest, moves, touched, replaces, shared } = state;
+    let encoded = persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces, &shared)
+        .expect("a decoded state encodes");
     let decoded = PersistedState::decode(&encoded).expect("an encoded state decodes");
     assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (mark, dedup, digest));
-    assert_eq!((decoded.moves, decoded.touched, decoded.segments), (moves, touched, segments));
+    assert_eq!((decoded.moves, decoded.touched, decoded.shared), (moves, touched, shared));
 }
 
 /// Returns a state with content in each part, for the corpus.
@@ -49,8 +48,8 @@ pub fn sample_state() -> Vec<u8> {
     dedup.own.record(RequestId::new(3, 4), 9, 2.into());
     let moves = SlotMoves { layout: 7, ..SlotMoves::default() };
     let touched = TouchedKeys::from([(vec![1, 2], 5)]);
-    persisted_state::encode(b"mark", &dedup, Default::default(), &moves, &touched, &Default::default(), None)
-        .unwrap()
+    let PersistedState { digest, replaces, shared, .. } = PersistedState::default();
+    persisted_state::encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &shared).unwrap()
 }
 
 /// Compares the encoded bytes, because NaN does not equal itself.

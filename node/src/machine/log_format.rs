@@ -23,6 +23,7 @@
 //! | 9 | one layout for each operation, evaluations of the leader | the version of the cluster |
 //! | 10 | | templates, further tenant classes, stored keys |
 //! | 11 | steps of shared segments | templates complete their fills at once |
+//! | 12 | steps of objects | the claim and the keys of the object store |
 
 mod long_words;
 
@@ -121,7 +122,7 @@ impl LogOperation {
             }
             Operation::Digest { deep } => Self::Digest(deep),
             // No older layout has these steps. They change no records either.
-            Operation::Segments(_) => Self::Digest(false),
+            Operation::Segments(_) | Operation::Objects(_) => Self::Digest(false),
             Operation::Move(step) => Self::Move(step),
             Operation::Expire { until_ms, keys } => Self::Expire(until_ms, keys),
             Operation::Replace(step) => Self::Replace(step),
@@ -244,6 +245,11 @@ pub(super) fn is_unbounded(entry: &[u8]) -> bool {
     // The last two numbers are the variants of `LogOperation` and of `ReplacementStep`.
     let head = postcard::from_bytes::<(u8, CollectionId, Option<RequestId>, (u8, u8))>(entry);
     matches!(head, Ok((VERSION..NEWEST_VERSION, _, _, (3 | 6 | 7 | 11..=14, _) | (9, 2))))
+}
+
+/// Whether an entry has an evaluation, so that it may read stored records. Reads only its first bytes.
+pub(super) fn is_evaluated(entry: &[u8]) -> bool {
+    entry.starts_with(&[NEWEST_VERSION, 1])
 }
 
 /// Whether an entry [is unbounded](is_unbounded), or its evaluation marks it as long.

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use flotilla_env::objects;
 use flotilla_meter::{self as meter, MILLISECOND, Usage};
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::limits::BATCH_MAX;
@@ -45,9 +46,10 @@ use super::digests::Digests;
 use super::evaluation::Evaluation;
 use super::log_format;
 use super::moves::{PublishedState, SlotMoves};
-use super::persisted_state::{self, PersistedState};
+use super::persisted_state::{self, PersistedState, SharedFiles};
 use super::replacements::PartitionReplacements;
 use super::request_id::RequestId;
+use super::stored_objects::ObjectSignals;
 
 /// Connects a state machine with the background work on its store.
 #[derive(Clone, Debug, Default)]
@@ -64,6 +66,8 @@ pub struct WorkerSignals {
     pub quarantine: Arc<Quarantine>,
     /// The steps of shared segments.
     pub sharing: Arc<SharingSignals>,
+    /// The state of the objects.
+    pub objects: Arc<ObjectSignals>,
 }
 
 /// Connects a state machine with the work that builds each segment once for all replicas.
@@ -139,9 +143,10 @@ impl PartitionMachine {
         restored: RestoredState,
         signals: WorkerSignals,
     ) -> Result<PartitionMachine, Fault> {
-        let PersistedState { mark, dedup, digest, moves, touched, replaces, segments } =
+        let PersistedState { mark, dedup, digest, moves, touched, replaces, shared } =
             decode(&store, &restored.machine)?;
-        *signals.sharing.segments.lock() = segments.map(Arc::new);
+        *signals.sharing.segments.lock() = shared.segments.map(Arc::new);
+        signals.objects.restore(shared.objects);
         let published_state = PublishedState::default();
         *published_state.dedup.lock() = dedup;
         *published_state.touched.lock() = touched;
@@ -185,7 +190,8 @@ impl PartitionMachine {
 
     /// Returns `None` for [`ApplyError::TooLong`].
     fn apply_entry(&mut self, index: LogIndex, entry: &[u8]) -> Option<Result<Reply, Fault>> {
-        match self.apply_operation(index, entry) {
+        // All replicas must get the same result, so a command waits while the object store fails.
+        match objects::reading_patiently(|| self.apply_operation(index, entry)) {
             Ok(reply) => Some(Ok(reply)),
             Err(ApplyError::Rejected(rejection)) => Some(Ok(Reply::Rejected(rejection))),
             Err(ApplyError::Fault(fault)) => {
@@ -196,9 +202,14 @@ impl PartitionMachine {
         }
     }
 
+    fn may_wait_for_objects(&self, entry: &[u8]) -> bool {
+        (log_format::is_evaluated(entry) || self.replaces.has_staged()) && self.store.has_stubs()
+    }
+
     fn apply_operation(&mut self, index: LogIndex, entry: &[u8]) -> ApplyResult {
         // During a replacement, any write can copy stored rows and write a segment.
-        self.announce(if self.replaces.has_staged() { usize::MAX } else { log_format::linear_work(entry) })?;
+        let is_long = self.replaces.has_staged() || self.may_wait_for_objects(entry);
+        self.announce(if is_long { usize::MAX } else { log_format::linear_work(entry) })?;
         let command = Command::decode(entry)?;
         self.announce(command.body.rows().len() * KEY_WORK)?;
         if command.collection != self.collection {
@@ -206,6 +217,9 @@ impl PartitionMachine {
         }
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
+        }
+        if command.evaluation.is_some() {
+            self.store.view().request(command.body.read_keys(), true, true);
         }
         let entry =
             LogEntry { index, request: command.request, rejection_bytes_max: command.rejection_bytes_max };
@@ -222,6 +236,10 @@ impl PartitionMachine {
             Operation::Move(step) => self.apply_move_step(index, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step, command.evaluation),
+            Operation::Objects(step) => {
+                self.signals.objects.apply(index, step);
+                Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
+            }
             Operation::Segments(step) => {
                 match step {
                     // The mark of this log index arrives with the publish.
@@ -291,17 +309,12 @@ impl PartitionMachine {
     /// Encodes the machine's state with these deduplication windows.
     fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, postcard::Error> {
         let touched = self.published_state.touched.lock();
-        let segments = self.signals.sharing.segments.lock().clone();
+        let shared = SharedFiles {
+            segments: self.signals.sharing.segments.lock().as_deref().cloned(),
+            objects: (*self.signals.objects.state()).clone(),
+        };
         let digest = self.store.digest();
-        persisted_state::encode(
-            &self.mark,
-            dedup,
-            digest,
-            &self.moves,
-            &touched,
-            &self.replaces,
-            segments.as_deref(),
-        )
+        persisted_state::encode(&self.mark, dedup, digest, &self.moves, &touched, &self.replaces, &shared)
     }
 }
 
@@ -337,11 +350,11 @@ impl Machine for PartitionMachine {
     }
 
     fn is_unbounded(&self, command: &[u8]) -> bool {
-        log_format::is_unbounded(command)
+        log_format::is_unbounded(command) || self.may_wait_for_objects(command)
     }
 
     fn is_deferrable(&self, command: &[u8]) -> bool {
-        log_format::is_deferrable(command)
+        log_format::is_deferrable(command) || self.may_wait_for_objects(command)
     }
 
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {

@@ -9,6 +9,7 @@ use crate::machine::command::LeaderSegments;
 use crate::machine::dedup::Dedup;
 use crate::machine::moves::{SlotMoves, TouchedKeys};
 use crate::machine::replacements::PartitionReplacements;
+use crate::machine::stored_objects::StoredObjects;
 
 #[derive(Debug, Default, Deserialize)]
 pub struct PersistedState {
@@ -21,9 +22,18 @@ pub struct PersistedState {
     pub touched: TouchedKeys,
     /// Staged records and results of replacements.
     pub replaces: PartitionReplacements,
-    /// The last list of segments in the log. It follows the additions.
+    /// It follows the additions.
     #[serde(skip)]
+    pub shared: SharedFiles,
+}
+
+/// The state of the files that the replicas share.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SharedFiles {
+    /// The last list of segments in the log.
     pub segments: Option<LeaderSegments>,
+    /// It follows the list, which then has no leader if it is missing.
+    pub objects: StoredObjects,
 }
 
 /// The values that version 0.1.0 lacks. They follow the state, so that its layout stays the same.
@@ -42,12 +52,15 @@ pub fn encode(
     moves: &SlotMoves,
     touched: &TouchedKeys,
     replaces: &PartitionReplacements,
-    segments: Option<&LeaderSegments>,
+    SharedFiles { segments, objects }: &SharedFiles,
 ) -> Result<Vec<u8>, postcard::Error> {
     let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
     let additions = Additions { version_offset: moves.version_offset, counts };
     let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
     match segments {
+        _ if *objects != StoredObjects::default() => {
+            postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)
+        }
         Some(segments) => postcard::to_extend(&(additions, segments), bytes),
         None if additions == Additions::default() => Ok(bytes),
         None => postcard::to_extend(&additions, bytes),
@@ -56,9 +69,9 @@ pub fn encode(
 
 /// Encodes the state of a restored partition at `index`, with `node` as its only voter.
 pub fn restored_state(node: NodeId, index: LogIndex, digest: Digest) -> Result<Vec<u8>, Fault> {
-    let PersistedState { dedup, moves, touched, replaces, .. } = PersistedState::default();
+    let PersistedState { dedup, moves, touched, replaces, shared, .. } = PersistedState::default();
     let mark = flotilla_raft::types::restored_mark(node, index);
-    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces, None));
+    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces, &shared));
     state.map_err(|error| Fault::damaged("the restored state", 0, error.to_string()))
 }
 
@@ -67,7 +80,12 @@ impl PersistedState {
         let (mut state, rest) = postcard::take_from_bytes::<PersistedState>(bytes)?;
         if !rest.is_empty() {
             let (Additions { version_offset, counts }, rest) = postcard::take_from_bytes(rest)?;
-            state.segments = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?;
+            if !rest.is_empty() {
+                let (segments, rest) = postcard::take_from_bytes::<LeaderSegments>(rest)?;
+                state.shared.segments = Some(segments).filter(|segments| segments.leader != NodeId(0));
+                state.shared.objects =
+                    if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest)? };
+            }
             state.moves.version_offset = version_offset;
             for (applied, (unchanged, kept)) in state.replaces.applied.iter_mut().zip(counts) {
                 applied.unchanged = unchanged;
@@ -97,24 +115,25 @@ mod tests {
         let touched = TouchedKeys::from([(vec![1, 2], 5)]);
         let replaces = PartitionReplacements { generation: 5, ..PartitionReplacements::default() };
         let digest = Digest::default();
-        let bytes = encode(b"mark", &dedup, digest, &moves, &touched, &replaces, None).unwrap();
+        let bytes =
+            encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &Default::default()).unwrap();
         let decoded = PersistedState::decode(&bytes).unwrap();
         assert_eq!(decoded.dedup.find_rejected_records(None, id), Some(&rejected));
         assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (b"mark".to_vec(), dedup, digest));
         assert_eq!((decoded.moves, decoded.touched, decoded.replaces), (moves, touched, replaces));
         let raised = SlotMoves { version_offset: 3, ..SlotMoves::default() };
         let segments = Some(LeaderSegments { leader: NodeId(2), ..LeaderSegments::default() });
-        let longer = encode(
-            b"mark",
-            &Dedup::default(),
-            digest,
-            &raised,
-            &TouchedKeys::new(),
-            &Default::default(),
-            segments.as_ref(),
-        );
-        let decoded = PersistedState::decode(&longer.unwrap()).unwrap();
-        assert_eq!((decoded.moves, decoded.segments), (raised, segments));
+        let objects = StoredObjects { placed_at: 8, ..StoredObjects::default() };
+        for shared in [
+            SharedFiles { segments: segments.clone(), ..SharedFiles::default() },
+            SharedFiles { segments, objects: objects.clone() },
+            SharedFiles { segments: None, objects },
+        ] {
+            let PersistedState { dedup, touched, replaces, .. } = PersistedState::default();
+            let longer = encode(b"mark", &dedup, digest, &raised, &touched, &replaces, &shared).unwrap();
+            let decoded = PersistedState::decode(&longer).unwrap();
+            assert_eq!((&decoded.moves, decoded.shared), (&raised, shared));
+        }
         assert!((0..bytes.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));
     }
 }

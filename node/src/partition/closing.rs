@@ -154,7 +154,8 @@ impl Replica {
         if !self.store.expired_keys(soon_ms, 1, 1).ok()?.is_empty() {
             return None;
         }
-        let mut due_ms = self.store.next_expiry();
+        let offloading_ms = self.worker.offloading_pause().map(|pause| soon_ms + pause.as_millis() as u64);
+        let mut due_ms = self.store.next_expiry().into_iter().chain(offloading_ms).min();
         let mut lagging = Vec::new();
         if position.leader == self.group.node() {
             if members.len() > 1 {

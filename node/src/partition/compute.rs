@@ -1,7 +1,7 @@
 //! Runs the computation of a read: at once if it is short, and otherwise in turns with those of other
 //! callers.
 
-use flotilla_env::task;
+use flotilla_env::{objects, task};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_storage::Fault;
@@ -18,6 +18,12 @@ pub(super) async fn on_own_thread<T: Send + 'static>(
     schedule::compute(work).await
 }
 
+/// Like [`schedule::try_inline`], for work that reads segments. It also returns `None` instead of waiting for
+/// the object store.
+pub(super) fn try_read_inline<T>(read: impl FnOnce() -> Result<T, Fault>) -> Option<Result<T, Fault>> {
+    schedule::try_inline(|| objects::reading(read))
+}
+
 impl Replica {
     /// Runs `work` outside of the runtime. The meter can pause it, and stops it if the future is dropped.
     pub(super) async fn compute<T: Send + 'static>(
@@ -29,7 +35,7 @@ impl Replica {
         let result = Box::pin(on_own_thread(move || {
             drop(waiting);
             let _running = running;
-            work()
+            objects::reading(work)
         }));
         result.await?.map_err(|fault| self.read_failed(&fault))
     }
@@ -41,15 +47,22 @@ impl Replica {
         is_cheap: bool,
         mut read: impl FnMut() -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, ApiError> {
-        if is_cheap && let Some(result) = schedule::try_inline(&mut read) {
+        if is_cheap && let Some(result) = try_read_inline(&mut read) {
             return result.map_err(|fault| self.read_failed(&fault));
         }
         self.compute(read).await
     }
 
     pub(super) fn read_failed(&self, fault: &Fault) -> ApiError {
-        if matches!(fault, Fault::Cancelled) {
-            return ApiError::DeadlineExceeded("the caller canceled the request".to_owned());
+        match fault {
+            Fault::Cancelled => {
+                return ApiError::DeadlineExceeded("the caller canceled the request".to_owned());
+            }
+            // Another replica may have the data in its cache.
+            Fault::Unavailable(reason) => {
+                return ApiError::Unavailable(format!("partition {}: {reason}", self.id));
+            }
+            _ => {}
         }
         tracing::error!(partition = self.id.0, %fault, "a read failed");
         if matches!(fault, Fault::Damaged { .. }) {

@@ -317,11 +317,13 @@ impl Cuts {
             self.read_permits[usize::from(kind == ExportKind::Complete)].clone().acquire_owned().await;
         let done = task::spawn_cpu(move || {
             let _permit = permit;
+            let work = || flotilla_env::objects::reading(&work);
             // Markers are small and must be on time.
             if kind == ExportKind::Complete { task::run_with_low_priority(work) } else { work() }
         });
         done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
             Fault::Cancelled => ApiError::Aborted("the read of the cut was cancelled".to_owned()),
+            Fault::Unavailable(reason) => ApiError::Unavailable(reason),
             // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the
             // files shows the cause.
             fault => ApiError::DataLoss(fault.to_string()),

@@ -261,6 +261,7 @@ impl Replica {
             Fault::Cancelled => {
                 ApiError::Unavailable(format!("partition {} has stopped on this node; retry", self.id))
             }
+            Fault::Unavailable(reason) => ApiError::Unavailable(format!("partition {}: {reason}", self.id)),
             fault => ApiError::Internal(format!("cannot repair the files of partition {}: {fault}", self.id)),
         })
     }

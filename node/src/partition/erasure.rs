@@ -42,9 +42,10 @@ impl Replica {
             if self.worker.is_copy_unerased() {
                 return Ok(Some("copies segments from another replica".to_owned()));
             }
-            return Ok(
-                is_retained.then(|| "keeps old segments for a running scan, search or backup".to_owned())
-            );
+            if is_retained {
+                return Ok(Some("keeps old segments for a running scan, search or backup".to_owned()));
+            }
+            return Ok(self.worker.has_former_objects().then(|| "deletes objects from the store".to_owned()));
         }
         self.worker.request_erasure(index);
         Ok(Some(match self.worker.missing_bytes() {

@@ -5,11 +5,11 @@
 
 use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX};
 use flotilla_port::budget::Reservation;
-use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use tokio::sync::watch;
 
 use super::Replica;
+use super::compute::try_read_inline;
 use crate::machine::command::{Command, Operation, PatchStep, PatchTarget};
 use crate::machine::log_format::encoded_size;
 use crate::machine::{Evaluator, Rejection, Reply};
@@ -68,7 +68,7 @@ impl Replica {
     }
 
     async fn evaluate(&self, mut evaluator: Evaluator) -> Result<Evaluator, ApiError> {
-        match schedule::try_inline(|| evaluator.run()) {
+        match try_read_inline(|| evaluator.run()) {
             Some(result) => result.map(|()| evaluator).map_err(|fault| self.read_failed(&fault)),
             None => self.compute(move || evaluator.run().map(|()| evaluator)).await,
         }

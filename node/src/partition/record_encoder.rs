@@ -23,6 +23,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Initial buffer capacity per record, in bytes.
 const RECORD_BYTES: usize = 256;
 
+/// Maximum number of rows that a read requests from the object store before it needs them.
+pub(super) const REQUESTED_ROWS_MAX: usize = 1_024;
+
 /// A row of a view: the key of its record, the index of its segment, and its row number.
 pub(super) type RowPosition<'a> = (&'a Key, usize, u32);
 
@@ -43,6 +46,10 @@ pub(super) fn encode_rows<'a>(
     let segments: Vec<&dyn SegmentView> = view.segments().collect();
     let mut encoder = RecordEncoder::new(spec, parts, rows.len(), memory);
     let prefetch = |(_, segment, row): RowPosition<'_>, part| segments[segment].prefetch(row, part);
+    if view.is_remote() {
+        let first = rows.clone().take(REQUESTED_ROWS_MAX);
+        first.for_each(|(_, segment, row)| segments[segment].request(row, parts.payload, parts.vectors));
+    }
     // Prefetches the first rows together, so that their cache misses overlap.
     rows.clone().take(2 * ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::PartOffsets));
     rows.clone().take(ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::Parts));

@@ -15,6 +15,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, View};
 
+use super::compute::try_read_inline;
 use super::read_view::ReadView;
 use super::record_encoder::{EncodedRecords, encode_rows};
 use super::{ReadTerms, RecordParts, Replica};
@@ -144,7 +145,7 @@ impl Replica {
         let log_index = read.view.at;
         let kept_view = scan.keep_view.then(|| read.view.clone());
         let page = PageReader { read, spec: self.store.spec(), scan };
-        let found = page.runs_inline().then(|| schedule::try_inline(|| page.find())).flatten();
+        let found = page.runs_inline().then(|| try_read_inline(|| page.find())).flatten();
         let mut found = found.transpose().map_err(|fault| self.read_failed(&fault))?;
         let is_short = found.as_ref().is_some_and(|found| found.rows.len() <= INLINE_ROWS_MAX);
         let read = self.compute_unless_cheap(is_short, move || {

@@ -21,12 +21,11 @@ use flotilla_index::Device;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::{RequestAccount, Reservation};
-use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use flotilla_storage::{Fault, SegmentView, View};
 
-use super::compute::on_own_thread;
+use super::compute::{on_own_thread, try_read_inline};
 use super::query_cache::{CacheKey, CacheLookup, CachedState, hit_bytes};
 use super::read_view::{ReadView, SearchedViews};
 use super::record_encoder::encode_rows;
@@ -196,6 +195,10 @@ impl Replica {
         if *exact || grouping.is_some() || !view_search.search.is_by_vector() {
             return;
         }
+        // The exact scan would fetch all vectors from the object store.
+        if view_search.read.0.iter().any(|read| read.view.is_remote()) {
+            return;
+        }
         let records = view_search.read.0[0].view.live();
         let Some(sample) = self.recall.sample(&view_search.search, &view_search.spec, records) else {
             return;
@@ -274,7 +277,8 @@ impl ViewSearch {
         let segments: Vec<&dyn SegmentView> = self.read.segments().collect();
         // The estimate itself is long for a large filter.
         let time =
-            schedule::try_inline(|| flotilla_query::estimated_time(&segments, &self.spec, &self.search))??;
+            try_read_inline(|| Ok(flotilla_query::estimated_time(&segments, &self.spec, &self.search)))?
+                .ok()??;
         let total = time.saturating_mul(self.spec.partitions) / views.len() as u32;
         (views[0].ownership_filter.is_none() && total <= SHORT_SEARCH_MAX).then_some(time)
     }

@@ -135,7 +135,9 @@ impl Staging {
                 what: format!("the disk of node {} is full: {fault}", self.node),
                 retry_after: Duration::from_secs(60),
             },
-            Fault::Io { .. } | Fault::Cancelled => ApiError::Aborted(fault.to_string()),
+            Fault::Io { .. } | Fault::Unavailable(_) | Fault::Cancelled => {
+                ApiError::Aborted(fault.to_string())
+            }
             Fault::Damaged { .. } | Fault::OtherFormat { .. } => {
                 Violation::new("step", fault.to_string()).into()
             }

@@ -149,7 +149,9 @@ fn reset_if_marked(path: &Path) -> io::Result<()> {
     if !fs::exists(&path.join(RESET_FILE))? {
         return Ok(());
     }
-    for name in ["log", "meta", "partitions", "tenants", "restores", "LOST", "MARKS", "NODE", RESET_FILE] {
+    for name in
+        ["log", "meta", "partitions", "tenants", "restores", "cache", "LOST", "MARKS", "NODE", RESET_FILE]
+    {
         let entry = path.join(name);
         if fs::exists(&entry)? {
             if fs::is_dir(&entry)? {

@@ -1,5 +1,6 @@
 //! The state of a node that only the simulator's checks read.
 
+use flotilla_env::objects::ObjectId;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::peer::FolderMark;
 use flotilla_raft::rollback::FolderState;
@@ -40,6 +41,16 @@ impl Node {
     /// Returns the results of the copies of segments from other nodes.
     pub fn segment_copies(&self) -> &CopyCounters {
         self.registry.segment_copies()
+    }
+
+    /// Returns the objects that the present segments of the open replicas have stubs for.
+    pub fn used_objects(&self) -> Vec<ObjectId> {
+        let replicas = self.registry.serving();
+        replicas
+            .iter()
+            .flat_map(|replica| replica.store.stub_locations())
+            .map(|file| file.object.id)
+            .collect()
     }
 
     /// Whether this node takes part in no group, because its data folder is an old copy.

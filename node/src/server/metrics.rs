@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_env::objects::{ObjectClient, ObjectCounters};
 use flotilla_env::usage::{MemoryUsage, PURPOSES};
 use flotilla_log::Lanes;
 use flotilla_meta::MetaGroup;
@@ -15,6 +16,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, Opts};
 
+use crate::objects::ObjectTier;
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
 use crate::partition::usage::shared_memory;
@@ -85,6 +87,7 @@ impl Collector for NodeMetrics {
         self.read_usage(&mut scrape);
         self.read_caches(&mut scrape);
         self.read_copies(&mut scrape);
+        self.registry.object_tier().into_iter().for_each(|tier| read_objects(&mut scrape, tier));
         self.read_device(&mut scrape);
         self.read_scaling(&mut scrape);
         let families = scrape.families().chain(self.divergences.iter().flat_map(Collector::collect));
@@ -114,6 +117,11 @@ fn read_replica(scrape: &mut Scrape, replica: &Replica, id: &str) {
     gauge("partition_growing_records", "Records in growing segments", status.growing_rows);
     gauge("partition_unindexed_vectors", "Vectors searched by scanning", status.unindexed_vectors);
     gauge("partition_disk_bytes", "Size of the partition's files in bytes", status.disk_bytes);
+    gauge(
+        "partition_object_bytes",
+        "Size of the partition's data that is only in the object store",
+        status.remote_bytes,
+    );
     gauge("partition_memory_bytes", "Memory in bytes, without memory-mapped files", status.memory_bytes);
     let help = "Progress of the indexes of vectors and fields, in thousandths";
     gauge("partition_index_progress_permille", help, (status.index_progress * 1000.0) as u64);
@@ -155,6 +163,29 @@ fn read_replica(scrape: &mut Scrape, replica: &Replica, id: &str) {
             "Highest recall that sampling noise explains; the recall is too low if this is below the target";
         scrape.gauge("recall_upper_bound", help, labels, rounded(estimate.upper_bound));
     }
+}
+
+fn read_objects(scrape: &mut Scrape, tier: &ObjectTier) {
+    let none = ObjectCounters::default();
+    let ObjectCounters { succeeded, failed, hedged, read_bytes, written_bytes, damaged, restored } =
+        tier.client().map_or(&none, ObjectClient::counters);
+    let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let help = "Requests to the object store for segments";
+    for (result, count) in [("succeeded", succeeded), ("failed", failed), ("hedged", hedged)] {
+        scrape.counter("object_requests_total", help, ("result", result), load(count));
+    }
+    let help = "Bytes of segments that the node has exchanged with the object store";
+    for (direction, bytes) in [("read", read_bytes), ("written", written_bytes)] {
+        scrape.counter("object_bytes_total", help, ("direction", direction), load(bytes));
+    }
+    let help = "Reads of missing or damaged objects, and objects that were restored from the cache";
+    for (event, count) in [("found", damaged), ("restored", restored)] {
+        scrape.counter("object_damage_total", help, ("event", event), load(count));
+    }
+    let help = "1 if the node has an object store, but neither writes nor deletes objects, else 0";
+    scrape.gauge("object_store_read_only", help, &[], f64::from(u8::from(tier.is_read_only())));
+    let help = "Keys of tenants that still need a former master key";
+    scrape.gauge("object_keys_outdated", help, &[], tier.outdated_key_count() as f64);
 }
 
 /// Rounds to 6 decimals, so that the target 0.95 does not appear as 0.949999988.
@@ -229,9 +260,12 @@ impl NodeMetrics {
     fn read_caches(&self, scrape: &mut Scrape) {
         let query = self.registry.query_cache().stats();
         let vectors = VectorCache::existing().map(VectorCache::stats).unwrap_or_default();
+        let [object_bytes, object_hits, object_misses] =
+            self.registry.object_tier().map(|tier| tier.cache.stats()).unwrap_or_default();
         for (cache, hits, misses, bytes) in [
             ("query", query.hits, query.misses, query.bytes),
             ("vectors", vectors.hits, vectors.misses, vectors.bytes),
+            ("objects", object_hits, object_misses, object_bytes),
         ] {
             scrape.counter("cache_hits_total", "Cache hits", ("cache", cache), hits);
             scrape.counter("cache_misses_total", "Cache misses", ("cache", cache), misses);

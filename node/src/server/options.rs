@@ -17,7 +17,7 @@ use super::join::Bootstrap;
 use crate::partition::closing::OpenLimits;
 use crate::partition::{divergence, lag, query_cache};
 use crate::service::CollectionDefaults;
-use crate::{resources, worker};
+use crate::{objects, resources, worker};
 
 /// Configuration of a node.
 #[derive(Clone, Debug)]
@@ -36,6 +36,8 @@ pub struct Options {
     pub log: flotilla_log::Options,
     /// Partition stores.
     pub store: flotilla_storage::store::Options,
+    /// The object store for sealed segments.
+    pub objects: objects::Options,
     /// Raft groups.
     pub raft: flotilla_raft::Options,
     /// Measurement of the replication lag, and the default limit for bounded reads.
@@ -110,6 +112,7 @@ impl Options {
             // Entries are applied as soon as they are durable, so the log needs little cache.
             log: flotilla_log::Options { cache_bytes: 8 << 20, ..flotilla_log::Options::default() },
             store: flotilla_storage::store::Options { index_threads: threads, ..Default::default() },
+            objects: objects::Options::default(),
             raft: flotilla_raft::Options::default(),
             lag: lag::Options::default(),
             worker: worker::Options::default(),

@@ -46,6 +46,10 @@ impl peer_server::Peer for JoiningPeerService {
         not_a_member()
     }
 
+    async fn held_objects(&self, _: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
+        not_a_member()
+    }
+
     async fn read_segment(
         &self,
         _: Request<peer::ReadSegmentRequest>,

@@ -157,6 +157,13 @@ impl peer_server::Peer for PeerService {
         respond(timeout, digests::answer(&self.node.registry, request, timeout)).await
     }
 
+    async fn held_objects(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
+        let timeout = time_left(&request);
+        let peer::Envelope { to, body } = request.into_inner();
+        let id = check_target(&self.node.peers, to.as_ref())?;
+        respond(timeout, segments::held_objects(&self.node.registry, id, &body, timeout)).await
+    }
+
     async fn read_segment(
         &self,
         request: Request<peer::ReadSegmentRequest>,

@@ -1,4 +1,4 @@
-//! Sends the files of sealed segments to the other replicas of a partition.
+//! Answers the calls of other replicas about the files of sealed segments.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use flotilla_proto::peer;
 use flotilla_storage::{FileRange, SegmentName, SegmentRead};
 
 use crate::partition::registry::Registry;
+use crate::worker::HeldObjectsQuery;
 
 /// The caller has already checked the cluster and the node id of the request.
 pub async fn read(
@@ -36,4 +37,20 @@ pub async fn read(
     let data = data.map_err(|fault| ApiError::Unavailable(fault.to_string()))?;
     let data = data.ok_or_else(|| ApiError::NotFound("segment of partition", id.to_string()))?;
     Ok(peer::ReadSegmentResponse { data: data.into() })
+}
+
+/// Answers a [`HeldObjectsQuery`]. Only a replica that serves knows its objects.
+pub async fn held_objects(
+    registry: &Registry,
+    id: PartitionId,
+    body: &[u8],
+    timeout: Duration,
+) -> Result<peer::Envelope, ApiError> {
+    let query: HeldObjectsQuery =
+        postcard::from_bytes(body).map_err(|error| Violation::new("body", error.to_string()))?;
+    let replica = registry.replica(id, Epoch(0), timeout).await?;
+    let replica = replica.ok_or_else(|| ApiError::NotFound("replica of partition", id.to_string()))?;
+    replica.group().wait_applied(query.applied_min).await?;
+    let held = postcard::to_stdvec(&replica.worker.held_objects(query.objects));
+    Ok(peer::Envelope { to: None, body: held.map_err(|error| ApiError::Internal(error.to_string()))?.into() })
 }

@@ -42,7 +42,7 @@ impl FileChecks {
         drop(self.running.lock().await);
     }
 
-    fn record(&self, fault: &Fault) {
+    pub(super) fn record(&self, fault: &Fault) {
         tracing::error!(%fault, "found a damaged file, which is rebuilt from the other data of the replica");
         let description = fault.to_string();
         let mut repairs = self.repairs.lock();
@@ -142,7 +142,7 @@ impl WorkerState {
                 return Err(Fault::Cancelled);
             }
         }
-        Ok(())
+        self.check_objects(has_caller_left).await
     }
 
     /// Runs `work` on a CPU thread, unless the worker has stopped. Needs no permit, so a check does not wait

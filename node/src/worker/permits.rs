@@ -9,6 +9,7 @@ use flotilla_port::schedule::{self, FairQueue};
 use parking_lot::Mutex;
 
 use super::CopyCounters;
+use crate::objects::ObjectTier;
 use crate::resources::ResourceLimits;
 
 /// An erasure counts as running for this time after its last call. Callers poll all nodes more often.
@@ -24,6 +25,12 @@ pub struct WorkPermits {
     /// One turn for each range of a segment that is in transit.
     pub(super) fetching: FairQueue,
     pub(super) comparing: FairQueue,
+    /// One turn for each chunk on its way to the object store.
+    pub(super) uploading: FairQueue,
+    /// The work that moves files between the disk and the cache of objects.
+    pub(super) offloading: FairQueue,
+    /// The object store of the node (default: none).
+    pub objects: Option<Arc<ObjectTier>>,
     pub(super) threads: Arc<BuildThreads>,
     /// The results of the copies of segments.
     pub copies: Arc<CopyCounters>,
@@ -36,10 +43,10 @@ impl WorkPermits {
     /// missing graph never waits for merges. No builds or merges start while memory is short.
     pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
         // The last turn of each queue is for another tenant, so that it never waits for a foreign backlog.
-        let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
+        let [sealing, building, offloading] = [(); 3].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
         let merging = FairQueue::with_owner_capacity(2, |_| 1);
         let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
-        let [fetching, comparing] = [(); 2].map(|()| FairQueue::with_owner_capacity(5, |_| 4));
+        let [fetching, comparing, uploading] = [(); 3].map(|()| FairQueue::with_owner_capacity(5, |_| 4));
         let copies = Arc::default();
         WorkPermits {
             resources,
@@ -48,6 +55,9 @@ impl WorkPermits {
             merging,
             fetching,
             comparing,
+            uploading,
+            offloading,
+            objects: None,
             threads,
             copies,
             last_erasure_call: Arc::default(),

@@ -163,7 +163,7 @@ impl Worker {
     /// Starts the work that must precede the closing of the replica. Returns whether it is complete.
     pub fn prepare_closing(&self) -> bool {
         let WorkerState { reclaim, group, store, running, .. } = &*self.state;
-        if self.state.has_sharing_work() {
+        if self.state.has_sharing_work() || !self.state.prepare_offloading_for_closing() {
             return false;
         }
         let progress = Some([group.applied(), store.durable_index(), group.purged_index()]);

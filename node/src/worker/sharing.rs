@@ -139,7 +139,18 @@ impl Worker {
 impl WorkerState {
     /// Whether all nodes can apply the steps, and read manifests with inline rows.
     pub(super) fn is_upgraded(&self) -> bool {
-        self.group.peers().version().active.load(Ordering::SeqCst) >= SHARED_SEGMENTS_COMMAND_SET
+        self.has_command_set(SHARED_SEGMENTS_COMMAND_SET)
+    }
+
+    pub(super) fn has_command_set(&self, command_set: u32) -> bool {
+        self.group.peers().version().active.load(Ordering::SeqCst) >= command_set
+    }
+
+    /// Whether the replica still applies the log that it had at its start, with its outdated steps. A new
+    /// leader can have shortened that log.
+    pub(super) fn is_replaying(&self) -> bool {
+        let (_, last_index, _) = self.group.log_metrics();
+        self.group.applied() < self.group.durable_progress().boot_index.min(last_index)
     }
 
     /// Returns the present role, and wakes the tracks if it has changed.
@@ -152,6 +163,7 @@ impl WorkerState {
             Role::Follower
         };
         if std::mem::replace(&mut *self.sharing.role.lock(), role) != role {
+            self.offloading.signals.wake.notify_one();
             self.sharing.signals.is_enabled.store(role != Role::Alone, Ordering::SeqCst);
             if self.store.has_sealed_segments() || self.store.has_rows_to_seal() {
                 self.wake_all();
@@ -239,9 +251,7 @@ impl WorkerState {
         if is_due && !self.store.is_full() && self.role() == Role::Leader {
             self.propose_step(SegmentStep::Freeze).await;
         }
-        // The replay of the log passes through outdated lists. A new leader can have shortened the log.
-        let (_, last_index, _) = self.group.log_metrics();
-        if self.group.applied() < self.group.durable_progress().boot_index.min(last_index) {
+        if self.is_replaying() {
             return Ok(());
         }
         match self.wanted_list() {

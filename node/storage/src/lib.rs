@@ -232,6 +232,9 @@ pub trait SegmentView: Send + Sync {
         meter::charge(self.rows() as usize);
         Box::new((0..self.rows()).filter(|row| self.is_live(*row)))
     }
+    /// Starts to fetch these parts of a row if they are in the object store. Call it for all rows of a batch
+    /// before the first one is read.
+    fn request(&self, _row: u32, _has_payload: bool, _has_vectors: bool) {}
     /// Whether the segment evaluates the filter without reading many rows: with indexes, or because it has
     /// few rows.
     fn evaluates_cheaply(&self, _filter: &CompiledFilter) -> bool {

@@ -41,6 +41,7 @@ mod write;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -140,6 +141,15 @@ impl PayloadIndex {
     pub fn compressed_bytes(&self, rows: &[u32]) -> Result<(usize, usize), Fault> {
         let selected: Result<usize, Fault> = rows.iter().map(|row| self.file.row_bytes(*row)).sum();
         Ok((selected?, self.file.total_bytes()))
+    }
+
+    /// Returns the name of each file of which a request reads a small part, the ranges of such parts, and
+    /// whether the file is remote.
+    pub(super) fn large_ranges(&self) -> Vec<(&str, Vec<Range<usize>>, bool)> {
+        let payloads = std::iter::once(0..self.file.total_bytes()).collect();
+        let words =
+            self.words.iter().map(|(_, index)| (index.file_name(), index.list_ranges(), index.is_remote()));
+        [(PAYLOADS_FILE, payloads, self.file.is_remote())].into_iter().chain(words).collect()
     }
 
     /// Returns the error for a row with a payload that does not decode.
@@ -374,10 +384,9 @@ fn fault(dir: &Path, error: TantivyError) -> Fault {
 }
 
 fn io_fault(file: &Path, error: &std::io::Error) -> Fault {
-    // The fault of a damaged block passes through tantivy inside an I/O error.
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<Fault>()) {
-        Some(fault) => fault.clone(),
-        None if error.kind() == std::io::ErrorKind::InvalidData => damaged(file, error.to_string()),
-        None => Fault::io(file, error),
+    if error.kind() == std::io::ErrorKind::InvalidData {
+        damaged(file, error.to_string())
+    } else {
+        Fault::io(file, error)
     }
 }

@@ -54,11 +54,11 @@ impl Quarantine {
         }
     }
 
-    /// Quarantines the replica because of `fault`. Ignores cancelled work and a full disk, which are not
-    /// damage.
+    /// Quarantines the replica because of `fault`. Ignores cancelled work, a full disk and failures of the
+    /// object store, which are not damage.
     pub fn enter_for_fault(&self, fault: &Fault) {
         match fault {
-            Fault::Cancelled | Fault::Io { is_full: true, .. } => {}
+            Fault::Cancelled | Fault::Unavailable(_) | Fault::Io { is_full: true, .. } => {}
             fault => self.enter(&fault.to_string()),
         }
     }

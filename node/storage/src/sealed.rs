@@ -30,6 +30,8 @@
 //! checked when they are used. Vectors and payloads have their own checksums, which are verified each time
 //! they are returned or copied.
 //!
+//! **Object storage.** A stub can replace a large file: see [`remote`].
+//!
 //! Only the deletion marks change, and they are stored in memory.
 
 mod bloom;
@@ -49,6 +51,7 @@ mod index_pages;
 mod index_size;
 mod keys;
 mod parts;
+mod remote;
 mod row_matcher;
 mod row_numbers;
 mod versions;
@@ -85,6 +88,7 @@ use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
+use remote::{Stubs, link_file};
 pub(super) use row_matcher::RowMatcher;
 use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
@@ -155,6 +159,9 @@ pub(super) struct SealedSegment {
     graphs: Vec<Option<(GraphEntry, AnyIndex)>>,
     deleted_at: Arc<[AtomicU64]>,
     dead: Arc<DeadRows>,
+    /// Also identifies the folder: all copies share it, even those with other `files`.
+    stubs: Arc<Stubs>,
+    remote_bytes: OnceLock<u64>,
     filters: FilterCache,
     /// By ordinal of the vector. Used only without a graph.
     codes: Vec<LazyCodes>,
@@ -203,6 +210,7 @@ impl SealedSegment {
         for entry in graphs {
             sealed.add_graph(entry);
         }
+        sealed.open_stubs()?;
         sealed.prepare_reads();
         Ok(sealed)
     }
@@ -219,7 +227,9 @@ impl SealedSegment {
     /// Whether searches of this vector read small codes, and only a few scattered full vectors.
     fn stays_on_disk(&self, ordinal: usize) -> bool {
         let has_clusters = matches!(self.graphs.get(ordinal), Some(Some((_, AnyIndex::Clusters(_)))));
-        has_clusters || self.files.header.shapes[ordinal].stays_on_disk()
+        has_clusters
+            || self.files.header.shapes[ordinal].stays_on_disk()
+            || self.files.columns[ordinal].values.is_remote()
     }
 
     /// Adapts the access to the vector files to the current indexes.
@@ -233,7 +243,8 @@ impl SealedSegment {
 
     /// Returns the same segment without graphs.
     pub fn without_graphs(&self) -> SealedSegment {
-        SealedSegment::new(self.files.clone(), self.deleted_at.clone(), self.dead.clone())
+        let copy = SealedSegment::new(self.files.clone(), self.deleted_at.clone(), self.dead.clone());
+        SealedSegment { stubs: self.stubs.clone(), ..copy }
     }
 
     fn new(files: Arc<Files>, deleted_at: Arc<[AtomicU64]>, dead: Arc<DeadRows>) -> SealedSegment {
@@ -242,7 +253,17 @@ impl SealedSegment {
         let graphs = files.columns.iter().map(|_| None).collect();
         let codes = files.columns.iter().map(|_| LazyCodes::default()).collect();
         let filters = FilterCache::new(files.header.rows, files.columns.len());
-        SealedSegment { files, graphs, deleted_at, dead, filters, codes, checked: Mutex::default() }
+        SealedSegment {
+            files,
+            graphs,
+            deleted_at,
+            dead,
+            stubs: Arc::default(),
+            remote_bytes: OnceLock::new(),
+            filters,
+            codes,
+            checked: Mutex::default(),
+        }
     }
 
     fn add_graph(&mut self, entry: &GraphEntry) {
@@ -335,7 +356,7 @@ impl SealedSegment {
 
     /// Whether both have the same rows. Their graphs may differ.
     pub fn has_same_files(&self, other: &SealedSegment) -> bool {
-        Arc::ptr_eq(&self.files, &other.files)
+        Arc::ptr_eq(&self.stubs, &other.stubs)
     }
 
     /// Returns the cache for the digest of all rows.
@@ -479,16 +500,17 @@ impl SealedSegment {
     pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
         let dir = &self.files.dir;
         fs::create_dir_all(&payload_dir(target)).at_path(target)?;
-        for name in self.entries().map(|entry| entry.name.as_str()).chain([HEADER]) {
-            fs::hard_link(&dir.join(name), &target.join(name)).at_path(target)?;
+        for entry in self.entries() {
+            link_file(&entry.path(dir), &entry.path(target), self.stub(entry).is_some())?;
         }
+        link_file(&dir.join(HEADER), &target.join(HEADER), false)?;
         for folder in [&payload_dir(target), target] {
             fs::sync_dir(folder).at_path(folder)?;
         }
         Ok(())
     }
 
-    /// Size of the files, in bytes.
+    /// Size of the files, in bytes, including those in the object store.
     pub fn disk_bytes(&self) -> u64 {
         self.entries().map(|entry| entry.len).sum()
     }
@@ -552,6 +574,6 @@ impl SealedSegment {
 
     /// Whether nothing else uses the folder any more.
     pub fn is_last_holder(self: &Arc<Self>) -> bool {
-        Arc::strong_count(self) == 1 && Arc::strong_count(&self.files) == 1
+        Arc::strong_count(self) == 1 && Arc::strong_count(&self.stubs) == 1
     }
 }

@@ -23,6 +23,7 @@ mod adoption;
 mod apply;
 mod background;
 mod indexing;
+mod offloading;
 mod reclaim;
 mod repair;
 mod rest;
@@ -48,7 +49,8 @@ use smart_default::SmartDefault;
 
 pub use self::adoption::{Adoption, AdoptionError, SegmentList};
 pub use self::apply::WriteCount;
-pub use self::indexing::{WorkConditions, Workload};
+pub use self::indexing::{RemoteConditions, WorkConditions, Workload};
+pub use self::offloading::{StoredFile, Upload};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::{RestBudget, RestOutcome};
@@ -152,11 +154,13 @@ pub struct StoreStatus {
     /// The part of them for which the background will build graphs; excludes the growing segment and segments
     /// that are too small for an index.
     pub waiting_vectors: u64,
-    /// Size of the sealed segments' files and of the rows in the manifest, in bytes.
+    /// Size of the sealed segments' files and of the rows in the manifest, in bytes, without `remote_bytes`.
     pub disk_bytes: u64,
-    /// The part of it that [`Store::stage`] has written, and that is not visible.
+    /// Size of the data that is only in the object store and its cache, in bytes.
+    pub remote_bytes: u64,
+    /// The part of `disk_bytes` that [`Store::stage`] has written, and that is not visible.
     pub staged_bytes: u64,
-    /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do
+    /// Size of the full vectors with clusters. Searches read few of them, and merges do
     /// not copy them.
     pub clustered_bytes: u64,
     /// Size of the sealed vectors, codes and indexes that searches read from memory, in bytes.
@@ -389,7 +393,9 @@ impl Store {
             if sealed.lacks_index_of(&state.spec.fields) {
                 status.stale_records += u64::from(sealed.live());
             }
-            status.disk_bytes += sealed.disk_bytes();
+            let remote_bytes = sealed.remote_bytes();
+            status.remote_bytes += remote_bytes;
+            status.disk_bytes += sealed.disk_bytes() - remote_bytes;
             status.stored_bytes += background::live_bytes(sealed);
             status.warm_bytes += sealed.vector_bytes() - sealed.cold_bytes();
             status.cold_bytes += sealed.cold_bytes();

@@ -148,6 +148,20 @@ impl View {
         self.segments().map(|segment| u64::from(segment.live())).sum()
     }
 
+    /// Whether files of the view are in the object store.
+    pub fn is_remote(&self) -> bool {
+        self.segments().filter_map(SegmentView::sealed_files).any(|files| files.0.has_stubs())
+    }
+
+    /// Calls [`SegmentView::request`] for the existing records with these keys, if the view is remote.
+    pub fn request(&self, keys: impl Iterator<Item = Key>, has_payload: bool, has_vectors: bool) {
+        if self.is_remote() {
+            for (ordinal, row) in keys.filter_map(|key| self.find(&key).ok()?) {
+                self.published.segments[ordinal].segment.request(row, has_payload, has_vectors);
+            }
+        }
+    }
+
     /// Returns the live row of `key` as (segment ordinal, row). Searches the newest segments first.
     pub fn find(&self, key: &Key) -> Result<Option<(usize, u32)>, Fault> {
         for (ordinal, part) in self.published.segments.iter().enumerate().rev() {

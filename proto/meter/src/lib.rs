@@ -30,6 +30,32 @@ const CHECKPOINT_WORK: u64 = 100_000;
 /// Interval between the checkpoints of a waiting computation.
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
+/// The reads of data that is in an object store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ObjectReads {
+    /// Requests to the store.
+    pub requests: u64,
+    /// Size of the requested ranges.
+    pub bytes: u64,
+    /// Waits for requests that could not be sent earlier.
+    pub round_trips: u64,
+    /// Ranges that were in the cache before.
+    pub cache_hits: u64,
+}
+
+impl ObjectReads {
+    /// Applies an operation to each pair of counts.
+    #[must_use]
+    pub fn combine(self, other: ObjectReads, operation: fn(u64, u64) -> u64) -> ObjectReads {
+        ObjectReads {
+            requests: operation(self.requests, other.requests),
+            bytes: operation(self.bytes, other.bytes),
+            round_trips: operation(self.round_trips, other.round_trips),
+            cache_hits: operation(self.cache_hits, other.cache_hits),
+        }
+    }
+}
+
 /// The resources that a supervised computation has used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -39,12 +65,17 @@ pub struct Usage {
     pub bytes_read: u64,
     /// The sum of [`reserve`], or the growth that a [`CountingAllocator`] has measured, if that is larger.
     pub memory_bytes: usize,
+    /// The sum of [`count_object_reads`].
+    pub objects: ObjectReads,
+    /// Whether the checkpoint is one of [`wait`].
+    pub is_waiting: bool,
 }
 
 struct Counters {
     work: Cell<u64>,
     next_checkpoint: Cell<u64>,
     bytes_read: Cell<u64>,
+    objects: Cell<ObjectReads>,
     reserved_bytes: Cell<usize>,
     /// Negative if the computation has freed more than it has allocated.
     allocated_bytes: Cell<isize>,
@@ -58,6 +89,7 @@ impl Counters {
             work: Cell::new(0),
             next_checkpoint: Cell::new(CHECKPOINT_WORK),
             bytes_read: Cell::new(0),
+            objects: Cell::new(ObjectReads { requests: 0, bytes: 0, round_trips: 0, cache_hits: 0 }),
             reserved_bytes: Cell::new(0),
             allocated_bytes: Cell::new(0),
             work_max: Cell::new(u64::MAX),
@@ -71,6 +103,7 @@ impl Counters {
             thread.work.swap(&self.work);
             thread.next_checkpoint.swap(&self.next_checkpoint);
             thread.bytes_read.swap(&self.bytes_read);
+            thread.objects.swap(&self.objects);
             thread.reserved_bytes.swap(&self.reserved_bytes);
             thread.allocated_bytes.swap(&self.allocated_bytes);
             thread.work_max.swap(&self.work_max);
@@ -109,6 +142,11 @@ pub fn read(bytes: usize) {
     charge(bytes / 8);
 }
 
+/// Counts reads of data that is in an object store.
+pub fn count_object_reads(reads: ObjectReads) {
+    COUNTERS.with(|counters| counters.objects.update(|sum| sum.combine(reads, u64::wrapping_add)));
+}
+
 /// Reserves memory before it is allocated, until [`release`] or the end of the computation. Stops the
 /// computation if the memory is not available.
 #[inline]
@@ -131,6 +169,8 @@ pub fn usage() -> Usage {
         work: counters.work.get(),
         bytes_read: counters.bytes_read.get(),
         memory_bytes: counters.reserved_bytes.get().max(counters.allocated_bytes.get().max(0).unsigned_abs()),
+        objects: counters.objects.get(),
+        is_waiting: false,
     })
 }
 
@@ -145,6 +185,19 @@ pub fn checkpoint() {
         }
         if let Some(supervisor) = counters.supervisor.get() {
             supervisor(usage());
+        }
+    });
+}
+
+/// A checkpoint for a computation that waits for another machine. It needs no core until its next
+/// [`checkpoint`]. A wait exceeds each limit of [`within`].
+pub fn wait() {
+    COUNTERS.with(|counters| {
+        if counters.work_max.get() != u64::MAX {
+            stop(WorkExceeded);
+        }
+        if let Some(supervisor) = counters.supervisor.get() {
+            supervisor(Usage { is_waiting: true, ..usage() });
         }
     });
 }

@@ -38,7 +38,7 @@ fn memory_is_the_reservation_or_the_measured_growth() {
         let _kept = black_box(vec![1_u8; 1 << 20]);
         read(8);
     });
-    assert_eq!(usage, Usage { work: 1, bytes_read: 8, memory_bytes: 1 << 20 });
+    assert_eq!(usage, Usage { work: 1, bytes_read: 8, memory_bytes: 1 << 20, ..Usage::default() });
 }
 
 #[test]

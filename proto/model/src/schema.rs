@@ -16,7 +16,10 @@ mod vector;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use annotations::{AnnotationSubject, Annotations, annotation_bytes, check_annotation_bytes};
+pub use annotations::{
+    AnnotationSubject, Annotations, STORAGE_ANNOTATION, StorageClass, annotation_bytes,
+    check_annotation_bytes,
+};
 pub use change::{CollectionChange, VectorSlot, next_name};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use embedding::{Embedding, joined_text, text_hash};

@@ -765,6 +765,15 @@ pub mod peer_client {
                 .unary("/flotilla.peer.v1.Peer/ReadSegment", request.into_request())
                 .await
         }
+        ///Returns those of some objects that a replica still uses, after it has applied a log index.
+        pub async fn held_objects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Envelope>,
+        ) -> CallResult<super::Envelope> {
+            self.0
+                .unary("/flotilla.peer.v1.Peer/HeldObjects", request.into_request())
+                .await
+        }
         ///Returns the load and the replicas of the node.
         pub async fn status(
             &mut self,
@@ -816,6 +825,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ReadSegmentRequest>,
         ) -> CallResult<super::ReadSegmentResponse>;
+        ///Returns those of some objects that a replica still uses, after it has applied a log index.
+        async fn held_objects(
+            &self,
+            request: tonic::Request<super::Envelope>,
+        ) -> CallResult<super::Envelope>;
         ///Returns the load and the replicas of the node.
         async fn status(
             &self,
@@ -873,6 +887,9 @@ pub mod peer_server {
                 }
                 "/flotilla.peer.v1.Peer/ReadSegment" => {
                     call.unary(service, |service, request| service.read_segment(request))
+                }
+                "/flotilla.peer.v1.Peer/HeldObjects" => {
+                    call.unary(service, |service, request| service.held_objects(request))
                 }
                 "/flotilla.peer.v1.Peer/Status" => {
                     call.unary(service, |service, request| service.status(request))

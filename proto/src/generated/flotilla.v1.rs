@@ -461,6 +461,25 @@ pub struct RequestCost {
     /// input of all calls to models
     #[prost(uint64, tag = "4")]
     pub model_tokens: u64,
+    /// missing unless the request has read data that is in object storage
+    #[prost(message, optional, tag = "5")]
+    pub objects: ::core::option::Option<ObjectReads>,
+}
+/// The reads of data that is in object storage, summed over the partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectReads {
+    /// requests to the store
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    /// size of the requested ranges
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// waits for requests that depend on earlier answers
+    #[prost(uint64, tag = "3")]
+    pub round_trips: u64,
+    /// ranges that were in the cache of the node
+    #[prost(uint64, tag = "4")]
+    pub cache_hits: u64,
 }
 /// The type of a value in a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

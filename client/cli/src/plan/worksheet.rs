@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::estimate::{Estimate, GIB};
 use super::index_costs::Figure;
+use super::storage_costs::{self, StorageCosts};
 use super::{NodeSize, Workload, measurements};
 use crate::output::value_name;
 use crate::table::{Align, Table};
@@ -75,6 +76,16 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     let detail = format!("{:.0} bytes per vector, and the records", disk.value);
     sheet.figure_row("disk per replica", gib(estimate.disk), &detail, disk);
     sheet.row("disk in total", gib(estimate.disk_all), &format!("{} replicas", workload.replicas));
+    let costs = StorageCosts::of(workload, estimate);
+    let detail = format!("${} per GiB of SSD", storage_costs::DISK_PRICE);
+    sheet.row("storage per month, on disks", format!("${:.2}", costs.on_disks), &detail);
+    let detail = format!(
+        "${} per GiB, {:.0} % of it cached on each replica; ${:.3} per 1,000 cold searches",
+        storage_costs::OBJECT_PRICE,
+        100.0 * storage_costs::CACHED_SHARE,
+        1_000.0 * costs.cold_search
+    );
+    sheet.row("storage per month, with objects", format!("${:.2}", costs.with_objects), &detail);
     let size =
         format!("{} GiB memory, {} CPUs and {} GiB disk each", node.memory_gb, node.cpus, node.disk_gb);
     sheet.row("shard nodes", estimate.nodes.to_string(), &size);
@@ -95,6 +106,7 @@ fn figure_json(figure: Figure) -> serde_json::Value {
 
 pub fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> serde_json::Value {
     let costs = estimate.costs;
+    let StorageCosts { on_disks, with_objects, cold_search } = StorageCosts::of(workload, estimate);
     json!({
         "wanted": {
             "vectors": workload.vectors, "dims": workload.dims, "qps": workload.qps, "p99_ms": workload.p99_ms,
@@ -119,6 +131,7 @@ pub fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> ser
             "copy": estimate.disk, "all": estimate.disk_all, "measured_per_vector": figure_json(costs.disk_bytes),
             "measured_per_record": {"value": measurements::RECORD.value, "source": measurements::RECORD.file},
         },
+        "storage_usd": {"month_on_disks": on_disks, "month_with_objects": with_objects, "cold_search": cold_search},
         "nodes": {
             "count": estimate.nodes, "by": estimate.nodes_limited_by, "memory_gb": node.memory_gb, "cpus": node.cpus,
             "disk_gb": node.disk_gb,

@@ -271,8 +271,8 @@ class Hits(Records[Hit]):
         """The groups, the total or the aggregations may lack matches."""
         self.plan: dict[str, Any] = {name: response.get(name) for name in ("stages", "plans", "text_plan")}
         """With `explain`: these fields of the message `SearchResponse`."""
-        self.cost: dict[str, int] | None = response.get("cost")
-        """With `explain`: `cpu_micros`, `memory_bytes`, `bytes_read` and `model_tokens`."""
+        self.cost: dict[str, Any] | None = response.get("cost")
+        """With `explain`: `cpu_micros`, `memory_bytes`, `bytes_read`, `model_tokens`, and possibly `objects`."""
 
     def _score_columns(self, rows: list[Hit]) -> Columns:
         columns: Columns = {SCORE: attribute(rows, "score")}

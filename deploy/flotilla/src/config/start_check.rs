@@ -42,6 +42,9 @@ impl Config {
         if self.backup.continuous && self.backup.interval_seconds == 0 {
             problems.add("backup.continuous: requires a backup.interval_seconds of at least 1, got 0");
         }
+        if let Some(url) = &self.storage.objects {
+            problems.record(flotilla_backup::check_location(url).context("storage.objects"));
+        }
         if let Some(schedule) = self.backup.schedule() {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
             if matches!(role, MemberRole::Standalone | MemberRole::Shard) {

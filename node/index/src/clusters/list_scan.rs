@@ -76,6 +76,11 @@ impl ListCandidates {
         }
     }
 
+    /// See [`Shortlist::expect_remote_rows`].
+    pub fn expect_remote_rows(&mut self) {
+        self.shortlist.expect_remote_rows();
+    }
+
     /// Also collects [`ListCandidates::best`], which ignores the maximum distance.
     pub fn with_best_rows(self) -> ListCandidates {
         ListCandidates { best: TopK::new(self.k.max(BEST_ROWS_MIN)), ..self }
@@ -86,10 +91,15 @@ impl ListCandidates {
         let nearest = self.shortlist.finish_with(self.rerank_count, &mut |rows, top| {
             rows.sort_unstable();
             let mut rest = rows;
+            let mut by_scan = Vec::with_capacity(scans.len());
             for scan in scans.iter_mut().rev() {
                 let start = rest.partition_point(|row| *row < scan.base);
                 let own = rest.split_off_mut(start..).unwrap_or_default();
                 own.iter_mut().for_each(|row| *row -= scan.base);
+                scan.query.rows.file().inspect(|file| file.request(own));
+                by_scan.push((scan, own));
+            }
+            for (scan, own) in by_scan {
                 scan.query.rescore_into(own, scan.base, top, &mut scan.stats);
             }
         });

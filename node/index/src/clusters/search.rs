@@ -8,6 +8,9 @@
 //! The effort sets that multiple. If the share of missing neighbours falls like `1 / position`, the multiple
 //! `m` leaves `1 / m²` of them. If good rows keep arriving, the search reads all lists. The same rule covers
 //! each limit, each filter, and queries that are unlike the rows.
+//!
+//! **Remote lists.** If a round must wait for another machine, it grows to the size of a whole search, and
+//! the first round of the re-ranking grows too. More reads in parallel take less time than more rounds.
 
 use flotilla_meter as meter;
 
@@ -35,6 +38,8 @@ const FIRST_LISTS: f64 = 12.0;
 /// Limits of the size of a further round, relative to all earlier ones.
 const GROWTH_MIN: f64 = 0.2;
 const GROWTH_MAX: f64 = 2.0;
+/// A round with remote lists reads at least this multiple of the rows of a typical search.
+const REMOTE_ROUND_FACTOR: f64 = 1.5;
 /// Effort of the search that finds the first bound of a scan of all lists.
 const BOUND_EFFORT: usize = 16;
 /// Number of lists that a scan of all lists requests from the disk at a time.
@@ -81,6 +86,8 @@ struct JointSearch<'a> {
     /// The part and the position of each list that was read.
     history: Vec<(usize, usize)>,
     accepted: usize,
+    /// The minimum number of slots of a round with remote lists.
+    remote_slots: f64,
 }
 
 impl Clusters {
@@ -180,6 +187,8 @@ fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> 
     };
     let candidates = ListCandidates::new(largest.index, &IndexSearch { query: largest.query, k, effort });
     let mut search = JointSearch::new(parts, candidates.with_best_rows());
+    let typical_slots = largest.index.rows_for_effort(effort.width) as f64 * (parts.len() as f64).sqrt();
+    search.remote_slots = REMOTE_ROUND_FACTOR * typical_slots;
     let mut slots = FIRST_LISTS * largest.index.slots_per_list() as f64 * (parts.len() as f64).sqrt();
     let acceptance_rate = match largest.query.filter {
         RowFilter::Bits(bits) => bits.count() as f64 / bits.len().max(1) as f64,
@@ -216,12 +225,16 @@ impl<'a> JointSearch<'a> {
             scans.push(scan);
         }
         assert!(rows <= u64::from(u32::MAX), "the rows of all parts have numbers of 32 bits");
-        JointSearch { parts, scans, cursors, candidates, history: Vec::new(), accepted: 0 }
+        JointSearch { parts, scans, cursors, candidates, history: Vec::new(), accepted: 0, remote_slots: 0.0 }
     }
 
     /// Reads lists with about this number of slots. Returns false if no list is left.
     fn read_round(&mut self, slots: f64) -> bool {
-        let lists = self.next_lists(slots);
+        let (mut lists, is_local) = self.next_lists(slots);
+        if !is_local {
+            self.candidates.expect_remote_rows();
+            lists.extend(self.next_lists(self.remote_slots.max(2.0 * slots) - slots).0);
+        }
         for (position, (part, routed)) in lists.iter().enumerate() {
             let (next_part, next) = &lists[(position + 1).min(lists.len() - 1)];
             let ahead = (self.scans[*next_part].body, next.list.blocks.start);
@@ -232,9 +245,11 @@ impl<'a> JointSearch<'a> {
         self.cursors.iter().any(ListCursor::has_lists)
     }
 
-    /// Requests the lists of a round. Returns them with their parts, which alternate evenly.
-    fn next_lists(&mut self, slots: f64) -> Vec<(usize, RoutedList)> {
+    /// Requests the lists of a round. Returns them with their parts, which alternate evenly, and whether all
+    /// are on this machine.
+    fn next_lists(&mut self, slots: f64) -> (Vec<(usize, RoutedList)>, bool) {
         let mut lists = Vec::new();
+        let mut is_local = true;
         for (part, share) in self.shares().into_iter().enumerate() {
             let scan = &self.scans[part];
             let cursor = &mut self.cursors[part];
@@ -250,14 +265,13 @@ impl<'a> JointSearch<'a> {
             let nearest = cursor.router.next_lists(&scan.point.values, cursor.credit.ceil() as usize);
             let count = nearest.len() as f32;
             for (position, routed) in nearest.into_iter().enumerate() {
-                scan.body.request_blocks(&routed.list);
-                // Unlike the range of a damaged list, the number of its blocks is bounded by the file.
-                cursor.credit -= (scan.body.blocks(&routed.list).count() * SLOTS) as f64;
+                is_local &= scan.body.request_blocks(&routed.list);
+                cursor.credit -= (scan.body.block_count(&routed.list) * SLOTS) as f64;
                 lists.push(((position as f32 + 0.5) / count, part, routed));
             }
         }
         lists.sort_by(|a, b| a.0.total_cmp(&b.0));
-        lists.into_iter().map(|(_, part, routed)| (part, routed)).collect()
+        (lists.into_iter().map(|(_, part, routed)| (part, routed)).collect(), is_local)
     }
 
     /// Returns the share of each part in the next round. It is larger than usual if the part contains most

@@ -198,8 +198,9 @@ impl IndexFile for RecordingFile {
         false
     }
 
-    fn request(&self, bytes: Range<usize>) {
+    fn request(&self, bytes: Range<usize>) -> bool {
         self.0.lock().push(bytes);
+        true
     }
 }
 

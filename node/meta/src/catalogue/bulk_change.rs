@@ -106,6 +106,7 @@ impl Catalogue {
         for name in &names {
             self.delete(name)?;
         }
+        self.destroy_object_key(&tenant);
         self.bulk_change = (names.len() == STEP_COLLECTIONS_MAX).then_some(BulkChange::DeleteTenant(tenant));
         Ok(Outcome::Epoch(self.map.epoch))
     }

@@ -66,7 +66,8 @@ impl Evaluator {
         // A merge into each element of a list can multiply the size of a row, which needs a reservation.
         let is_plain = matches!(body, Operation::Patch(PatchTarget::Keys(_, options, _), _)
             if !matches!(options.change, Some(PayloadChange::Merge { path: Some(_), .. })));
-        (is_plain && body.filter().is_none())
+        // A failure of the object store must reach the caller, because it would block the state machines.
+        (is_plain && body.filter().is_none() && !self.store.has_stubs())
             || request.is_some_and(|request| self.state.dedup.lock().find_reply(None, request).is_some())
     }
 
@@ -83,6 +84,7 @@ impl Evaluator {
     /// Evaluates the rows that were written since the last call, or all of them in the first one.
     pub fn run(&mut self) -> Result<(), Fault> {
         let view = self.store.view();
+        view.request(self.command.body.read_keys(), true, true);
         let slots = self.vector_slots();
         let Command { evaluation: Some(evaluation), body, .. } = &mut self.command else { return Ok(()) };
         let condition = if let Operation::Replace(ReplacementStep::Settle { id, .. }) = body {

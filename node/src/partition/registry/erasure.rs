@@ -11,6 +11,7 @@ use flotilla_raft::snapshot_receiver::staging_folder;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::{ClosedContent, Registry};
+use crate::objects::ObjectTier;
 use crate::partition::Replica;
 
 /// Time for which one call waits for replicas to open and to catch up. The next call continues with the
@@ -103,6 +104,7 @@ impl Registry {
         progress
             .pending
             .extend(former.iter().map(|id| format!("the former replica of partition {id} is being removed")));
+        progress.pending.extend(self.deleted_objects(map).filter(|_| only.is_none()));
         Ok(progress)
     }
 
@@ -112,7 +114,21 @@ impl Registry {
         let count = on_disk.iter().filter(|id| map.partition(**id).is_none()).count();
         let pending =
             (count > 0).then(|| format!("{count} replicas of deleted collections are being removed"));
-        ErasureProgress { pending: pending.into_iter().collect(), ..Default::default() }
+        let pending = pending.into_iter().chain(self.deleted_objects(map)).collect();
+        ErasureProgress { pending, ..Default::default() }
+    }
+
+    /// Evicts the cached objects of former replicas. Describes the remaining work in the store.
+    fn deleted_objects(&self, map: &PlacementMap) -> Option<String> {
+        let tier = self.object_tier()?;
+        tier.evict_former_replicas(map);
+        tier.has_deleted_partitions()
+            .then(|| "the objects of deleted collections are being removed".to_owned())
+    }
+
+    /// Returns the object store of the node, which may have no connection.
+    pub fn object_tier(&self) -> Option<&ObjectTier> {
+        self.shared.work_permits.objects.as_deref()
     }
 
     async fn erase_replica(

@@ -51,7 +51,11 @@ const DISK_PURPOSES: [(DiskPurpose, &str, &str); 9] = [
     ),
     (DiskPurpose::Transfers, "transfers", "Temporary copies for moves, backups and restores."),
     (DiskPurpose::Reserve, "reserve", "Space that keeps deletes working on a nearly full disk."),
-    (DiskPurpose::Other, "other", "The catalogue, manifests, folders, and files of other programs."),
+    (
+        DiskPurpose::Other,
+        "other",
+        "The catalogue, manifests, folders, cached objects, and files of other programs.",
+    ),
 ];
 
 impl DiskPurpose {

@@ -25,8 +25,9 @@ pub(super) struct RowBatch {
 pub(super) async fn run_on_cpu<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, ApiError> {
-    match task::spawn_cpu(work).await {
+    match task::spawn_cpu(|| flotilla_env::objects::reading(work)).await {
         Ok(Ok(value)) => Ok(value),
+        Ok(Err(Fault::Unavailable(reason))) => Err(ApiError::Unavailable(reason)),
         Ok(Err(fault)) => Err(ApiError::DataLoss(fault.to_string())),
         Err(error) => Err(ApiError::Internal(error.to_string())),
     }

@@ -16,7 +16,7 @@ mod lost_base;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_env::fs;
+use flotilla_env::objects::FileSource;
 use flotilla_model::backup::{Blob, BlobFile, BlobKind, PartitionContent};
 use flotilla_model::key_set::KeySet;
 use roaring::{RoaringBitmap, RoaringTreemap};
@@ -377,7 +377,7 @@ fn read_files(
         (piece, data) = data.split_at_mut(count);
         if count > 0 {
             let path = file.path(dir);
-            fs::open(&path).and_then(|file| file.read_exact_at(piece, offset)).at_path(&path)?;
+            FileSource::open(&path).and_then(|file| file.read_exact_at(piece, offset)).at_path(&path)?;
             each(index, piece);
         }
         offset = offset.saturating_sub(file.len);

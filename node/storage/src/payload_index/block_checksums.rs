@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_env::objects::stub_path;
 use flotilla_env::{SegmentFile, fs};
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +89,8 @@ impl BlockChecksums {
         let checksums: BlockChecksums = postcard::from_bytes(body)
             .map_err(|error| damaged(&path, format!("it does not decode: {error}")))?;
         for name in checksums.files.keys().map(|name| dir.join(name)) {
-            if !fs::exists(&name).map_err(|error| io_fault(&name, &error))? {
+            let exists = |path: &Path| fs::exists(path).map_err(|error| io_fault(path, &error));
+            if !exists(&name)? && !exists(&stub_path(&name))? {
                 return Err(damaged(&name, "the file is missing".into()));
             }
         }

@@ -59,6 +59,10 @@ impl TantivyFolder {
         let file = VerifiedFile::unverified(&full_path).map_err(|error| open_error(error, path))?;
         let Some((checksums, verify_mode)) = &self.checksums else { return Ok(file) };
         let guard = checksums.guard(&full_path, file.len()).map_err(|error| open_error(error, path))?;
+        if file.remote.is_some() {
+            // The cache verifies its blocks. These checksums would also cover bytes that are not loaded.
+            return Ok(file);
+        }
         if *verify_mode == VerifyMode::OnOpen {
             guard.verify(&file.bytes, &(0..file.len())).map_err(|error| open_error(error, path))?;
         }
@@ -85,16 +89,20 @@ fn open_error(error: io::Error, path: &Path) -> OpenReadError {
 pub(super) struct VerifiedFile {
     bytes: OwnedBytes,
     guard: Option<BlockVerifier>,
+    /// The same file, if it is in the object store.
+    pub(super) remote: Option<SegmentFile>,
 }
 
 impl VerifiedFile {
     pub(super) fn in_memory(bytes: Vec<u8>) -> VerifiedFile {
-        VerifiedFile { bytes: OwnedBytes::new(bytes), guard: None }
+        VerifiedFile { bytes: OwnedBytes::new(bytes), guard: None, remote: None }
     }
 
     /// Maps a file without checksums.
     pub(super) fn unverified(path: &Path) -> io::Result<VerifiedFile> {
-        Ok(VerifiedFile { bytes: OwnedBytes::new(SegmentFile::open(path)?), guard: None })
+        let file = SegmentFile::open(path)?;
+        let remote = file.remote().is_some().then(|| file.clone());
+        Ok(VerifiedFile { bytes: OwnedBytes::new(file), guard: None, remote })
     }
 
     /// Returns these bytes. Verifies the checksums of their blocks on the first read.
@@ -106,6 +114,8 @@ impl VerifiedFile {
         })?;
         if let Some(guard) = &self.guard {
             guard.verify(&self.bytes, &range)?;
+        } else if let Some(file) = &self.remote {
+            file.load(range).map_err(io::Error::other)?;
         }
         Ok(read)
     }

@@ -31,6 +31,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use flotilla_env::objects;
 use flotilla_index::distance::prefetch::prefetch;
 use flotilla_model::limits::PAYLOAD_BYTES_MAX;
 use flotilla_model::projection::Projection;
@@ -165,7 +166,26 @@ impl PayloadFile {
 
     /// Appends the stored payload of a row to `out`.
     pub fn read(&self, row: u32, out: &mut Vec<u8>) -> Result<(), Fault> {
-        self.unpack(&self.packed(row)?, out).map_err(|_| self.invalid_payload(row))
+        self.briefly(|| self.unpack(&self.packed(row)?, out).map_err(|_| self.invalid_payload(row)))
+    }
+
+    /// Runs the read of one row. A pass over a remote file must not keep all its blocks in the cache.
+    #[inline]
+    fn briefly<T>(&self, read: impl FnOnce() -> T) -> T {
+        if self.is_remote() { objects::pinned(read) } else { read() }
+    }
+
+    pub fn is_remote(&self) -> bool {
+        self.file.remote.is_some()
+    }
+
+    /// Starts to fetch the payload of a row, if the file is remote.
+    pub fn request(&self, row: u32) {
+        if let Some(file) = &self.file.remote
+            && let Ok(Some(range)) = self.range(row as usize)
+        {
+            file.request(range);
+        }
     }
 
     /// Passes the wanted fields of a row's payload to `each`.
@@ -175,13 +195,15 @@ impl PayloadFile {
         wanted: Option<&Projection>,
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
-        let packed = self.packed(row)?;
-        let result = match self.parts(&packed) {
-            Ok(PackedPayload::Shaped { shape, values, .. }) => shape.fields(wanted, values, each),
-            Ok(PackedPayload::Whole(stored)) => for_each_stored_field(stored, wanted, each),
-            Err(error) => Err(error),
-        };
-        result.map_err(|_| self.invalid_payload(row))
+        self.briefly(|| {
+            let packed = self.packed(row)?;
+            let result = match self.parts(&packed) {
+                Ok(PackedPayload::Shaped { shape, values, .. }) => shape.fields(wanted, values, each),
+                Ok(PackedPayload::Whole(stored)) => for_each_stored_field(stored, wanted, each),
+                Err(error) => Err(error),
+            };
+            result.map_err(|_| self.invalid_payload(row))
+        })
     }
 
     /// Returns the size of a row's payload in the file, in bytes.
@@ -202,6 +224,9 @@ impl PayloadFile {
     #[inline]
     fn verified(&self, row: u32) -> Result<&[u8], Fault> {
         let range = self.range(row as usize)?.ok_or_else(|| self.invalid_payload(row))?;
+        if let Some(file) = &self.file.remote {
+            file.load(range.clone())?;
+        }
         // The payload has its own checksum, so its block need not be verified.
         let bytes = self.file.peek(range.start).get(..range.len());
         let (checksum, packed) =

@@ -119,6 +119,45 @@ impl WordIndex {
             .transpose()
     }
 
+    /// Starts to fetch the lists of these words, if the file is remote. A stem may only refer to the list of
+    /// its form: with `follows_stems`, this waits for the stems, and requests those lists.
+    pub fn request<'a>(
+        &self,
+        words: impl Iterator<Item = &'a Word>,
+        follows_stems: bool,
+    ) -> Result<(), Fault> {
+        let Some(file) = &self.file.remote else { return Ok(()) };
+        for word in words {
+            let section = self.dictionary_for(word.is_form);
+            let dictionary = self.dictionary(section)?;
+            let Some(value) = dictionary.find(&word.text).map(|ordinal| dictionary.value(ordinal)) else {
+                continue;
+            };
+            file.request(value.clone());
+            if follows_stems
+                && section == TERMS
+                && let [only] = self.term_entry(value)?.0[..]
+            {
+                file.request(self.dictionary(FORMS)?.value(only as usize));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the file is in the object store.
+    pub fn is_remote(&self) -> bool {
+        self.file.remote.is_some()
+    }
+
+    pub(super) fn file_name(&self) -> &str {
+        self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+    }
+
+    /// Returns the ranges of the file with the posting lists.
+    pub(super) fn list_ranges(&self) -> Vec<Range<usize>> {
+        [FORMS, TERMS].map(|section| self.ends[section - 1]..self.ends[section]).into()
+    }
+
     /// Passes each word that matches `expansion` to `visit`, with its rows.
     pub fn expand(
         &self,

@@ -18,6 +18,7 @@ use super::header::{
     ColumnHeader, ends_name, inverted_name, norms_name, part_name, rows_name, spans_name, sums_name,
 };
 use super::parts::{MappedPart, VectorParts};
+use super::remote::link_file;
 use crate::column::{VectorColumn, slot_checksum};
 use crate::growing::ChunkList;
 use crate::io_context::IoContext;
@@ -95,7 +96,10 @@ impl<'a> ColumnWriter<'a> {
                 kept_slots.extend(rows.next_if(|(kept, _)| *kept == row).map(|(_, new_row)| (slot, new_row)));
             }
             if kept_slots.len() == slots.len() && part.is_linkable(self.shape, self.options.part_bytes_min) {
-                self.link(part)?;
+                self.link(
+                    part,
+                    sealed.stub(&part.entry).is_some_and(|stub| stub.location().is_whole_object()),
+                )?;
             } else if !kept_slots.is_empty() {
                 let first = column.word_range(slots.start).start;
                 let mut reader = PartReader::open(part)?;
@@ -129,11 +133,10 @@ impl<'a> ColumnWriter<'a> {
         part_name(self.ordinal, self.shape, self.parts.len())
     }
 
-    fn link(&mut self, part: &MappedPart) -> Result<(), Fault> {
+    fn link(&mut self, part: &MappedPart, has_stub: bool) -> Result<(), Fault> {
         self.end_part()?;
         let entry = FileEntry { name: self.next_part_name(), ..part.entry };
-        let path = entry.path(self.options.dir);
-        fs::hard_link(&part.path, &path).at_path(&path)?;
+        link_file(&part.path, &entry.path(self.options.dir), has_stub)?;
         self.parts.push(entry);
         Ok(())
     }

@@ -8,9 +8,11 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_env::fs;
+use flotilla_env::objects::FileSource;
 
 use super::file::{FileEntry, FileWriter};
-use super::header::{HEADER, SegmentHeader, SegmentName, is_part};
+use super::header::{HEADER, SegmentHeader, SegmentName};
+use super::remote::link_file;
 use super::{GraphEntry, SealedSegment, payload_dir};
 use crate::Fault;
 use crate::io_context::{IoContext, remove_folder};
@@ -65,7 +67,7 @@ impl SegmentCopy {
                 return Err(Fault::damaged(dir.join(HEADER), 0, "it lists a file outside its folder"));
             }
             match local.iter().find_map(|segment| segment.equal_file(name, entry)) {
-                Some(path) => fs::hard_link(&path, &entry.path(dir)).at_path(&path)?,
+                Some((path, has_stub)) => link_file(&path, &entry.path(dir), has_stub)?,
                 None => missing.push_back(entry.clone()),
             }
         }
@@ -126,16 +128,19 @@ impl SegmentCopy {
 }
 
 impl SealedSegment {
-    /// Returns the path of a file that can replace `wanted` in the segment `name`. Equal checksums do not
-    /// prove equal vectors, but the rows of a copy are compared afterwards.
-    fn equal_file(&self, name: SegmentName, wanted: &FileEntry) -> Option<PathBuf> {
+    /// Returns the path of a file that can replace `wanted` in the segment `name`, and whether it has a
+    /// stub. Equal checksums do not prove equal vectors, but the rows of a copy are compared afterwards.
+    fn equal_file(&self, name: SegmentName, wanted: &FileEntry) -> Option<(PathBuf, bool)> {
         let found = if self.name() == name && !self.needs_rewrite() {
             self.entries().find(|entry| *entry == wanted)
         } else {
             let is_equal = |entry: &&FileEntry| (entry.len, entry.crc) == (wanted.len, wanted.crc);
-            self.entries().filter(|entry| is_part(&entry.name)).find(is_equal)
+            // The other files of an object can contain deleted rows.
+            let is_alone =
+                |entry: &&FileEntry| self.stub(entry).is_none_or(|stub| stub.location().is_whole_object());
+            self.entries().filter(|entry| entry.is_part()).filter(is_equal).find(is_alone)
         };
-        found.map(|entry| entry.path(self.dir()))
+        found.map(|entry| (entry.path(self.dir()), self.stub(entry).is_some()))
     }
 
     /// Answers a [`SegmentRead`]. Returns `None` if a range is in no file of the segment, or if they are too
@@ -156,7 +161,7 @@ impl SealedSegment {
             }
             bytes.resize(start + *len as usize, 0);
             let path = entry.path(self.dir());
-            fs::open(&path)
+            FileSource::open(&path)
                 .and_then(|file| file.read_exact_at(&mut bytes[start..], *offset))
                 .at_path(&path)?;
         }

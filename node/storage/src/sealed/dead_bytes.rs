@@ -32,7 +32,7 @@ impl SealedSegment {
                 dead += mapped.values.bytes() as usize;
             } else if let Some(column) = self.column(ordinal) {
                 let slots = deleted.iter().filter_map(|row| column.slot(*row));
-                dead += slots.map(|slot| size_of_val(column.words(slot))).sum::<usize>();
+                dead += slots.map(|slot| column.word_range(slot).len() * size_of::<f32>()).sum::<usize>();
             }
         }
         let share = (dead as f64 / total.max(1) as f64).min(1.0);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use bytemuck::AnyBitPattern;
 use flotilla_env::SegmentFile;
 use flotilla_env::fs::{self, File};
+use flotilla_env::objects::{FileSource, ObjectFile};
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
@@ -86,8 +87,14 @@ impl FileEntry {
     pub fn of(dir: &Path, name: &str) -> Result<FileEntry, Fault> {
         let mut checksum = RunningChecksum::default();
         let mut budget = u64::MAX;
-        checksum.read(&dir.join(name), &mut budget)?;
+        let path = dir.join(name);
+        checksum.read(&fs::open(&path).at_path(&path)?, &mut budget)?;
         Ok(FileEntry { name: name.to_owned(), len: checksum.len, crc: checksum.crc.finalize() })
+    }
+
+    /// Whether the file contains values of a vector.
+    pub fn is_part(&self) -> bool {
+        self.name.starts_with("vectors.")
     }
 
     /// Returns the file's path.
@@ -98,7 +105,7 @@ impl FileEntry {
     /// Fails if the file's length is wrong; does not read its content.
     pub fn check_len(&self, dir: &Path) -> Result<(), Fault> {
         let path = self.path(dir);
-        let len = fs::open(&path).and_then(|file| file.len()).at_path(&path)?;
+        let len = FileSource::open(&path).and_then(|file| file.bytes()).at_path(&path)?;
         self.verify_len(&path, len)
     }
 
@@ -116,7 +123,7 @@ impl FileEntry {
     }
 
     /// Continues a verification after the bytes in `checksum`, and subtracts the bytes that it reads from
-    /// `budget`. Returns false if the budget ends before the file.
+    /// `budget`. Returns false if the budget ends before the file. Of a remote file, it verifies only the stub.
     pub fn verify_next(
         &self,
         dir: &Path,
@@ -124,7 +131,10 @@ impl FileEntry {
         budget: &mut u64,
     ) -> Result<bool, Fault> {
         let path = self.path(dir);
-        if !checksum.read(&path, budget)? {
+        let FileSource::Local(file) = FileSource::open(&path).at_path(&path)? else {
+            return ObjectFile::verify_stub(&path).map(|()| true);
+        };
+        if !checksum.read(&file, budget)? {
             return Ok(false);
         }
         self.verify_len(&path, checksum.len)?;
@@ -165,12 +175,11 @@ pub(crate) struct RunningChecksum {
 impl RunningChecksum {
     /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the
     /// end of the file.
-    fn read(&mut self, path: &Path, budget: &mut u64) -> Result<bool, Fault> {
-        let file = fs::open(path).at_path(path)?;
+    fn read(&mut self, file: &File, budget: &mut u64) -> Result<bool, Fault> {
         let mut buffer = vec![0; 1 << 18];
         while *budget > 0 {
             let len = (buffer.len() as u64).min(*budget) as usize;
-            let count = file.read_at(&mut buffer[..len], self.len).at_path(path)?;
+            let count = file.read_at(&mut buffer[..len], self.len).at_path(file.path())?;
             if count == 0 {
                 return Ok(true);
             }

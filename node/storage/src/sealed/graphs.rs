@@ -109,14 +109,20 @@ impl SealedSegment {
         (0..self.graphs.len()).filter_map(|ordinal| self.clusters(ordinal)).any(property)
     }
 
+    /// Whether a graph keeps a vector out of the object store, although clusters could index it.
+    pub fn needs_clusters(&self, ordinal: usize) -> bool {
+        matches!(self.graphs.get(ordinal), Some(Some((_, AnyIndex::Graph(_)))))
+            && self.files.header.shapes[ordinal].has_clusters(IndexScale::Large)
+    }
+
     pub(super) fn clusters(&self, ordinal: usize) -> Option<&Clusters> {
         let (_, AnyIndex::Clusters(clusters)) = self.graphs.get(ordinal)?.as_ref()? else { return None };
         Some(clusters)
     }
 
     /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the
-    /// manifest before they are used.
-    pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
+    /// manifest before they are used. Omits those that [clusters must replace](Self::needs_clusters).
+    pub fn link_graphs(&self, source: &SealedSegment, is_remote: bool) -> Result<Vec<GraphEntry>, Fault> {
         let from = &source.files.dir;
         let to = &self.files.dir;
         let mut graphs = source.graphs();
@@ -127,6 +133,7 @@ impl SealedSegment {
                 .clusters(usize::from(graph.ordinal))
                 .is_none_or(|index| !index.is_outdated() && !index.is_coarse() && !index.has_removed_rows())
         });
+        graphs.retain(|graph| !is_remote || !source.needs_clusters(usize::from(graph.ordinal)));
         for GraphEntry { file, .. } in &graphs {
             fs::hard_link(&from.join(&file.name), &to.join(&file.name)).at_path(to)?;
         }

@@ -30,10 +30,6 @@ pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> Str
     }
 }
 
-pub(super) fn is_part(name: &str) -> bool {
-    name.starts_with("vectors.")
-}
-
 /// Name of the file with the row of each slot; exists if some rows lack the vector.
 pub(super) fn rows_name(ordinal: usize) -> String {
     format!("rows.{ordinal}")

@@ -58,10 +58,20 @@ impl IndexFile for IndexPages {
         true
     }
 
-    fn request(&self, bytes: Range<usize>) {
+    fn request(&self, bytes: Range<usize>) -> bool {
+        let is_local = self.file.request(bytes.clone());
         if self.mark(&bytes) {
             self.file.prefetch(bytes);
         }
+        is_local
+    }
+
+    fn load(&self, bytes: Range<usize>) {
+        self.file.load_or_stop(bytes);
+    }
+
+    fn is_remote(&self) -> bool {
+        self.file.remote().is_some()
     }
 }
 

@@ -6,14 +6,18 @@
 //!
 //! **All rows in order.** Builds and exact scans read through the maps. They announce the next rows, and
 //! release the finished ones.
+//!
+//! Both ways also work for remote parts. Each access to their rows loads them, so a reader without an
+//! announcement is slow, but correct.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use flotilla_env::objects;
 use flotilla_env::segment_file::{RangeRead, SegmentFile, read_ranges};
 use flotilla_index::Rows;
-use flotilla_index::rows::{RowPartTable, RowReader};
+use flotilla_index::rows::{PartLoader, RowPartTable, RowReader};
 
 use super::file::FileEntry;
 use crate::Fault;
@@ -33,6 +37,7 @@ pub(super) struct VectorParts {
     bytes: u64,
     /// See [`LARGE_BYTES`]. Without an index, each search reads all rows, so they stay mapped.
     is_large: bool,
+    is_remote: bool,
     /// See [`VectorParts::keep_on_disk`]. Contains the entry in the vector cache, if the process has one.
     on_disk: OnceLock<Option<VectorFile>>,
 }
@@ -43,6 +48,21 @@ pub(super) struct MappedPart {
     pub entry: FileEntry,
     pub path: PathBuf,
     file: SegmentFile,
+}
+
+impl MappedPart {
+    pub fn is_remote(&self) -> bool {
+        self.file.remote().is_some()
+    }
+}
+
+#[derive(Debug)]
+struct RemotePart(SegmentFile);
+
+impl PartLoader for RemotePart {
+    fn load(&self, bytes: Range<usize>) {
+        self.0.load_or_stop(bytes);
+    }
 }
 
 impl VectorParts {
@@ -58,11 +78,20 @@ impl VectorParts {
             }
             parts.push(MappedPart { entry: entry.clone(), path, file: entry.open(dir)? });
         }
-        let rows = RowPartTable::new(parts.iter().map(|part| part.file.bytes()), shape.words())
+        let mut rows = RowPartTable::new(parts.iter().map(|part| part.file.bytes()), shape.words())
             .map_err(|error| Fault::damaged(dir, 0, error.to_string()))?;
         let bytes = entries.iter().map(|entry| entry.len).sum();
         let is_large = bytes >= LARGE_BYTES && shape.has_index();
-        Ok(VectorParts { rows, parts, row_bytes, bytes, is_large, on_disk: OnceLock::new() })
+        for (number, part) in parts.iter().enumerate().filter(|(_, part)| part.is_remote()) {
+            rows.set_loader(number, Arc::new(RemotePart(part.file.clone())));
+        }
+        let is_remote = parts.iter().any(MappedPart::is_remote);
+        Ok(VectorParts { rows, parts, row_bytes, bytes, is_large, is_remote, on_disk: OnceLock::new() })
+    }
+
+    /// Whether one of the parts is in the object store.
+    pub fn is_remote(&self) -> bool {
+        self.is_remote
     }
 
     /// Prepares the files for searches that read few scattered rows, until they are closed. Does nothing if
@@ -121,7 +150,12 @@ impl VectorParts {
             let buffer = bytemuck::cast_slice_mut(Arc::get_mut(vector)?);
             reads.push(RangeRead { file: &self.parts[part].file, offset, buffer });
         }
-        read_ranges(reads).ok()?;
+        self.request(rows);
+        let read = objects::pinned(|| {
+            reads.iter().for_each(|read| read.file.load_or_stop(read.offset..read.offset + self.row_bytes));
+            read_ranges(reads)
+        });
+        read.ok()?;
         Some(vectors)
     }
 }
@@ -132,10 +166,17 @@ impl RowReader for VectorParts {
             self.copy_rows(rows).unwrap_or_else(|| rows.iter().map(|row| read(*row).into()).collect())
         };
         Some(match self.on_disk.get()? {
-            Some(cache) if cache.may_be_resident() => return None,
+            // In place, a remote row would stay pinned until the end of the search.
+            Some(cache) if cache.may_be_resident() && !self.is_remote => return None,
             Some(cache) => cache.vectors(rows, copy),
             None => copy(rows),
         })
+    }
+
+    fn request(&self, rows: &[u32]) {
+        for row in rows.iter().filter(|_| self.is_remote).map(|row| *row as usize) {
+            self.for_each_piece(row..row + 1, |file, bytes| _ = file.request(bytes));
+        }
     }
 
     fn will_read(&self, rows: Range<usize>) {
@@ -143,7 +184,7 @@ impl RowReader for VectorParts {
     }
 
     fn release(&self, rows: Range<usize>) {
-        if !matches!(self.on_disk.get(), Some(Some(cache)) if cache.may_be_resident()) {
+        if self.is_remote || !matches!(self.on_disk.get(), Some(Some(cache)) if cache.may_be_resident()) {
             self.for_each_piece(rows, SegmentFile::release);
         }
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
+use flotilla_env::objects;
 use flotilla_index::{
     AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Effort, IndexSearch, Neighbor, RowFilter,
     RowLists, Rows, Stats, TopK, VectorBlock, VectorIndex as _, VectorQuery, metered,
@@ -308,15 +309,19 @@ impl SegmentView for SealedView {
         self.sealed.prefetch(row, part);
     }
 
+    fn request(&self, row: u32, has_payload: bool, has_vectors: bool) {
+        self.sealed.request_row(row, has_payload, has_vectors);
+    }
+
     fn payload_fault(&self, row: u32) -> Fault {
         self.sealed.files.payloads.payload_fault(row)
     }
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
-        let columns = self.verified_columns(row)?.into_iter();
+        let vectors = objects::reading(|| Ok(stored_vectors(self.verified_columns(row)?.into_iter(), row)))?;
         Ok(StoredRow {
             key: self.sealed.key_bytes(row)?.to_vec(),
-            vectors: stored_vectors(columns, row),
+            vectors,
             payload: self.sealed.stored_payload(row)?,
             version: 0,
         })
@@ -324,7 +329,7 @@ impl SegmentView for SealedView {
 
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
         let Some(ordinal) = self.ordinal(name) else { return Ok(None) };
-        Ok(self.verified_column(ordinal, row)?.and_then(|column| column.vector(row)))
+        objects::reading(|| Ok(self.verified_column(ordinal, row)?.and_then(|column| column.vector(row))))
     }
 
     fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
@@ -418,8 +423,8 @@ impl SegmentView for SealedView {
     fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
         let ordinal = self.ordinal(vector)?;
         let column = self.sealed.column(ordinal).filter(|column| column.lists().is_none())?;
-        let slot = &self.sealed.files.columns[ordinal].device_slot;
-        Some(VectorBlock { rows: column.rows, distance: column.distance, slot })
+        let mapped = Some(&self.sealed.files.columns[ordinal]).filter(|mapped| !mapped.values.is_remote())?;
+        Some(VectorBlock { rows: column.rows, distance: column.distance, slot: &mapped.device_slot })
     }
 
     fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {

@@ -129,10 +129,12 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled.
     pub fn build_graph(&self, progress: &Progress) -> Result<bool, Fault> {
-        let Some((claim, step)) = self.claim(&self.limits(), plan::index) else { return Ok(false) };
-        let (Step::Index(_), [segment]) = (step, claim.segments.as_slice()) else {
+        let Some((mut claim, step)) = self.claim(&self.limits(), plan::index) else { return Ok(false) };
+        if !matches!(step, Step::Index(_)) {
             return self.merge(claim, MergeKind::FirstIndex, progress);
-        };
+        }
+        self.download(&mut claim, progress)?;
+        let segment = &claim.segments[0];
         let build = self.index_build(MergeKind::FirstIndex, progress);
         let _build_guard = self.graph_builds.begin(segment.build_bytes(build.scale));
         let graphs = segment.build_graphs(build)?;
@@ -158,7 +160,7 @@ impl Store {
     /// Merges the claimed segments.
     pub(super) fn merge(
         &self,
-        claim: SegmentClaim<'_>,
+        mut claim: SegmentClaim<'_>,
         kind: MergeKind,
         progress: &Progress,
     ) -> Result<bool, Fault> {
@@ -171,6 +173,9 @@ impl Store {
             let mut state = self.state.lock();
             (state.durable, state.take_number(), state.sealed.len() > self.options.segments_max)
         };
+        if claim.segments.iter().any(|segment| segment.has_stubs() && segment.kept_at(floor) > 0) {
+            self.download(&mut claim, progress)?;
+        }
         let sources = claim.segments.iter().cloned().map(Source::Sealed).collect();
         let draft = Draft::new(sources, floor);
         let added = match draft.rows() {
@@ -226,7 +231,7 @@ impl Store {
         drop(state);
         let written = segments.iter().map(|segment| {
             let linked = segment.linked_bytes(floor, &shapes, self.options.part_bytes_min);
-            live_share(segment, segment.disk_bytes().saturating_sub(linked))
+            live_share(segment, segment.disk_bytes().saturating_sub(linked)) + segment.remote_bytes()
         });
         written.sum()
     }
@@ -296,7 +301,8 @@ impl Store {
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
         let mut merged = self.write(number, draft, &shapes, progress)?;
         if let Some(source) = draft.complete_source() {
-            merged = merged.with_graphs(&merged.link_graphs(source)?);
+            let is_remote = self.state.lock().conditions.remote.is_some();
+            merged = merged.with_graphs(&merged.link_graphs(source, is_remote)?);
         }
         let build = self.index_build(kind, progress);
         let _build_guard = self.graph_builds.begin(merged.build_bytes(build.scale));
@@ -343,7 +349,7 @@ impl Store {
         Some((SegmentClaim { store: self, segments }, step))
     }
 
-    fn commit_change(&self, change: SegmentChange) -> Result<(), Fault> {
+    pub(super) fn commit_change(&self, change: SegmentChange) -> Result<(), Fault> {
         let mut commit = self.commit.lock();
         debug_assert!(
             change.removed.iter().all(|number| self.state.lock().busy.contains(number)),
@@ -505,7 +511,9 @@ impl State {
         let rows_min = options.graph_rows_min();
         let scale = self.index_scale(options);
         let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
-        let states = idle.map(|segment| {
+        let remote = self.conditions.remote;
+        let is_store_down = remote.is_some_and(|remote| remote.is_store_down);
+        let states = idle.filter(|segment| !is_store_down || !segment.has_stubs()).map(|segment| {
             let weight = weight(segment);
             let kept = segment.kept_at(self.durable);
             SegmentState {
@@ -519,6 +527,8 @@ impl State {
                     || segment.has_clusters_with(Clusters::is_outdated)
                     || self.is_searched() && segment.has_clusters_with(Clusters::is_coarse)
                     || segment.has_dropped_values(&self.durable_shapes)
+                    || remote.is_some()
+                        && (0..self.shapes.len()).any(|ordinal| segment.needs_clusters(ordinal))
                     || segment.needs_rewrite(),
             }
         });

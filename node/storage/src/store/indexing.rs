@@ -45,6 +45,17 @@ pub struct WorkConditions {
     pub memory_bytes: Option<u64>,
     /// Whether the replica is about to close. A freeze then keeps few growing rows for the manifest.
     pub is_closing: bool,
+    /// Set if the segments move to the object store.
+    pub remote: Option<RemoteConditions>,
+}
+
+/// The circumstances of background work on segments that move to the object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemoteConditions {
+    /// Maximum size of a merged segment, in bytes. A merge needs its sources and its result on the disk.
+    pub segment_bytes_max: u64,
+    /// Whether downloads would fail. Merges then omit the segments with stubs.
+    pub is_store_down: bool,
 }
 
 impl Store {
@@ -91,6 +102,11 @@ impl Store {
         let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
         let rows_max =
             narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
+        let rows_max = state.conditions.remote.map_or(rows_max, |remote| {
+            let row_bytes =
+                state.sealed.iter().map(|segment| segment.disk_bytes() / u64::from(segment.rows().max(1)));
+            rows_max.min(narrow(remote.segment_bytes_max / row_bytes.max().unwrap_or(0).max(1)))
+        });
         let is_unsearched = !state.is_searched() && state.has_search_indexes();
         let rows_per_second = if has_only_clusters {
             CLUSTER_ROWS_PER_SECOND
@@ -147,7 +163,9 @@ impl State {
             self.conditions.memory_bytes.is_some_and(|limit| graph_bytes > limit / GRAPH_MEMORY_DIVISOR);
         let exceeds_count =
             vectors.saturating_mul(u64::from(self.spec.partitions.max(1))) > options.graph_vectors_max;
-        if exceeds_count || exceeds_memory { IndexScale::Large } else { IndexScale::Small }
+        // A search of a graph would wait for the object store at each step.
+        let is_remote = self.conditions.remote.is_some();
+        if exceeds_count || exceeds_memory || is_remote { IndexScale::Large } else { IndexScale::Small }
     }
 }
 

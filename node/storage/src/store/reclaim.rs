@@ -68,6 +68,8 @@ struct Candidate {
     dead_bytes: u64,
     /// The part of the live bytes that a rewrite links instead of copying.
     linked_bytes: u64,
+    /// The bytes that a rewrite downloads first.
+    remote_bytes: u64,
 }
 
 impl Candidate {
@@ -77,7 +79,7 @@ impl Candidate {
         let live = self.bytes.saturating_sub(self.dead_bytes);
         let written = live.saturating_sub(self.linked_bytes);
         // The addition covers the error of the estimate.
-        if live == 0 { 0 } else { written + written / 32 + FREE_BYTES_MIN }
+        if live == 0 { 0 } else { self.remote_bytes + written + written / 32 + FREE_BYTES_MIN }
     }
 
     fn dead_share(&self) -> f64 {
@@ -184,6 +186,7 @@ impl Store {
                 bytes: segment.disk_bytes(),
                 dead_bytes,
                 linked_bytes,
+                remote_bytes: segment.remote_bytes(),
             });
         }
         if let ReclaimGoal::DeadShare(divisor) = goal {

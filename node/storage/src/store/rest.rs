@@ -51,8 +51,11 @@ impl Store {
         let Ok(limits) = self.rest_limits(budget) else { return Ok(RestOutcome::LacksResources) };
         // `choose` runs under the lock of the state.
         let usual_limits = self.limits();
+        let omitted = self.state.lock().settled_remote_segments();
         let mut outcome = RestOutcome::NotNeeded;
         let claimed = self.claim(&limits, |segments, limits| {
+            let segments: &Vec<_> =
+                &segments.iter().filter(|segment| !omitted.contains(&segment.number)).cloned().collect();
             match plan::merge_at_rest(segments, limits) {
                 Some(merge) if merge.pause <= pause => return Some(merge.step),
                 Some(merge) => outcome = RestOutcome::Waiting(merge.pause),

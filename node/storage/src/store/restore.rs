@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
+use flotilla_env::objects::stub_path;
 use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
@@ -173,7 +174,10 @@ fn remove_orphans(dir: &Path, manifest: &Manifest) -> Result<(), Fault> {
     for entry in &manifest.segments {
         let folder = segment_dir(dir, entry.number);
         for name in fs::read_dir(&folder).at_path(dir)? {
-            let is_listed = entry.graphs.iter().any(|graph| graph.file.name == name);
+            let is_listed = entry.graphs.iter().any(|graph| {
+                let file = Path::new(&graph.file.name);
+                [file, &stub_path(file)].contains(&Path::new(&name))
+            });
             if is_graph_file(&name) && !is_listed {
                 fs::remove_file(&folder.join(&name)).at_path(dir)?;
             }

@@ -13,6 +13,7 @@ mod expiry;
 mod fields;
 mod load;
 mod long_words;
+mod offloading;
 mod parts;
 mod power_cuts;
 mod quantized;
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use flotilla_env::objects;
 use flotilla_index::{Distance, Progress, Stats};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
@@ -227,7 +229,7 @@ fn compare_nearest(
                 distance_max: f32::INFINITY,
                 sums_squares: false,
             };
-            let found = segment.nearest(&request, &mut Stats::default()).unwrap();
+            let found = objects::reading(|| segment.nearest(&request, &mut Stats::default())).unwrap();
             assert!(found.is_sorted() && found.len() <= limit);
             assert!(found.iter().all(|n| segment.is_live(n.row)));
             assert!(found.iter().all(|n| rows.is_none_or(|rows| rows.contains(n.row))));

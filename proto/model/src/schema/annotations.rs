@@ -12,6 +12,30 @@ use crate::limits::{ANNOTATION_OVERHEAD_BYTES, COLLECTION_ANNOTATIONS_BYTES_MAX}
 /// Values by key. In a change, an empty value removes the key.
 pub type Annotations = BTreeMap<String, String>;
 
+/// The key of the annotation with the [`StorageClass`] of a collection.
+pub const STORAGE_ANNOTATION: &str = "flotilla.storage";
+
+/// Where the sealed segments of a collection are, if the cluster has an object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageClass {
+    /// In the store. Reads fill the caches of the nodes.
+    Cached,
+    /// In the store. Each replica also loads them into its cache when it opens, and after they change.
+    Warm,
+    /// On the disks of all replicas.
+    Local,
+}
+
+impl StorageClass {
+    /// The values of the annotation, in the order of the variants.
+    pub const NAMES: [&str; 3] = ["cached", "warm", "local"];
+
+    fn from_name(name: &str) -> Option<StorageClass> {
+        let classes = [StorageClass::Cached, StorageClass::Warm, StorageClass::Local];
+        Some(classes[StorageClass::NAMES.iter().position(|other| *other == name)?])
+    }
+}
+
 /// The part of a collection that an annotation describes. Dropping the part removes the annotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnnotationSubject<'a> {
@@ -55,6 +79,12 @@ pub fn check_annotation_bytes(annotations: &Annotations) -> Result<(), Violation
 }
 
 impl CollectionSpec {
+    /// Returns the value of [`STORAGE_ANNOTATION`], by default [`StorageClass::Cached`].
+    pub fn storage_class(&self) -> StorageClass {
+        let name = self.annotations.get(STORAGE_ANNOTATION);
+        name.and_then(|name| StorageClass::from_name(name)).unwrap_or(StorageClass::Cached)
+    }
+
     pub(super) fn change_annotations(&mut self, change: &CollectionChange) {
         self.annotations.retain(|key, _| match AnnotationSubject::split(key).0 {
             AnnotationSubject::Collection => true,
@@ -70,6 +100,9 @@ impl CollectionSpec {
         for (key, value) in &self.annotations {
             let reason = match AnnotationSubject::split(key).0 {
                 _ if value.is_empty() => "has an empty value",
+                _ if key == STORAGE_ANNOTATION && StorageClass::from_name(value).is_none() => {
+                    "must be `cached`, `warm` or `local`"
+                }
                 AnnotationSubject::Vector(name) if !self.vectors.contains_key(name) => {
                     "the collection has no vector of this name"
                 }

@@ -113,6 +113,12 @@ mod tests {
             memory_bytes: u64::MAX,
             bytes_read: 70,
             model_tokens: 0,
+            objects: flotilla_meter::ObjectReads {
+                requests: 3,
+                bytes: u64::MAX,
+                round_trips: 2,
+                cache_hits: 1,
+            },
         };
         count.add_cost(cost);
         let mut headers = HeaderMap::new();

@@ -51,6 +51,20 @@ pub struct Storage {
     #[default(GIB)]
     #[schemars(range(max = UNLIMITED), extend("unit" = "bytes"))]
     pub reserve_bytes: u64,
+    /// Object store for the sealed segments, such as s3://bucket/path, with the credentials of backups. All
+    /// nodes need the same one. After the key is removed, the segments return to the disks.
+    pub objects: Option<String>,
+    /// Disk space for cached objects; 0: half of the disk.
+    #[schemars(range(max = UNLIMITED), extend("unit" = "bytes"))]
+    pub cache_bytes: u64,
+    /// File with master keys of 64 hexadecimal digits, one per line. With it, new objects are encrypted. The
+    /// first key replaces the others.
+    #[schemars(extend("format" = "path"))]
+    pub objects_key_file: Option<PathBuf>,
+    /// Minimum age of a segment before its upload, and time between the uploads of a partition.
+    #[default(60)]
+    #[schemars(range(min = 1, max = 86_400), extend("unit" = "s"))]
+    pub upload_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -141,6 +141,7 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
         let store =
             open_with(dir.path(), Arc::new(CollectionSpec { partitions, ..(*spec_with(vector)).clone() }));
         store.replace_conditions(WorkConditions {
+            remote: None,
             workload: Workload::Searches,
             memory_bytes,
             is_closing: false,

@@ -44,7 +44,7 @@ impl RandomHistory {
     }
 
     /// Closes the store, opens it again, and replays the log from its durable index.
-    fn reopen(&mut self) {
+    pub fn reopen(&mut self) {
         let durable = self.store().durable_index();
         self.old_views.clear();
         self.store = None;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use flotilla_meter::ObjectReads;
 use flotilla_proto::v1;
 
 /// Contains the [`Cost`] in a response, for example `cpu_us=210,memory=16500,read=3072,tokens=0`.
@@ -19,22 +20,29 @@ pub struct Cost {
     pub bytes_read: u64,
     /// The input of all calls to models.
     pub model_tokens: u64,
+    /// The reads of data that is in an object store.
+    pub objects: ObjectReads,
 }
 
 impl Cost {
     /// Sets the [`COST_HEADER`]. Each response needs it, so this avoids the slower `format!`.
     pub(crate) fn write_to(self, headers: &mut HeaderMap) {
-        let v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens } = self.into();
+        let v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens, .. } = self.into();
         let parts = [
             ("cpu_us=", cpu_micros),
             (",memory=", memory_bytes),
             (",read=", bytes_read),
             (",tokens=", model_tokens),
+            (",object_requests=", self.objects.requests),
+            (",object_bytes=", self.objects.bytes),
+            (",object_round_trips=", self.objects.round_trips),
+            (",object_cache_hits=", self.objects.cache_hits),
         ];
-        // Filled from its end. It has room for the names and for four numbers of 20 digits.
-        let mut text = [0; 112];
+        let count = if self.objects == ObjectReads::default() { 4 } else { parts.len() };
+        // Filled from its end. It has room for the names and for eight numbers of 20 digits.
+        let mut text = [0; 264];
         let mut start = text.len();
-        for (name, mut number) in parts.into_iter().rev() {
+        for (name, mut number) in parts.into_iter().take(count).rev() {
             loop {
                 start -= 1;
                 text[start] = b'0' + (number % 10) as u8;
@@ -63,14 +71,27 @@ impl Cost {
             memory_bytes: numbers.next()?,
             bytes_read: numbers.next()?,
             model_tokens: numbers.next()?,
+            objects: ObjectReads {
+                requests: numbers.next().unwrap_or(0),
+                bytes: numbers.next().unwrap_or(0),
+                round_trips: numbers.next().unwrap_or(0),
+                cache_hits: numbers.next().unwrap_or(0),
+            },
         })
     }
 }
 
 impl From<Cost> for v1::RequestCost {
-    fn from(Cost { cpu_time, memory_bytes, bytes_read, model_tokens }: Cost) -> v1::RequestCost {
+    fn from(Cost { cpu_time, memory_bytes, bytes_read, model_tokens, objects }: Cost) -> v1::RequestCost {
         let cpu_micros = u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX);
-        v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens }
+        let ObjectReads { requests, bytes, round_trips, cache_hits } = objects;
+        let objects = (objects != ObjectReads::default()).then_some(v1::ObjectReads {
+            requests,
+            bytes,
+            round_trips,
+            cache_hits,
+        });
+        v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens, objects }
     }
 }
 
@@ -80,5 +101,6 @@ impl std::ops::AddAssign for Cost {
         self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
         self.bytes_read = self.bytes_read.saturating_add(other.bytes_read);
         self.model_tokens = self.model_tokens.saturating_add(other.model_tokens);
+        self.objects = self.objects.combine(other.objects, u64::saturating_add);
     }
 }

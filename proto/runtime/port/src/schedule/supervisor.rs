@@ -120,7 +120,13 @@ impl Supervisor {
         self.account.resize_working_memory(self.recorded.memory_bytes, usage.memory_bytes)?;
         self.recorded.memory_bytes = usage.memory_bytes;
         match self.place {
-            Place::OwnThread if self.stopwatch.started.elapsed() >= TURN => {
+            Place::OwnThread if usage.is_waiting => {
+                self.record(usage);
+                self.stopwatch = Stopwatch::start();
+                self.turn = None;
+                Ok(())
+            }
+            Place::OwnThread if self.turn.is_none() || self.stopwatch.started.elapsed() >= TURN => {
                 self.record(usage);
                 self.wait_for_turn()
             }
@@ -179,11 +185,13 @@ impl Supervisor {
     fn record(&mut self, usage: Usage) {
         let bytes_read =
             usage.bytes_read - std::mem::replace(&mut self.recorded.bytes_read, usage.bytes_read);
+        let recorded = std::mem::replace(&mut self.recorded.objects, usage.objects);
+        let objects = usage.objects.combine(recorded, u64::wrapping_sub);
         if self.place == Place::Unscheduled {
-            return self.account.add_cost(Cost { bytes_read, ..Cost::default() });
+            return self.account.add_cost(Cost { bytes_read, objects, ..Cost::default() });
         }
         let time = self.stopwatch.cpu_time();
-        self.account.add_cost(Cost { cpu_time: time, bytes_read, ..Cost::default() });
+        self.account.add_cost(Cost { cpu_time: time, bytes_read, objects, ..Cost::default() });
         let Some(share) = self.account.runtime_share() else { return };
         if LAST_OWNER.load(Ordering::Relaxed) != share.owner {
             LAST_OWNER.store(share.owner, Ordering::Relaxed);

@@ -1,0 +1,36 @@
+//! Connects a node with the object store for its segments.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_backup::{EncryptionKey, StoreCa};
+use flotilla_node::env::objects::ObjectStore;
+use flotilla_node::objects::{Options, StoreOpener};
+
+use crate::config::Config;
+
+#[derive(Debug)]
+struct BucketOpener(StoreCa);
+
+impl StoreOpener for BucketOpener {
+    fn open(&self, url: &str) -> Result<Arc<dyn ObjectStore>, String> {
+        flotilla_backup::open_segment_store(url, self.0.clone()).map_err(|error| format!("{error:#}"))
+    }
+}
+
+/// Reads the files of the settings. A node without a store needs them too, if the cluster has had one.
+pub(crate) fn options(config: &Config) -> anyhow::Result<Options> {
+    let storage = &config.storage;
+    let ca = config.backup.ca_file.as_deref().map(StoreCa::read).transpose().context("backup.ca_file")?;
+    let keys = storage.objects_key_file.as_deref().map(EncryptionKey::read_all).transpose();
+    let keys = keys.context("storage.objects_key_file")?.unwrap_or_default();
+    Ok(Options {
+        url: storage.objects.as_ref().map(|url| url.trim_end_matches('/').to_owned()),
+        opener: Some(Arc::new(BucketOpener(ca.unwrap_or_default()))),
+        master_keys: keys.iter().map(EncryptionKey::to_object_key).collect(),
+        cache_bytes: storage.cache_bytes,
+        interval: Duration::from_secs(storage.upload_seconds),
+        ..Options::default()
+    })
+}
