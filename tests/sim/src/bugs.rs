@@ -2,7 +2,7 @@
 
 use flotilla_node::planted::{self, BUGS, Bug};
 
-use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS, SELF_RUNNING_SEEDS};
+use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS, OBJECT_SEEDS, SELF_RUNNING_SEEDS};
 use crate::sweep;
 
 /// Maximum number of seeds per bug.
@@ -37,6 +37,7 @@ impl PlantedBug {
     fn first_seed(self) -> u64 {
         match self {
             PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 22,
+            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
             PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,

@@ -12,6 +12,7 @@ use turmoil::{Builder, Sim};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::host::{Member, NodeRegistry};
+use crate::object_store::SimulatedStore;
 use crate::plan::Plan;
 use crate::workload::RunState;
 use crate::{conditions, host, invariants, net, system_calls, workload};
@@ -37,6 +38,8 @@ pub struct SimulatedCluster {
     pub state: Arc<RunState>,
     /// The history of the clients.
     pub recorder: Arc<Recorder>,
+    /// The object store, which only some plans use.
+    pub store: SimulatedStore,
 }
 
 impl SimulatedCluster {
@@ -74,6 +77,7 @@ impl SimulatedCluster {
         let registry = Arc::new(NodeRegistry::default());
         let state = Arc::new(RunState::default());
         let recorder = Arc::new(Recorder::default());
+        let store = SimulatedStore::default();
         for (index, name) in names.iter().enumerate() {
             let member = Member {
                 name: name.clone(),
@@ -83,6 +87,7 @@ impl SimulatedCluster {
                 ordinal: u32::try_from(index).ok().filter(|_| index < plan.shard_hosts()),
                 has_probe: plan.self_running.is_some(),
                 tuning: plan.node_settings.clone(),
+                store: store.clone(),
             };
             let registry = registry.clone();
             let state = state.clone();
@@ -101,7 +106,7 @@ impl SimulatedCluster {
             sim.host(format!("router{n}"), move || host::run_router(nodes.clone()));
         }
         sim.client("clients", workload::run(plan.clone(), state.clone(), recorder.clone()));
-        SimulatedCluster { sim, names, disks, nodes: registry, state, recorder }
+        SimulatedCluster { sim, names, disks, nodes: registry, state, recorder, store }
     }
 
     /// Waits until the cluster runs and its collections exist.

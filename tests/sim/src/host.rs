@@ -12,6 +12,7 @@ use flotilla_router::{Router, server};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::object_store::SimulatedStore;
 use crate::plan::NodeSettings;
 use crate::{conditions, net};
 
@@ -41,6 +42,8 @@ pub struct Member {
     /// Whether the readiness of the node is probed regularly.
     pub has_probe: bool,
     pub tuning: NodeSettings,
+    /// The object store of the cluster, if the settings have one.
+    pub store: SimulatedStore,
 }
 
 /// One process of a member, counted from 1.
@@ -124,6 +127,9 @@ impl Member {
     fn options(&self) -> Options {
         let mut options = Options::new(self.folder().join("data"));
         self.tuning.apply(&mut options);
+        if let Some(is_encrypted) = self.tuning.objects {
+            options.objects = self.store.options(&self.name, is_encrypted);
+        }
         options.address = format!("{}:{DATA}", self.name);
         options.cluster = (!self.is_alone).then(|| ClusterOptions {
             peer_address: format!("{}:{PEERS}", self.name),

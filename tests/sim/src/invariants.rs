@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_node::env::objects::ObjectId;
 use flotilla_node::raft::DurableProgress;
 
 use crate::host::NodeRegistry;
@@ -103,6 +104,26 @@ impl InvariantChecker {
             }
         }
         Ok(())
+    }
+}
+
+/// Checks that no member of its group uses an object that the store has just deleted (invariant
+/// `objects-stay`). The callback returns whether a member's disk has ever had errors.
+pub fn check_deletion(
+    registry: &NodeRegistry,
+    id: ObjectId,
+    has_disk_errors: impl Fn(&str) -> bool,
+) -> Result<(), String> {
+    let running = registry.running();
+    let groups =
+        running.iter().flat_map(|(.., node)| node.led_groups()).filter(|group| group.id.0 == id.partition);
+    let Some(group) = groups.max_by_key(|group| group.term) else { return Ok(()) };
+    let mut members = running.iter().filter(|(.., node)| group.members.voters().contains(&node.id()));
+    match members.find(|(name, _, node)| !has_disk_errors(name) && node.used_objects().contains(&id)) {
+        Some((name, ..)) => {
+            Err(format!("invariant objects-stay: {name} uses the deleted {}", id.chunk_name(0)))
+        }
+        None => Ok(()),
     }
 }
 

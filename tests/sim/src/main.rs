@@ -14,6 +14,7 @@ mod fault_injector;
 mod host;
 mod invariants;
 mod net;
+mod object_store;
 mod plan;
 mod run;
 mod self_running;
@@ -122,13 +123,15 @@ fn main() -> ExitCode {
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
     let backups: String = report.backups.iter().map(|(kind, times)| format!(" {kind} {times}")).collect();
     println!(
-        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {} adoptions {} switches {}{backups} calls {} faults {}",
+        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {} adoptions {} objects {} deleted {} switches {}{backups} calls {} faults {}",
         report.trace,
         report.simulated.as_secs_f64(),
         report.healed.as_secs_f64(),
         report.hibernating_max,
         report.closed_replicas,
         report.adoptions,
+        report.objects,
+        report.deleted_chunks,
         report.alias_switches,
         verbs.join(", "),
         faults.join(", ")

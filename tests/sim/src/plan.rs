@@ -148,6 +148,8 @@ pub const SELF_RUNNING_SEEDS: std::ops::Range<u64> = 80_000..ALIAS_SEEDS.start;
 
 /// In these seeds, the nodes close all idle replicas.
 const CLOSING_SEEDS: std::ops::Range<u64> = 70_000..SELF_RUNNING_SEEDS.start;
+/// In these seeds, the segments are in an object store.
+pub const OBJECT_SEEDS: std::ops::Range<u64> = 60_000..CLOSING_SEEDS.start;
 
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
@@ -172,7 +174,9 @@ pub struct NodeSettings {
     fan_in: usize,
     slots: MoveLimits,
     is_self_running: bool,
-    closes_replicas: bool,
+    pub closes_replicas: bool,
+    /// Whether the cluster has an object store, and whether it encrypts the objects.
+    pub objects: Option<bool>,
 }
 
 impl NodeSettings {
@@ -188,6 +192,7 @@ impl NodeSettings {
             slots: MoveLimits::default(),
             is_self_running: false,
             closes_replicas: false,
+            objects: None,
         }
     }
 
@@ -205,6 +210,7 @@ impl NodeSettings {
             slots: MoveLimits { rows: 6, tail_min: 2, ..MoveLimits::default() },
             is_self_running: false,
             closes_replicas: false,
+            objects: None,
         }
     }
 
@@ -294,6 +300,14 @@ impl Plan {
         let rng = &mut rng;
         if SELF_RUNNING_SEEDS.contains(&seed) {
             return Plan::of_self_running_cluster(seed, rng);
+        }
+        if OBJECT_SEEDS.contains(&seed) {
+            // Each of these seeds varies the plan of another one.
+            let firsts = [0, 1_000, 2_000, SELF_RUNNING_SEEDS.start, BACKUP_SEEDS.start, CLOSING_SEEDS.start];
+            let (number, kind) = ((seed - OBJECT_SEEDS.start) / 6, seed as usize % 6);
+            let plan = Plan::from_seed(firsts[kind] + number);
+            let node_settings = NodeSettings { objects: Some(number % 2 == 1), ..plan.node_settings };
+            return Plan { seed, node_settings, ..plan };
         }
         if CLOSING_SEEDS.contains(&seed) {
             // Each of these seeds varies the plan of another one.

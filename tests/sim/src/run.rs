@@ -1,6 +1,6 @@
 //! One run: starts a cluster, injects faults, and then checks that the cluster recovers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,11 +13,14 @@ use crate::cluster::{CALLS_AFTER_FAULTS, RECOVERY_TIMEOUT, SimulatedCluster};
 use crate::conditions;
 use crate::fault_injector::FaultInjector;
 use crate::host::NodeRegistry;
-use crate::invariants::InvariantChecker;
+use crate::invariants::{self, InvariantChecker};
+use crate::object_store::{SimulatedStore, cache_folder};
 use crate::plan::Plan;
 use crate::self_running::{CONVERGENCE_TIMEOUT, Hosts, Members, SelfRunning};
 use crate::workload::RunState;
 
+/// Old views hold their objects for a minute.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of the backups and restores that follow the recovery.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,6 +40,10 @@ pub struct Report {
     pub closed_replicas: u64,
     /// How often replicas have adopted the segments of another one.
     pub adoptions: u64,
+    /// Number of objects in the store at the end.
+    pub objects: usize,
+    /// Number of chunks that were deleted from the store.
+    pub deleted_chunks: u64,
     /// Number of acknowledged switches of an alias.
     pub alias_switches: u64,
     /// Number of acknowledged calls per verb.
@@ -55,7 +62,7 @@ pub fn run(seed: u64) -> Report {
     let mut cluster = SimulatedCluster::new(&plan);
     let mut healed = Duration::ZERO;
     let started = cluster.start();
-    let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder } = &mut cluster;
+    let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder, store } = &mut cluster;
     let fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
     let members = Members { names, disks, registry };
     let own_plan = plan.self_running.as_ref().filter(|_| started.is_ok());
@@ -66,10 +73,13 @@ pub fn run(seed: u64) -> Report {
         fault_injector,
         registry,
         invariant_checker: InvariantChecker::default(),
+        store: plan.node_settings.objects.map(|_| &*store),
+        has_ended: false,
     };
     let outcome = started.and_then(|()| {
         storm.inject(&plan, state)?;
-        storm.recover(&plan, state, recorder, &mut healed)
+        storm.recover(&plan, state, recorder, &mut healed)?;
+        storm.wait_for_deletions(&plan)
     });
     let faults = storm.fault_injector.injected().iter().map(|(kind, times)| (format!("{kind:?}"), *times));
     let injected = faults.chain(storm.self_running.iter().flat_map(SelfRunning::counts)).collect();
@@ -91,6 +101,7 @@ pub fn run(seed: u64) -> Report {
     let closed_replicas = cluster.state.closed_replicas.load(Ordering::SeqCst);
     let trace = cluster.trace();
     let simulated = cluster.sim.elapsed();
+    let _ = std::fs::remove_dir_all(cache_folder());
     Report {
         verdict,
         trace,
@@ -98,6 +109,8 @@ pub fn run(seed: u64) -> Report {
         hibernating_max,
         closed_replicas,
         adoptions,
+        objects: cluster.store.objects().len(),
+        deleted_chunks: cluster.store.deleted_chunks(),
         alias_switches,
         verbs,
         backups,
@@ -114,6 +127,8 @@ struct Storm<'a> {
     self_running: Option<SelfRunning<'a>>,
     registry: &'a NodeRegistry,
     invariant_checker: InvariantChecker,
+    store: Option<&'a SimulatedStore>,
+    has_ended: bool,
 }
 
 impl Storm<'_> {
@@ -130,6 +145,9 @@ impl Storm<'_> {
             self.invariant_checker.forget(name);
         }
         self.invariant_checker.check(self.registry, |name| self.fault_injector.has_disk_errors(name))?;
+        for id in self.store.iter().flat_map(|store| store.step(now, !self.has_ended)) {
+            invariants::check_deletion(self.registry, id, |name| self.fault_injector.has_disk_errors(name))?;
+        }
         let Some(self_running) = &mut self.self_running else { return Ok(()) };
         self_running.step(&mut Hosts { sim: self.sim, injector: &mut self.fault_injector, now })
     }
@@ -150,10 +168,30 @@ impl Storm<'_> {
             }
         }
         self.fault_injector.pause(true);
+        self.has_ended = true;
         self.fault_injector.end_all(self.sim, self.sim.elapsed() - self.begin);
         self.self_running.iter_mut().for_each(SelfRunning::end_operations);
         tracing::info!(elapsed = ?self.sim.elapsed(), "the fault storm ends");
         Ok(())
+    }
+
+    /// Waits until the store contains only objects that a replica uses (invariant `no-leaks`).
+    fn wait_for_deletions(&mut self, plan: &Plan) -> Result<(), String> {
+        let Some(store) = self.store else { return Ok(()) };
+        let start = self.elapsed();
+        let mut used = BTreeSet::new();
+        loop {
+            // Closed replicas show their objects only while a comparison opens them.
+            if !plan.node_settings.closes_replicas {
+                used.clear();
+            }
+            used.extend(self.registry.running().iter().flat_map(|(.., node)| node.used_objects()));
+            let Some(leaked) = store.objects().difference(&used).next().copied() else { return Ok(()) };
+            if self.elapsed() - start > DELETION_TIMEOUT {
+                return Err(format!("invariant no-leaks: no replica uses {}", leaked.chunk_name(0)));
+            }
+            (0..20).try_for_each(|_| self.step())?;
+        }
     }
 
     /// Waits until the cluster has recovered.

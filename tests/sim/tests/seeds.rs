@@ -21,6 +21,9 @@ const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
 /// The first seed in which all idle replicas close: see `CLOSING_SEEDS` in `src/plan.rs`.
 const CLOSING_SEEDS_START: u64 = 70_000;
 const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 100 };
+/// The first seed with an object store: see `OBJECT_SEEDS` in `src/plan.rs`.
+const OBJECT_SEEDS_START: u64 = 60_000;
+const OBJECT_SEEDS: SeedCount = SeedCount { default: 6, long: 120 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
@@ -86,6 +89,15 @@ fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
     sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get());
 }
 
+#[test]
+#[ignore = "slow"]
+fn faulty_object_store_loses_and_leaks_nothing() {
+    let reports = OBJECT_SEEDS.reports(OBJECT_SEEDS_START);
+    for name in ["objects", "deleted"] {
+        assert!(reports.iter().any(|report| count_in(report, name) > 0), "no run has {name}: {reports:?}");
+    }
+}
+
 /// If a seed fails, add it to `found.txt`. The output contains the command that repeats it.
 #[test]
 #[ignore = "slow"]
@@ -96,7 +108,7 @@ fn daily_seeds_pass() {
 
 #[test]
 fn seed_run_is_deterministic() {
-    for seed in ["3", "10", "80001", "100001"] {
+    for seed in ["3", "10", "60001", "80001", "100001"] {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
         let first = trace();
         let second = trace();
