@@ -79,6 +79,9 @@ backup:
   keySecret: {name: "", key: key}
   # Existing secret with the certificates (PEM) of a private CA of the store.
   caSecret: {name: "", key: ca.crt}
+  # With config.storage.objects, all pods that store records receive env, credentialsSecret, podLabels and caSecret, also without a
+  # repository. After the removal of that setting, this value keeps their access until they have downloaded the segments.
+  keepAccess: false
 
 # RUST_LOG of every process.
 log: info,openraft=error,rmcp=error
@@ -276,7 +279,7 @@ networkPolicy:
   apiServerPorts: [443, 6443, 8443, 16443]
   # Ports of the endpoints behind operator.prometheus.url. The port in the URL is always allowed.
   prometheusPorts: [9090]
-  # Destinations that the pods with backup.to may call (NetworkPolicyEgressRule). Default: HTTPS, and the local endpoints for workload
+  # Destinations for backup.to and config.storage.objects (NetworkPolicyEgressRule). Default: HTTPS, and the local endpoints for workload
   # identity of the cloud providers. For a store with another port, such as 9000, replace the list.
   backupEgress:
     - ports: [{port: 443, protocol: TCP}]

@@ -419,7 +419,13 @@ def check_backups(helm):
     template = writer("workload-identity-values.yaml", "flotilla-node")
     assert template["metadata"]["labels"]["azure.workload.identity/use"] == "true"
     assert "envFrom" not in template["spec"]["containers"][0] and "KEY_FILE" not in json.dumps(template)
-    return "settings, credentials, key and egress only for shard nodes or the single pod"
+
+    for value in ("config.storage.objects=s3://acme-segments/prod", "backup.keepAccess=true"):
+        objects = by_name(rendered(helm, "-f", str(CHART / "ci/backup-values.yaml"), "--set", value))
+        replica = json.dumps(objects["StatefulSet", "flotilla-replica"])
+        assert all(part in replica for part in ("flotilla-s3", "AWS_REGION", "flotilla-backup-ca")) and "BACKUP_TO" not in replica, value
+        assert all(rule in objects["NetworkPolicy", "flotilla-replica"]["spec"]["egress"] for rule in egress), value
+    return "settings, credentials, key and egress only for shard nodes or the single pod; with object storage, access for read replicas"
 
 
 def check_with_checkov(helm):

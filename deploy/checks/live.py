@@ -210,7 +210,8 @@ def check_rules(server):
     all_rules = server.rules()
     raise_findings(f"{rule['name']}: {rule.get('lastError')}" for rule in all_rules if rule["health"] != "ok")
     fixed = {"FlotillaReplicaDiverged", "FlotillaLogLaneFailed", "FlotillaLogLaneFull", "FlotillaReplicaQuarantined",
-             "FlotillaDiskFull", "FlotillaMetricsMissing", "FlotillaHistogramsMissing", "FlotillaBackupOld", "FlotillaSegmentsRejected"}
+             "FlotillaDiskFull", "FlotillaMetricsMissing", "FlotillaHistogramsMissing", "FlotillaBackupOld", "FlotillaSegmentsRejected",
+             "FlotillaObjectDamaged", "FlotillaObjectStoreFailing"}
     raise_findings(f"{rule['name']} is {rule['state']} on a healthy cluster" for rule in all_rules
          if rule["name"] in fixed and rule["state"] != "inactive")
     return f"{len(all_rules)} rules evaluated without an error"

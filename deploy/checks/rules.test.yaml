@@ -241,6 +241,10 @@ tests:
       - {series: 'flotilla_replica_quarantined{namespace="prod",release="flotilla",pod="flotilla-shard-1",partition="1"}', values: "0x9 1x31"}
       - {series: 'flotilla_segment_copies_total{namespace="prod",release="flotilla",pod="flotilla-shard-1",result="rejected"}', values: "0x9 1x31"}
       - {series: 'flotilla_segment_copies_total{namespace="prod",release="flotilla",pod="flotilla-shard-2",result="failed"}', values: "0x9 1x31"}
+      - {series: 'flotilla_object_damage_total{namespace="prod",release="flotilla",pod="flotilla-shard-0",event="found"}', values: "0x9 1x31"}
+      - {series: 'flotilla_object_requests_total{namespace="prod",release="flotilla",pod="flotilla-shard-0",result="failed"}', values: "0+1x40"}
+      - {series: 'flotilla_object_requests_total{namespace="prod",release="flotilla",pod="flotilla-shard-1",result="failed"}', values: "0x19 1x21"}
+      - {series: 'flotilla_object_store_read_only{namespace="prod",release="flotilla",pod="flotilla-shard-2"}', values: "1x40"}
     alert_rule_test:
       - alertname: FlotillaReplicaDiverged
         eval_time: 11m
@@ -251,6 +255,8 @@ tests:
               description: A replica of partition 1 was found to differ from the others.
       - {alertname: FlotillaReplicaDiverged, eval_time: 8m, exp_alerts: []}
     promql_expr_test:
+      - {expr: 'count by (pod) (ALERTS{alertname="FlotillaObjectDamaged",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-shard-0"}', value: 1}]}
+      - {expr: 'count by (pod) (ALERTS{alertname="FlotillaObjectStoreFailing",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-shard-0"}', value: 1}, {labels: '{pod="flotilla-shard-2"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaSegmentsRejected",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}
       - {expr: 'count by (partition) (ALERTS{alertname="FlotillaLeaderChanges",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{partition="1"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaReplicaQuarantined",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}

@@ -202,6 +202,21 @@ groups:
         annotations:
           summary: A replica has rejected the segments of its leader
           description: "{{ $labels.pod }} has received damaged segments, or segments with other records than its own."
+      - alert: FlotillaObjectDamaged
+        expr: sum by (namespace, release, pod) (increase(flotilla_object_damage_total{$own,event="found"}[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: An object with segments is missing or damaged
+          description: "{{ $labels.pod }} could not read an object of its segments in the last hour."
+      - alert: FlotillaObjectStoreFailing
+        expr: |
+          sum by (namespace, release, pod) (increase(flotilla_object_requests_total{$own,result="failed"}[5m])) > 0
+          or max by (namespace, release, pod) (flotilla_object_store_read_only{$own}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A node cannot use the object store
+          description: "Requests of {{ $labels.pod }} to the object store fail, or it may not write there."
       - alert: FlotillaReplicaQuarantined
         expr: max by (namespace, release, pod, partition) (flotilla_replica_quarantined{$own}) > 0
         for: 5m

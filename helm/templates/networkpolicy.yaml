@@ -17,7 +17,7 @@ spec:
   egress: {{- include "flotilla.egress" . | nindent 4 }}
     {{- include "flotilla.modelEgress" . | nindent 4 }}
     {{- if ne .Values.tier "cluster" }}
-    {{- include "flotilla.backupEgress" . | nindent 4 }}
+    {{- include "flotilla.backupEgress" (dict "root" . "component" "node") | nindent 4 }}
     {{- end }}
 {{- if eq .Values.tier "cluster" }}
 {{- range $set := ternary (list "shard" "replica") (list "shard") .Values.replica.enabled }}
@@ -49,8 +49,8 @@ spec:
   egress: {{- include "flotilla.egress" $ | nindent 4 }}
     {{- if eq $set "shard" }}
     {{- include "flotilla.modelEgress" $ | nindent 4 }}
-    {{- include "flotilla.backupEgress" $ | nindent 4 }}
     {{- end }}
+    {{- include "flotilla.backupEgress" (dict "root" $ "component" $set) | nindent 4 }}
     {{- if and (eq $set "shard") $.Values.shard.scaleIn.policy }}
     {{- include "flotilla.apiServerEgress" $ | nindent 4 }}
     {{- end }}
@@ -111,8 +111,8 @@ spec:
 {{- end -}}
 
 {{- define "flotilla.backupEgress" -}}
-{{- if and .Values.backup.to .Values.networkPolicy.backupEgress -}}
-# The object store of the backups.
-{{ toYaml .Values.networkPolicy.backupEgress }}
+{{- if and (include "flotilla.callsStore" .) .root.Values.networkPolicy.backupEgress -}}
+# The object store.
+{{ toYaml .root.Values.networkPolicy.backupEgress }}
 {{- end }}
 {{- end -}}

@@ -17,7 +17,7 @@ spec:
   template:
     metadata:
       labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
-        {{- include "flotilla.backupLabels" .Values.backup | nindent 8 }}
+        {{- include "flotilla.backupLabels" $at | nindent 8 }}
       annotations:
         checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
         {{- with .Values.node.podAnnotations }}
@@ -38,8 +38,8 @@ spec:
             {{- include "flotilla.insecure" $at | nindent 12 }}
           env: {{- include "flotilla.env" $at | nindent 12 }}
             {{- include "flotilla.modelEnv" . | nindent 12 }}
-            {{- include "flotilla.backupEnv" .Values.backup | nindent 12 }}
-          {{- include "flotilla.backupCredentials" .Values.backup | nindent 10 }}
+            {{- include "flotilla.backupEnv" $at | nindent 12 }}
+          {{- include "flotilla.backupCredentials" $at | nindent 10 }}
           ports:
             - {name: api, containerPort: 15002}
           {{- include "flotilla.probes" $at | nindent 10 }}
@@ -49,12 +49,12 @@ spec:
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
             {{- include "flotilla.modelMount" . | nindent 12 }}
-            {{- include "flotilla.backupMounts" .Values.backup | nindent 12 }}
+            {{- include "flotilla.backupMounts" $at | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "flotilla.fullname" . }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
         {{- include "flotilla.modelVolume" . | nindent 8 }}
-        {{- include "flotilla.backupVolumes" .Values.backup | nindent 8 }}
+        {{- include "flotilla.backupVolumes" $at | nindent 8 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- end }}

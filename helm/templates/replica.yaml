@@ -22,6 +22,7 @@ spec:
   template:
     metadata:
       labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
+        {{- include "flotilla.backupLabels" $at | nindent 8 }}
       annotations:
         checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
         {{- with .Values.replica.podAnnotations }}
@@ -49,6 +50,8 @@ spec:
             {{- end }}
           env: {{- include "flotilla.memberEnv" $at | nindent 12 }}
             {{- include "flotilla.env" $at | nindent 12 }}
+            {{- include "flotilla.backupEnv" $at | nindent 12 }}
+          {{- include "flotilla.backupCredentials" $at | nindent 10 }}
           ports:
             - {name: data, containerPort: 15002}
             - {name: peers, containerPort: 15003}
@@ -58,10 +61,12 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
+            {{- include "flotilla.backupMounts" $at | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ $full }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
+        {{- include "flotilla.backupVolumes" $at | nindent 8 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- if .Values.replica.podDisruptionBudget.enabled }}
 ---

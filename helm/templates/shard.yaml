@@ -70,7 +70,7 @@ spec:
 {{- $full := include "flotilla.fullname" . -}}
 metadata:
   labels: {{- include "flotilla.podLabels" $at | nindent 4 }}
-    {{- include "flotilla.backupLabels" .Values.backup | nindent 4 }}
+    {{- include "flotilla.backupLabels" $at | nindent 4 }}
   annotations:
     checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
     {{- with .Values.shard.podAnnotations }}
@@ -103,8 +103,8 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
         - {name: START_DIR, value: /etc/flotilla-start}
         {{- include "flotilla.env" $at | nindent 8 }}
         {{- include "flotilla.modelEnv" . | nindent 8 }}
-        {{- include "flotilla.backupEnv" .Values.backup | nindent 8 }}
-      {{- include "flotilla.backupCredentials" .Values.backup | nindent 6 }}
+        {{- include "flotilla.backupEnv" $at | nindent 8 }}
+      {{- include "flotilla.backupCredentials" $at | nindent 6 }}
       ports:
         - {name: data, containerPort: 15002}
         - {name: peers, containerPort: 15003}
@@ -115,7 +115,7 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
         - {name: config, mountPath: /etc/flotilla, readOnly: true}
         {{- include "flotilla.secretMount" $at | nindent 8 }}
         {{- include "flotilla.modelMount" . | nindent 8 }}
-        {{- include "flotilla.backupMounts" .Values.backup | nindent 8 }}
+        {{- include "flotilla.backupMounts" $at | nindent 8 }}
         - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
         {{- if .Values.shard.scaleIn.policy }}
         {{- include "flotilla.accountMount" . | nindent 8 }}
@@ -125,7 +125,7 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
       configMap: {name: {{ $full }}-config}
     {{- include "flotilla.secretVolume" $at | nindent 4 }}
     {{- include "flotilla.modelVolume" . | nindent 4 }}
-    {{- include "flotilla.backupVolumes" .Values.backup | nindent 4 }}
+    {{- include "flotilla.backupVolumes" $at | nindent 4 }}
     - name: start
       configMap: {name: {{ $full }}-start}
     {{- if .Values.shard.scaleIn.policy }}
