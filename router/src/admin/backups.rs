@@ -174,13 +174,19 @@ fn select_collections(
             map.collections.len()
         )));
     }
+    // The caller has further fingerprints for the next page, possibly also for this collection.
+    let fingerprinted =
+        request.fingerprints.keys().filter_map(|id| map.collections.by_partition(PartitionId(*id)));
+    let end = fingerprinted.map(|collection| &collection.spec.name).max();
+    let end = end.filter(|_| request.fingerprints.len() == CUT_FINGERPRINTS_MAX);
     let mut names: Vec<String> = Vec::new();
     let mut partitions = 0;
     for collection in map.collections.with_prefix("", request.page_after()) {
         if !unchanged.contains(&collection.id) {
             partitions += collection.partitions.len();
         }
-        if (1..partitions).contains(&partitions_max)
+        let is_full = (1..partitions).contains(&partitions_max);
+        if (is_full || end.is_some_and(|end| collection.spec.name >= *end))
             && let Some(last) = names.last().cloned()
         {
             return Ok((names, last));
@@ -344,4 +350,39 @@ async fn release(router: &Router, cut: u64, nodes: BTreeSet<NodeId>) {
         Box::pin(deadline.enforce(forward(router, node.0, message, deadline, rpc!(keep))))
     });
     run_all(calls.collect()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::placement::{CollectionPlacement, Partition};
+    use flotilla_model::schema::CollectionSpec;
+
+    use super::*;
+
+    #[test]
+    fn page_opens_no_collection_for_lack_of_its_fingerprint() {
+        let known = CUT_FINGERPRINTS_MAX as u64;
+        let mut map = PlacementMap::default();
+        for number in 1..=known + 10 {
+            map.collections.insert(CollectionPlacement {
+                id: CollectionId::from_u128(number.into()),
+                spec: CollectionSpec { name: format!("c{number:05}"), ..Default::default() },
+                epoch: Default::default(),
+                partitions: [Partition::new(PartitionId(number), vec![NodeId(1)])].into_iter().collect(),
+                slots: Vec::new().into(),
+                slot_move: None,
+                replacements: Default::default(),
+                tenancy: None,
+            });
+        }
+        let page = |count: u64| {
+            let fingerprints = (1..=count).map(|id| (id, 1)).collect();
+            let request =
+                v1::CutRequest { page_after: Some(String::new()), fingerprints, ..Default::default() };
+            let unchanged = (1..=count).map(|id| CollectionId::from_u128(id.into())).collect();
+            select_collections(&map, &request, &unchanged, 5).unwrap().0.len() as u64
+        };
+        assert_eq!(page(known), known - 1);
+        assert_eq!(page(known - 1), known - 1 + 5, "the earlier backup has no further collection");
+    }
 }
