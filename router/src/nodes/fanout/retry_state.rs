@@ -200,6 +200,12 @@ impl<'a> RetryState<'a> {
             self.fanout.health.record_response(node, None, now);
         }
         match RetryDecision::from_status(&status) {
+            // A retry has only the rest of the time, so its timeout would hide the cause.
+            RetryDecision::Fail
+                if status.code() == tonic::Code::DeadlineExceeded && self.last_error.is_some() =>
+            {
+                return Err(CallError::Failed(self.final_error()));
+            }
             RetryDecision::Fail => return Err(CallError::Failed(status_for_caller(status))),
             // Restarting the request with the same placement would select this node again, without an end.
             RetryDecision::Stale(Some(known)) if !self.is_newer(&known) => {}
