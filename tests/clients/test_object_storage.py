@@ -132,13 +132,14 @@ def test_answers_equal_those_from_the_disk_and_no_object_remains(store):
 
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
     with store.server() as client:
-        store.load(client)
+        # The next start replays this patch.
+        store.load(client).patch(flotilla_db.Patch(9, set={"odd": 3}))
     store.proxy.inject(error(503, "SlowDown"), lambda request: True)
     with store.server() as client:
         docs = client.with_options(timeout=10)["docs"]
         docs.upsert([{"key": 1, "n": -1}], vectors=VECTORS[:1])
         docs.delete([2])
-        assert docs.count("n < 3") == 2
+        assert docs.count("n < 3") == 2 and docs.get([9])[0].payload["odd"] == 3
         for call in [lambda: docs.get([5]), lambda: docs.patch(flotilla_db.Patch(5, set={"n": 0}))]:
             with pytest.raises(flotilla_db.FlotillaError, match="object store"):
                 call()

@@ -181,7 +181,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "change_model", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "change_model", "drop_vectors", "idf", "target_recall", "replicas", "storage", "stop_words", "synonyms", "k1", "b"])]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     target: Target,

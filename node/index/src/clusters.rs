@@ -71,7 +71,8 @@ pub trait IndexFile: fmt::Debug + Send + Sync {
     /// Is called before a search reads bytes of [`Clusters::scanned_ranges`].
     fn load(&self, _bytes: Range<usize>) {}
 
-    /// Whether the file is on another machine. It then verifies the bytes that it loads, and lacks the others.
+    /// Whether the file is on another machine. It then verifies the bytes that it loads, and lacks the
+    /// others.
     fn is_remote(&self) -> bool {
         false
     }

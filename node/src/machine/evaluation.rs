@@ -42,7 +42,7 @@ pub struct KeyVerdict {
     pub write_index: Option<LogIndex>,
     /// The reasons for the rejected items, by their position among the items of this key.
     pub rejected: BTreeMap<u32, String>,
-    /// The patched row, if the state machine would need many passes over it.
+    /// The patched row, if the state machine would need many passes over it, or the object store.
     pub row: Option<StoredRow>,
     /// The size of the row that the state machine writes again, in bytes.
     pub rewritten_bytes: usize,

@@ -218,8 +218,10 @@ impl PartitionMachine {
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
         }
-        if command.evaluation.is_some() {
-            self.store.view().request(command.body.read_keys(), true, true);
+        if let Some(Evaluation { verdicts, .. }) = &command.evaluation {
+            let lacks_row =
+                |key: &Key| verdicts.get(&key.to_bytes()).is_none_or(|verdict| verdict.row.is_none());
+            self.store.view().request(command.body.read_keys().filter(lacks_row), true, true);
         }
         let entry =
             LogEntry { index, request: command.request, rejection_bytes_max: command.rejection_bytes_max };

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Replica;
+use super::{Replica, ReplicaContext};
 use crate::worker::write_pause::WritePause;
 
 /// Time after which a replica opens again, if its derived vectors wait for a model that fails.
@@ -82,9 +82,16 @@ fn encode_spec(spec: &CollectionSpec) -> Vec<u8> {
     bytes
 }
 
-/// Hashes the parts of a placement whose changes cause work in a replica.
-pub(super) fn placement_hash(collection: &CollectionPlacement, id: PartitionId) -> u64 {
+/// Hashes the parts of a placement, and the settings, that cause work in a replica when they change.
+pub(super) fn placement_hash(
+    collection: &CollectionPlacement,
+    id: PartitionId,
+    context: &ReplicaContext,
+) -> u64 {
     let mut bytes = encode_spec(&collection.spec);
+    let has_object_store =
+        context.work_permits.objects.as_ref().is_some_and(|tier| tier.options.url.is_some());
+    bytes.extend(has_object_store.then_some(1));
     bytes.extend(member_nodes(collection, id).into_iter().flat_map(|node| node.0.to_le_bytes()));
     xxh3_64_with_seed(&bytes, collection.replacements.generation)
 }
@@ -172,7 +179,7 @@ impl Replica {
         Some(ClosingNote {
             position,
             digest_hash: self.digest_hash(),
-            placement_hash: placement_hash(collection, self.id),
+            placement_hash: placement_hash(collection, self.id, &self.shared),
             fingerprint: self.fingerprint(&self.store.view()),
             records: status.records,
             disk_bytes: status.disk_bytes,

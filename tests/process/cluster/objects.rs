@@ -10,8 +10,8 @@ use flotilla_tests::seed::unit_vector;
 use flotilla_tests::wait::eventually;
 
 const NAME: &str = "docs";
-const DIMS: usize = 256;
-const ROWS: u64 = 1_200;
+const DIMS: usize = 320;
+const ROWS: u64 = 1_000;
 const SETTINGS: &str =
     "raft: {entries_kept: 0}\nstorage: {upload_seconds: 1, cache_bytes: 400000, reclaim_seconds: 1";
 
@@ -76,7 +76,6 @@ async fn running_cluster_turns_object_storage_on_and_off() {
     cluster.restart_without_data(2).await.unwrap();
     wait_for_vectors(&cluster, true).await;
     cluster.wait_until_caught_up(NAME).await.unwrap();
-    cluster.verify_replicas(NAME).await.unwrap_or_else(|error| panic!("{error:?}"));
 
     roll(&mut cluster, "").await;
     wait_for_vectors(&cluster, false).await;
@@ -84,5 +83,7 @@ async fn running_cluster_turns_object_storage_on_and_off() {
         .await
         .unwrap();
     check_searches(&client).await;
+    // The view of a comparison would keep the objects for 30 s.
+    cluster.verify_replicas(NAME).await.unwrap_or_else(|error| panic!("{error:?}"));
     assert_eq!(cluster.panics(), Vec::<String>::new());
 }

@@ -163,7 +163,7 @@ pub fn run(setting: &ScenarioRun, point: Option<&CrashPoint>) -> CrashPointRepor
     let mut cluster = SimulatedCluster::new(&plan);
     let mut details = RunDetails::default();
     let outcome = cluster.start().and_then(|()| {
-        let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder } = &mut cluster;
+        let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder, .. } = &mut cluster;
         let fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
         let victim = point.map(|point| Victim::of(point, names)).transpose()?;
         let invariant_checker = InvariantChecker::default();

@@ -1,5 +1,5 @@
-//! The stored form of blocks. A tag binds each block to its object and its position, so any range of an object
-//! can be verified alone.
+//! The stored form of blocks. A tag binds each block to its object and its position, so any range of an
+//! object can be verified alone.
 //!
 //! ```text
 //! without a key:  block | XXH3-128 of the block, seeded by the object and the block's number

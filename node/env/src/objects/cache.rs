@@ -46,7 +46,10 @@ const FREE_BYTES_MAX: u64 = 8 << 30;
 /// Interval between the checkpoints of a waiting computation.
 const WAIT_STEP: Duration = Duration::from_millis(10);
 /// Number of steps before a patient reader repeats a failed fetch.
-const RETRY_STEPS: usize = 50;
+const RETRY_STEPS: usize = 100;
+/// Number of steps that other readers wait for a store that has failed in its last call.
+const FAILING_STEPS_MAX: usize = 100;
+const UNAVAILABLE: &str = "the object store is not available";
 
 /// The cache for the stubs below each data folder. The simulator has several in one process.
 static MOUNTED: RwLock<Vec<(PathBuf, Weak<ObjectCache>)>> = RwLock::new(Vec::new());
@@ -97,7 +100,8 @@ pub struct ObjectCache {
 impl ObjectCache {
     /// Creates the cache for all stubs below `root`, and removes the files of a former process.
     pub fn mount(root: &Path, options: CacheOptions) -> Arc<ObjectCache> {
-        for entry in std::fs::read_dir(&options.dir).into_iter().flatten().flatten() {
+        let entries = std::fs::read_dir(&options.dir).into_iter().flatten().flatten();
+        for entry in entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u64>().is_ok()) {
             if let Err(error) = std::fs::remove_file(entry.path()) {
                 tracing::warn!(file = %entry.path().display(), %error, "cannot remove a file of the cache");
             }
@@ -342,7 +346,7 @@ impl ObjectCache {
             Err(error @ (ObjectError::Missing(_) | ObjectError::Damaged(_))) => {
                 claim.fail(format!("{error}; `flotilla verify --deep` restores it if a cache has it"));
             }
-            Err(error) => claim.fail(format!("the object store is not available: {error}")),
+            Err(error) => claim.fail(format!("{UNAVAILABLE}: {error}")),
         }
     }
 
@@ -381,11 +385,7 @@ impl ObjectCache {
             if self.runtime.is_some() {
                 // This ends an attempt to compute on a thread of the runtime.
                 meter::wait();
-                task::block_in_place(|| {
-                    while object.wait_for_claims(blocks, WAIT_STEP) {
-                        meter::wait();
-                    }
-                });
+                task::block_in_place(|| self.wait_for_claims(object, blocks))?;
             }
             if object.contains(blocks) {
                 // The computation needs a core again.
@@ -396,11 +396,28 @@ impl ObjectCache {
                 if !pins::is_patient() {
                     return Err(Fault::Unavailable(object.last_failure()));
                 }
+                tracing::warn!(reason = object.last_failure(), "a write waits for the object store");
                 self.pause_before_retry();
             }
             has_retried = true;
             self.request(object, blocks.clone());
         }
+    }
+
+    /// While the store fails, it does not wait for all retries: the caller needs the reason before its deadline.
+    fn wait_for_claims(&self, object: &CachedObject, blocks: &Range<u32>) -> Result<(), Fault> {
+        let mut steps = 0;
+        while object.wait_for_claims(blocks, WAIT_STEP) {
+            meter::wait();
+            steps += 1;
+            if steps >= FAILING_STEPS_MAX
+                && !pins::is_patient()
+                && let Some(reason) = self.client().and_then(ObjectClient::failure)
+            {
+                return Err(Fault::Unavailable(format!("{UNAVAILABLE}: {reason}")));
+            }
+        }
+        Ok(())
     }
 
     fn pause_before_retry(&self) {

@@ -101,8 +101,8 @@ impl CachedObject {
         is_first
     }
 
-    /// Claims a present block for its eviction, unless it is pinned. With `spares_used`, a block that was read
-    /// since the last call stays (CLOCK: Corbató 1968).
+    /// Claims a present block for its eviction, unless it is pinned. With `spares_used`, a block that was
+    /// read since the last call stays (CLOCK: Corbató 1968).
     pub fn claim_present(&self, block: u32, spares_used: bool) -> bool {
         let state = &self.states[block as usize];
         if state.fetch_and(!REFERENCED, Ordering::Relaxed) & REFERENCED != 0 && spares_used {
@@ -141,8 +141,8 @@ impl CachedObject {
         self.failures.lock().1.clone()
     }
 
-    /// Waits for at most `timeout` while the blocks are incomplete, and claims cover the missing ones. Returns
-    /// whether that is still so.
+    /// Waits for at most `timeout` while the blocks are incomplete, and claims cover the missing ones.
+    /// Returns whether that is still so.
     pub fn wait_for_claims(&self, blocks: &Range<u32>, timeout: Duration) -> bool {
         let is_pending = || !self.contains(blocks) && self.expects(blocks);
         let mut failures = self.failures.lock();

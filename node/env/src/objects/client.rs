@@ -6,10 +6,11 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::block_cipher::{BlockCipher, ObjectKey, TAG_BYTES};
 use super::location::{CHUNK_BLOCKS, ObjectLayout};
@@ -51,7 +52,8 @@ pub struct ObjectClient {
     store: Arc<dyn ObjectStore>,
     keys: KeyLookup,
     counters: ObjectCounters,
-    is_failing: AtomicBool,
+    /// The error of the last call, if it has received no useful answer.
+    failure: Mutex<Option<String>>,
     /// Moving average of the duration of reads.
     latency_micros: AtomicU64,
 }
@@ -66,8 +68,13 @@ impl ObjectClient {
     /// Makes no call.
     pub fn new(store: Arc<dyn ObjectStore>, keys: KeyLookup) -> ObjectClient {
         let latency_micros = AtomicU64::new(INITIAL_LATENCY_MICROS);
-        let is_failing = AtomicBool::new(false);
-        ObjectClient { store, keys, counters: ObjectCounters::default(), is_failing, latency_micros }
+        ObjectClient {
+            store,
+            keys,
+            counters: ObjectCounters::default(),
+            failure: Mutex::default(),
+            latency_micros,
+        }
     }
 
     /// Returns the totals of all calls.
@@ -77,13 +84,18 @@ impl ObjectClient {
 
     /// Whether the last call has received no useful answer.
     pub fn is_failing(&self) -> bool {
-        self.is_failing.load(Ordering::Relaxed)
+        self.failure.lock().is_some()
+    }
+
+    /// Returns the reason of [`ObjectClient::is_failing`].
+    pub(super) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
     }
 
     async fn counted<T>(&self, call: ObjectResult<'_, T>) -> Result<T, ObjectError> {
         let result = call.await;
         let has_failed = matches!(result, Err(ObjectError::Denied(_) | ObjectError::Unavailable(_)));
-        self.is_failing.store(has_failed, Ordering::Relaxed);
+        *self.failure.lock() = result.as_ref().err().filter(|_| has_failed).map(ToString::to_string);
         let counter = if has_failed { &self.counters.failed } else { &self.counters.succeeded };
         counter.fetch_add(1, Ordering::Relaxed);
         result

@@ -40,8 +40,8 @@ impl Drop for OuterScope {
     }
 }
 
-/// Runs `work`, and keeps the blocks that it loads on this thread until it returns. Its result must not borrow
-/// them.
+/// Runs `work`, and keeps the blocks that it loads on this thread until it returns. Its result must not
+/// borrow them.
 pub fn pinned<T>(work: impl FnOnce() -> T) -> T {
     let _outer = OuterScope::enter();
     work()

@@ -239,8 +239,9 @@ impl ListedItems<'_> {
             let has_many_paths = matches!(&options.change, Some(PayloadChange::Remove(paths)) if paths.len() > MACHINE_PATHS_MAX);
             let is_worth_sending = verdict.rewritten_bytes <= SMALL_ROW_BYTES_MAX
                 || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes;
-            verdict.row =
-                present.filter(|_| is_written && is_worth_sending && (positions.len() > 1 || has_many_paths));
+            // With the row, no state machine waits for the object store.
+            let is_expensive = positions.len() > 1 || has_many_paths || self.view.is_remote();
+            verdict.row = present.filter(|_| is_written && is_worth_sending && is_expensive);
         }
         Ok(verdict)
     }

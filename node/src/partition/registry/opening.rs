@@ -59,7 +59,8 @@ impl Registry {
         };
         let is_outdated = match &content {
             ClosedContent::Noted(note) => {
-                note.placement_hash != placement_hash(placement, id) || !mode.has_many && note.records > 0
+                note.placement_hash != placement_hash(placement, id, &self.shared)
+                    || !mode.has_many && note.records > 0
             }
             _ => placement.replacements.generation > 0 || !mode.is_alone && is_filling(placement),
         };

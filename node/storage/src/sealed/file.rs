@@ -123,7 +123,8 @@ impl FileEntry {
     }
 
     /// Continues a verification after the bytes in `checksum`, and subtracts the bytes that it reads from
-    /// `budget`. Returns false if the budget ends before the file. Of a remote file, it verifies only the stub.
+    /// `budget`. Returns false if the budget ends before the file. Of a remote file, it verifies only the
+    /// stub.
     pub fn verify_next(
         &self,
         dir: &Path,

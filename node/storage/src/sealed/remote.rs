@@ -157,7 +157,11 @@ impl SealedSegment {
     /// Size of the data that is only in the store, in bytes.
     pub fn remote_bytes(&self) -> u64 {
         *self.remote_bytes.get_or_init(|| {
-            let remote = self.movable_files(u32::MAX).into_iter().flat_map(|file| file.remote);
+            let remote = self
+                .movable_files(u32::MAX)
+                .into_iter()
+                .filter(|file| file.is_remote)
+                .flat_map(|file| file.remote);
             remote.map(|range| range.end - range.start).sum()
         })
     }

@@ -69,14 +69,14 @@ impl SegmentList {
 }
 
 impl ListedSegment {
-    /// Any graph of a vector is as good as the listed one.
-    fn is_provided_by(&self, segment: &SealedSegment) -> bool {
+    /// Any graph of a vector is as good as the listed one, unless an object must replace its file.
+    fn is_provided_by(&self, segment: &SealedSegment, is_remote: bool) -> bool {
+        let graphs = segment.graphs();
         (segment.name(), segment.versions().committed_at()) == (self.name, self.committed_at)
             && !segment.needs_rewrite()
-            && self
-                .graphs
-                .iter()
-                .all(|listed| segment.graphs().iter().any(|own| own.ordinal == listed.ordinal))
+            && self.graphs.iter().all(|listed| {
+                graphs.iter().any(|own| if is_remote { own == listed } else { own.ordinal == listed.ordinal })
+            })
     }
 }
 
@@ -186,9 +186,10 @@ impl Store {
     /// Returns the listed segments that the store lacks, and its own segments that they replace.
     fn difference(&self, list: &SegmentList) -> (VecDeque<ListedSegment>, Vec<Arc<SealedSegment>>) {
         let mut others = self.state.lock().sealed.clone();
+        let is_remote = self.state.lock().conditions.remote.is_some();
         let mut missing = VecDeque::new();
         for listed in &list.segments {
-            match others.iter().position(|segment| listed.is_provided_by(segment)) {
+            match others.iter().position(|segment| listed.is_provided_by(segment, is_remote)) {
                 Some(position) => drop(others.remove(position)),
                 None => missing.push_back(listed.clone()),
             }
@@ -282,7 +283,7 @@ impl Store {
         if listed.committed_at != 0 {
             segment.versions().commit(listed.committed_at);
         }
-        if !listed.is_provided_by(&segment) {
+        if !listed.is_provided_by(&segment, true) {
             return Err(Fault::damaged(dir, 0, "one of its indexes does not open").into());
         }
         adoption.copies.push(Arc::new(segment));

@@ -148,8 +148,8 @@ impl Store {
         self.sealed_segments().iter().flat_map(|segment| segment.stub_locations()).collect()
     }
 
-    /// Returns the objects for the files that neither `stored` nor a stub locates. Omits segments that lack an
-    /// index, or that the background works on.
+    /// Returns the objects for the files that neither `stored` nor a stub locates. Omits segments that lack
+    /// an index, or that the background works on.
     pub fn uploads(&self, stored: &[StoredFile], block_bytes: u32) -> Vec<Upload> {
         let locations = Locations::new(stored);
         let state = self.state.lock();

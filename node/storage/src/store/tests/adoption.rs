@@ -27,7 +27,7 @@ fn finish(store: &Store, mut adoption: Adoption, has_erased: bool) -> Result<(),
     result
 }
 
-fn adopt(builder: &Store, store: &Store) -> Result<(), AdoptionError> {
+pub(super) fn adopt(builder: &Store, store: &Store) -> Result<(), AdoptionError> {
     finish(store, copy(builder, store, |_| {})?, false)
 }
 

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use flotilla_env::objects::{CacheOptions, MemoryStore, ObjectCache, ObjectClient, ObjectFile, ObjectId};
 use flotilla_index::Bitset;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::schema::{IndexKind, Quantization};
 
+use super::adoption::adopt;
 use super::random_history::{RandomHistory, machine};
 use super::*;
 
@@ -95,20 +98,26 @@ fn random_histories_with_objects_match_the_map() {
     assert!(remote_checks > 150, "only {remote_checks} checks have read from the store");
 }
 
-/// Writes one segment with clusters and sketches in row order.
-fn write_segment(store: &Store, index: LogIndex, keys: std::ops::Range<u64>) {
+fn freeze_rows(store: &Store, index: LogIndex, keys: std::ops::Range<u64>) {
     let mut rng = TestRandom::new(index);
     let records = keys.map(|key| Record::new(Key::Number(key)).vector("a", rng.floats(64)));
     let rows = records.map(|record| StoredRow::from_domain(&record, &store.spec()).unwrap());
     store.upsert(index, rows.collect()).unwrap();
-    assert!(store.freeze(index, machine(index)));
+    assert!(store.freeze_with_others(index, machine(index)));
+}
+
+/// Writes one segment with clusters and sketches in row order.
+fn write_segment(store: &Store, index: LogIndex, keys: std::ops::Range<u64>) {
+    freeze_rows(store, index, keys);
     store.seal().unwrap();
     while store.build_graph(&Progress::new()).unwrap() {}
 }
 
 fn open_with_clusters(dir: &Path) -> Store {
-    let (store, _) =
-        Store::open(dir, Arc::new(test_data::spec(64)), Options { fan_in: 2, ..options() }).unwrap();
+    let mut spec = test_data::spec(64);
+    let index = &mut spec.vectors.get_mut("a").unwrap().index;
+    *index = IndexKind::Quantized(*index.hnsw().unwrap(), Quantization::Scalar);
+    let (store, _) = Store::open(dir, Arc::new(spec), options()).unwrap();
     use_objects(&store);
     store
 }
@@ -121,6 +130,11 @@ fn searches_of_remote_clusters_load_all_bytes_that_they_read() {
     write_segment(&store, 1, 0..1_500);
     let query = crate::vectors::normalized(&TestRandom::new(9).floats(64)).0;
     let some = FilterMatches::from(Bitset::with_rows(1_500, (0..1_500).step_by(211)));
+    // The codes for a repeated filter are packed.
+    let filters = crate::filter_cache::FilterCache::new(1_500, 1);
+    let rows = || Ok(Bitset::with_rows(1_500, (0..1_500).step_by(7)));
+    let [_, repeated] = [(); 2]
+        .map(|()| FilterMatches::live(filters.get(&CompiledFilter::All(Vec::new()), rows).unwrap(), None));
     let search = |(method, rows): (Method, Option<&FilterMatches>)| {
         let request = NearestQuery {
             vector: "a",
@@ -136,7 +150,9 @@ fn searches_of_remote_clusters_load_all_bytes_that_they_read() {
     };
     let methods =
         [Method::Exact, Method::Codes, Method::Clusters { ef: 1_000 }, Method::Clusters { ef: 5_000 }];
-    let cases = methods.into_iter().flat_map(|method| [(method, None), (method, Some(&some))]);
+    let cases = methods
+        .into_iter()
+        .flat_map(|method| [(method, None), (method, Some(&some)), (method, Some(&repeated))]);
     let expected: Vec<_> = cases.clone().map(|case| search(case).unwrap()).collect();
     offloader.offload(&store);
     assert!(store.view().segment(0).unwrap().clusters("a").unwrap().is_remote());
@@ -156,13 +172,14 @@ fn merge_uploads_no_linked_vectors_again_and_a_snapshot_has_only_stubs() {
         parts.map(|file| file.location.object.id).collect()
     };
     write_segment(&store, 1, 0..60);
-    write_segment(&store, 2, 60..120);
     offloader.offload(&store);
     let before = parts(&offloader);
-    assert!(store.compact(&Progress::new()).unwrap());
+    // The index of these rows includes the first segment.
+    write_segment(&store, 2, 60..120);
     offloader.offload(&store);
     offloader.release();
-    assert_eq!((store.view().len(), parts(&offloader)), (1, before));
+    assert_eq!(store.view().len(), 1);
+    assert!(!before.is_empty() && before.is_subset(&parts(&offloader)));
 
     let copy = dir.path().join("copy");
     store.link_into(&copy).unwrap();
@@ -170,4 +187,20 @@ fn merge_uploads_no_linked_vectors_again_and_a_snapshot_has_only_stubs() {
     assert!(files.iter().all(|file| !file.contains("vectors.0") || file.ends_with(".object")), "{files:?}");
     let key = Key::Number(70).to_bytes();
     assert_eq!(open_with_clusters(&copy).row_of(&key).unwrap(), store.row_of(&key).unwrap());
+}
+
+#[test]
+fn follower_replaces_its_own_index_only_for_object_storage() {
+    let dir = tempfile::tempdir().unwrap();
+    let [leader, follower] = ["leader", "follower"].map(|name| open_with_clusters(&dir.path().join(name)));
+    follower.replace_conditions(WorkConditions::default());
+    [&leader, &follower].into_iter().for_each(|store| freeze_rows(store, 1, 0..60));
+    leader.seal().unwrap();
+    adopt(&leader, &follower).unwrap();
+    assert!([&leader, &follower].iter().all(|store| store.build_graph(&Progress::new()).unwrap()));
+    assert!(follower.has_adopted(&leader.segment_list()));
+    use_objects(&follower);
+    assert!(!follower.has_adopted(&leader.segment_list()));
+    adopt(&leader, &follower).unwrap();
+    assert!(follower.view().segment(0).unwrap().clusters("a").is_some());
 }
