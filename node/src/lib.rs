@@ -3,7 +3,7 @@
 //! Layers only call downwards. The lower half are separate crates, so that Cargo enforces the order:
 //!
 //! ```text
-//! server -> service -> partition -> worker -> machine -> resources                              modules
+//! server -> service -> partition -> worker -> machine -> resources, objects, builders           modules
 //!
 //! query -> storage -> index     meta -> raft -> log     env (clock, files, randomness, tasks)   crates
 //! ```
@@ -18,6 +18,7 @@
 //!
 //! Background work runs in `worker`, never on these paths.
 
+pub mod builders;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod machine;

@@ -71,6 +71,7 @@ use self::meta_controller::MetaController;
 pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
+use crate::builders::BuilderPool;
 use crate::objects::ObjectTier;
 use crate::partition::backup_runner::BackupRunner;
 use crate::partition::divergence::DivergenceChecker;
@@ -179,6 +180,7 @@ impl Node {
         };
         let mut work_permits = worker::WorkPermits::new(resources.clone());
         work_permits.objects = Some(objects.clone());
+        work_permits.builders = Arc::new(BuilderPool::new(&options.builders, trust.clone()));
         let threads = options.threads.max(1);
         segment_file::set_mapping_enabled(options.is_mmap_enabled);
         let bytes_max = options.vector_cache.bytes_max.min(resources.memory_fraction(VECTOR_CACHE_DIVISOR));

@@ -184,8 +184,7 @@ impl Worker {
         device: &Arc<dyn Device>,
     ) -> Worker {
         let WorkerSignals { frozen: wake, freeze_wanted, quarantine, sharing, objects, .. } = signals.clone();
-        let [indexing, merging, reclaiming] =
-            [(); 3].map(|()| Progress::on_device(device.clone()).with_threads(permits.threads.clone()));
+        let [indexing, merging, reclaiming] = [(); 3].map(|()| permits.progress_on(device.clone()));
         let state = Arc::new(WorkerState {
             collection,
             store,
@@ -402,7 +401,11 @@ impl WorkerState {
             is_closing: self.is_closing() && self.is_upgraded(),
             remote: self.remote_conditions(),
         };
-        let previous = self.store.replace_conditions(conditions).workload;
+        let WorkConditions { workload: previous, remote, .. } = self.store.replace_conditions(conditions);
+        if remote.is_some() != conditions.remote.is_some() {
+            // Other indexes are now needed.
+            self.wake_all();
+        }
         if previous != workload && (previous == Workload::BulkLoad || workload == Workload::Searches) {
             self.index_wake.notify_one();
             self.merge_wake.notify_one();

@@ -41,6 +41,7 @@ use Right::{Admin, Backup, Monitor, Open, Peer, Read, Write};
 
 /// Each method and the right that it requires, sorted by name.
 pub const RULES: &[(&str, Right)] = &[
+    ("flotilla.peer.v1.Builder/Build", Peer),
     ("flotilla.peer.v1.Peer/Contact", Peer),
     ("flotilla.peer.v1.Peer/Digest", Peer),
     ("flotilla.peer.v1.Peer/HeldObjects", Peer),

@@ -81,7 +81,7 @@ async fn methods_are_available_only_on_their_own_port() {
         Port {
             name: "node's peer port",
             api: Api::connect(&peers).await.unwrap(),
-            services: &["flotilla.peer.v1."],
+            services: &["flotilla.peer.v1.Peer/", "flotilla.peer.v1.Raft/"],
         },
     ];
     let before = data_snapshot(&client).await;

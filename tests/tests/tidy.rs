@@ -64,7 +64,10 @@ const PAGE_LINES_MAX: usize = 360;
 /// The top-level modules of a source folder, lowest first. A module may use only lower ones. Cargo enforces
 /// the order of the crates.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("node/src/", &["resources", "machine", "worker", "partition", "service", "server"]),
+    (
+        "node/src/",
+        &["builders", "objects", "resources", "machine", "worker", "partition", "service", "server"],
+    ),
     ("router/src/", &["nodes", "request", "admin", "records", "query", "service"]),
 ];
 /// Modules beside the layers. Except for `lib`, they are not part of the product.

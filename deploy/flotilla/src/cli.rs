@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{backup, config_command, demo, mcp, node, open, operator, recover, router, up};
+use crate::{backup, builder, config_command, demo, mcp, node, open, operator, recover, router, up};
 
 mod reference;
 
@@ -47,6 +47,8 @@ enum Command {
     Replica(node::NodeArgs),
     /// Runs a router, the stateless API server of a cluster; several can run in parallel
     Router(router::RouterArgs),
+    /// Runs a builder: a process without data that builds the vector indexes of nodes
+    Builder(builder::BuilderArgs),
     /// Runs the Kubernetes operator, which scales and restarts the shard nodes and grows their volumes
     Operator(operator::OperatorArgs),
     /// Lets an AI agent search and change the records of a server, with the Model Context Protocol on
@@ -71,8 +73,8 @@ impl Cli {
     /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other
     /// commands only warnings.
     pub fn log_level(&self) -> &'static str {
-        use Command::{Node, Operator, Replica, Router, Up};
-        if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_) | Operator(_))) {
+        use Command::{Builder, Node, Operator, Replica, Router, Up};
+        if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_) | Builder(_) | Operator(_))) {
             "info,openraft=error,rmcp=error"
         } else {
             "warn,openraft=error"
@@ -89,6 +91,7 @@ impl Cli {
             Command::Node(args) => args.run(false),
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),
+            Command::Builder(args) => args.run(),
             Command::Operator(args) => args.run(),
             Command::Mcp(args) => args.run(),
             Command::Backup(args) => args.run(),

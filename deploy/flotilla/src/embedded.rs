@@ -97,6 +97,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) -> 
         node.store.index_threads = config.performance.threads;
     }
     node.device = crate::gpu::open(&config.gpu);
+    node.builders = config.builder_addresses();
     node.log.sync = config.storage.sync;
     node.log.lanes = config.log.lanes;
     node.log.segment_bytes = config.log.segment_bytes;

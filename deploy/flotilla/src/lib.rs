@@ -38,6 +38,7 @@
 //! contains the user commands.
 
 mod backup;
+mod builder;
 pub mod cli;
 pub mod config;
 mod config_command;

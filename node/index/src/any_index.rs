@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Build parameters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum IndexBuildParams {
     /// Parameters of a graph, the default index.
     Graph(quantized_graph::GraphBuildParams),
@@ -109,7 +109,7 @@ impl AnyIndex {
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
         let scan = self.scan(query, k, rerank_count)?;
-        self.request_codes(if let RowFilter::Bits(bits) = query.filter { Some(bits) } else { None });
+        self.request_codes(accepted_rows(query));
         Some(scan.scan_accepted(stats))
     }
 
@@ -127,6 +127,10 @@ impl AnyIndex {
         rerank_count: Option<usize>,
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
+        // The packed codes only select the candidates, and the scan then reads their sketches in the file.
+        if matches!(self, AnyIndex::Clusters(clusters) if clusters.is_remote()) {
+            self.request_codes(accepted_rows(query));
+        }
         Some(self.scan(query, k, rerank_count)?.scan_packed(packed, stats))
     }
 
@@ -174,6 +178,10 @@ impl AnyIndex {
         let mut stats = Stats::default();
         (self.search(&search.query, search.k, search.effort, &mut stats), stats)
     }
+}
+
+fn accepted_rows<'a>(query: &VectorQuery<'a>) -> Option<&'a Bitset> {
+    if let RowFilter::Bits(bits) = query.filter { Some(bits) } else { None }
 }
 
 impl VectorIndex for AnyIndex {

@@ -34,7 +34,7 @@ mod x86;
 use std::sync::LazyLock;
 
 /// A distance function between two vectors; a smaller distance is nearer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Distance {
     /// Negated dot product.
     Dot,
@@ -56,7 +56,7 @@ pub enum Distance {
 }
 
 /// The distance function for narrow values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum PackedMetric {
     /// See [`Distance::Dot`].
     Dot,

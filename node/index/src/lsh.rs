@@ -54,7 +54,7 @@ const COLLECTED_PER_EFFORT: usize = 16;
 const RERANKED_PER_EFFORT: usize = 4;
 
 /// Build parameters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LshBuildParams {
     /// Number of hash functions that determine the bucket, 1 to 20.
     pub coarse: u32,

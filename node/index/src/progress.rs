@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::{BuildThreads, Device, Processor};
+use crate::{BuildDispatcher, BuildThreads, Device, Processor};
 
 /// Progress of a build, shared with the threads that monitor or cancel it.
 #[derive(Debug, Default)]
@@ -12,6 +12,7 @@ pub struct Progress {
     cancelled: AtomicBool,
     device: Option<Arc<dyn Device>>,
     pub(super) threads: Option<Arc<BuildThreads>>,
+    pub(super) dispatcher: Option<Arc<dyn BuildDispatcher>>,
 }
 
 /// Error: the build was cancelled.
@@ -34,6 +35,12 @@ impl Progress {
     #[must_use]
     pub fn with_threads(self, threads: Arc<BuildThreads>) -> Self {
         Self { threads: Some(threads), ..self }
+    }
+
+    /// Lets `dispatcher` decide where the builds run.
+    #[must_use]
+    pub fn with_dispatcher(self, dispatcher: Arc<dyn BuildDispatcher>) -> Self {
+        Self { dispatcher: Some(dispatcher), ..self }
     }
 
     pub(super) fn device(&self) -> &dyn Device {
@@ -61,7 +68,6 @@ impl Progress {
     }
 
     /// Adds `rows` to the number of indexed rows.
-    #[cfg(any(test, feature = "fuzz"))]
     pub fn count(&self, rows: u64) {
         self.done.fetch_add(rows, Ordering::Relaxed);
     }

@@ -22,7 +22,7 @@ const HEADER: usize = 64;
 const CALIBRATION: usize = 32;
 
 /// The quantized codes that a search reads before it re-ranks candidates with the full vectors.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Quantization {
     /// No codes: all distances are computed from the full vectors.
     None,
@@ -45,7 +45,7 @@ impl Quantization {
 }
 
 /// Build parameters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GraphBuildParams {
     /// Parameters of the graph.
     pub graph: hnsw::HnswBuildParams,

@@ -155,9 +155,9 @@ impl Registry {
         &self.shared.resources
     }
 
-    /// Returns the results of the copies of segments from other nodes.
-    pub fn segment_copies(&self) -> &crate::worker::CopyCounters {
-        &self.shared.work_permits.copies
+    /// Returns the parts that the background work of all replicas shares.
+    pub fn work_permits(&self) -> &crate::worker::WorkPermits {
+        &self.shared.work_permits
     }
 
     /// Returns the query cache, which all replicas of the node share.

@@ -40,7 +40,7 @@ impl Node {
 
     /// Returns the results of the copies of segments from other nodes.
     pub fn segment_copies(&self) -> &CopyCounters {
-        self.registry.segment_copies()
+        &self.registry.work_permits().copies
     }
 
     /// Returns the objects that the present segments of the open replicas have stubs for.

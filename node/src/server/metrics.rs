@@ -16,6 +16,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, Opts};
 
+use crate::builders::BuildCounters;
 use crate::objects::ObjectTier;
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
@@ -87,6 +88,7 @@ impl Collector for NodeMetrics {
         self.read_usage(&mut scrape);
         self.read_caches(&mut scrape);
         self.read_copies(&mut scrape);
+        read_builds(&mut scrape, &self.registry.work_permits().builders.counters);
         self.registry.object_tier().into_iter().for_each(|tier| read_objects(&mut scrape, tier));
         self.read_device(&mut scrape);
         self.read_scaling(&mut scrape);
@@ -162,6 +164,14 @@ fn read_replica(scrape: &mut Scrape, replica: &Replica, id: &str) {
         let help =
             "Highest recall that sampling noise explains; the recall is too low if this is below the target";
         scrape.gauge("recall_upper_bound", help, labels, rounded(estimate.upper_bound));
+    }
+}
+
+fn read_builds(scrape: &mut Scrape, counters: &BuildCounters) {
+    let help = "Duration of the node's builds of vector indexes, by the process that has run them";
+    for (place, micros) in [("builder", &counters.builder_micros), ("node", &counters.node_micros)] {
+        let count = micros.load(Ordering::Relaxed).div_ceil(1_000);
+        scrape.counter("index_build_milliseconds_total", help, ("place", place), count);
     }
 }
 
@@ -276,7 +286,7 @@ impl NodeMetrics {
     }
 
     fn read_copies(&self, scrape: &mut Scrape) {
-        let CopyCounters { adopted, failed, rejected, bytes } = self.registry.segment_copies();
+        let CopyCounters { adopted, failed, rejected, bytes } = &*self.registry.work_permits().copies;
         let help = "Attempts to copy the segments of a leader instead of building them";
         for (result, count) in [("adopted", adopted), ("failed", failed), ("rejected", rejected)] {
             scrape.counter("segment_copies_total", help, ("result", result), count.load(Ordering::Relaxed));

@@ -32,6 +32,8 @@ pub struct Options {
     pub threads: usize,
     /// Computes scans and the matrix products of index builds (default: the processor).
     pub device: Arc<dyn Device>,
+    /// Addresses (`host:port`) of the [builders](crate::builders).
+    pub builders: Vec<String>,
     /// Write-ahead log.
     pub log: flotilla_log::Options,
     /// Partition stores.
@@ -109,6 +111,7 @@ impl Options {
             cluster: None,
             threads,
             device: Arc::new(Processor),
+            builders: Vec::new(),
             // Entries are applied as soon as they are durable, so the log needs little cache.
             log: flotilla_log::Options { cache_bytes: 8 << 20, ..flotilla_log::Options::default() },
             store: flotilla_storage::store::Options { index_threads: threads, ..Default::default() },

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_index::BuildThreads;
+use flotilla_index::{BuildThreads, Device, Progress};
 use flotilla_port::schedule::{self, FairQueue};
 use parking_lot::Mutex;
 
 use super::CopyCounters;
+use crate::builders::BuilderPool;
 use crate::objects::ObjectTier;
 use crate::resources::ResourceLimits;
 
@@ -32,6 +33,8 @@ pub struct WorkPermits {
     /// The object store of the node (default: none).
     pub objects: Option<Arc<ObjectTier>>,
     pub(super) threads: Arc<BuildThreads>,
+    /// The processes that build vector indexes (default: none).
+    pub builders: Arc<BuilderPool>,
     /// The results of the copies of segments.
     pub copies: Arc<CopyCounters>,
     last_erasure_call: Arc<Mutex<Option<clock::Instant>>>,
@@ -59,9 +62,15 @@ impl WorkPermits {
             offloading,
             objects: None,
             threads,
+            builders: Arc::default(),
             copies,
             last_erasure_call: Arc::default(),
         }
+    }
+
+    /// Returns the progress for builds that share the threads and the builders of the node.
+    pub(super) fn progress_on(&self, device: Arc<dyn Device>) -> Progress {
+        Progress::on_device(device).with_threads(self.threads.clone()).with_dispatcher(self.builders.clone())
     }
 
     /// Prevents the adoption of segments with erased data for some time: other nodes may not have finished.

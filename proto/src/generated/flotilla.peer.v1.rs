@@ -448,6 +448,19 @@ pub struct ReplicaStatus {
     #[prost(uint64, tag = "10")]
     pub requests: u64,
 }
+/// A part of the input or of the result of a build.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildPiece {
+    /// about 1 MiB at most; empty while the builder works
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    /// CRC-32 of `data`
+    #[prost(fixed32, tag = "2")]
+    pub crc: u32,
+    /// rows that the builder has indexed since its last piece
+    #[prost(uint64, tag = "3")]
+    pub rows_done: u64,
+}
 /// The client of `flotilla.peer.v1.Raft`.
 pub mod raft_client {
     use tonic::codegen::*;
@@ -922,5 +935,138 @@ pub mod peer_server {
     }
     impl<T> tonic::server::NamedService for PeerServer<T> {
         const NAME: &'static str = "flotilla.peer.v1.Peer";
+    }
+}
+/// The client of `flotilla.peer.v1.Builder`.
+pub mod builder_client {
+    use tonic::codegen::*;
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///The only service of a builder: a process without data that builds vector indexes for the nodes.
+    #[derive(Debug, Clone)]
+    pub struct BuilderClient<T>(Connection<T>);
+    impl BuilderClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
+        }
+    }
+    impl<T> BuilderClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
+    {
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
+        }
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
+        }
+        /// Limits the size of a request, in bytes. Default: no limit.
+        #[must_use]
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
+        }
+        ///Receives the description of a build, and then its vectors. Returns the file of the index. A busy builder fails with
+        ///RESOURCE_EXHAUSTED after the description.
+        pub async fn build(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::BuildPiece>,
+        ) -> CallResult<tonic::Streaming<super::BuildPiece>> {
+            self.0
+                .streaming(
+                    "/flotilla.peer.v1.Builder/Build",
+                    request.into_streaming_request(),
+                )
+                .await
+        }
+    }
+}
+/// The server of `flotilla.peer.v1.Builder`.
+pub mod builder_server {
+    use tonic::codegen::*;
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///The only service of a builder: a process without data that builds vector indexes for the nodes.
+    #[async_trait]
+    pub trait Builder: Send + Sync + 'static {
+        type BuildStream: tokio_stream::Stream<
+                Item = Result<super::BuildPiece, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        ///Receives the description of a build, and then its vectors. Returns the file of the index. A busy builder fails with
+        ///RESOURCE_EXHAUSTED after the description.
+        async fn build(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::BuildPiece>>,
+        ) -> CallResult<Self::BuildStream>;
+    }
+    #[derive(Debug)]
+    pub struct BuilderServer<T> {
+        service: Arc<T>,
+        limits: MessageLimits,
+    }
+    impl<T: Builder> BuilderServer<T> {
+        pub fn new(service: T) -> Self {
+            Self {
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
+            }
+        }
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.limits.decoding = Some(limit);
+            self
+        }
+        /// Limits the size of a response, in bytes. Default: no limit.
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.limits.encoding = Some(limit);
+            self
+        }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.peer.v1.Builder/Build" => {
+                    call.streaming(service, |service, request| service.build(request))
+                }
+                _ => call.reject(),
+            }
+        }
+    }
+    impl<T: Builder, B> Service<http::Request<B>> for BuilderServer<T>
+    where
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
+        }
+    }
+    impl<T> Clone for BuilderServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                service: self.service.clone(),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T> tonic::server::NamedService for BuilderServer<T> {
+        const NAME: &'static str = "flotilla.peer.v1.Builder";
     }
 }

@@ -95,6 +95,7 @@ fn client_commands_share_their_options() {
         "node",
         "replica",
         "router",
+        "builder",
         "operator",
         "mcp",
         "completions",

@@ -117,6 +117,11 @@ impl Config {
         flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()
     }
 
+    /// Returns the entries of `index.builders`.
+    pub fn builder_addresses(&self) -> Vec<String> {
+        list_entries(self.index.builders.as_deref())
+    }
+
     /// Returns the addresses of the further ports that are enabled.
     pub fn qdrant_addresses(&self) -> Vec<SocketAddr> {
         // A single port can serve both APIs.

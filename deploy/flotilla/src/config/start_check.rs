@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 
-use super::member::MemberRole;
+use super::member::{MemberRole, check_addresses};
 use super::problem_list::ProblemList;
 use super::sections::Config;
 
@@ -42,6 +42,7 @@ impl Config {
         if self.backup.continuous && self.backup.interval_seconds == 0 {
             problems.add("backup.continuous: requires a backup.interval_seconds of at least 1, got 0");
         }
+        problems.record(check_addresses("index.builders", &self.builder_addresses()));
         if let Some(url) = &self.storage.objects {
             problems.record(flotilla_backup::check_location(url).context("storage.objects"));
         }

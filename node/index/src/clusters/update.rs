@@ -73,6 +73,11 @@ impl Clusters {
 }
 
 impl BaseIndex<'_> {
+    /// Whether [`Clusters::update`] would use the base. It is then intact.
+    pub fn is_reusable(self, input: BuildInput<'_>) -> bool {
+        self.space_for(input).is_some()
+    }
+
     /// Returns the space of the base, unless a new index is better.
     fn space_for(self, input: BuildInput<'_>) -> Option<Space> {
         let Clusters { header, space, .. } = self.index;

@@ -7,7 +7,7 @@ const CANDIDATES_MAX: usize = 1024;
 const COMPARISONS_PER_CANDIDATE: usize = 64;
 
 /// Build parameters of a graph.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct HnswBuildParams {
     /// Maximum number of links per vertex: `m` on the upper layers, `2 m` on layer 0. Clamped to 2 to 128.
     pub m: u16,

@@ -2,7 +2,7 @@
 
 use flotilla_env::fs;
 use flotilla_index::clusters::BaseIndex;
-use flotilla_index::{AnyIndex, BuildInput, Calibration, Clusters, Progress, VectorIndex as _};
+use flotilla_index::{AnyIndex, BuildInput, BuildJob, BuildMethod, Clusters, Progress, VectorIndex as _};
 use flotilla_model::schema::VectorForm;
 
 use super::file::{FileEntry, FileWriter};
@@ -46,20 +46,18 @@ impl SealedSegment {
         };
         let input = BuildInput { rows: column.rows, distance: column.distance, threads, progress };
         let draft = options.draft.filter(|_| shape.has_clusters(scale));
-        let graph = match draft.and_then(|draft| draft.largest_clusters(ordinal, &column)) {
+        let base = draft.and_then(|draft| draft.largest_clusters(ordinal, &column));
+        let method = match &base {
             _ if shape.has_clusters(scale) && u64::from(self.rows()) <= options.coarse_rows_max => {
-                Clusters::build_coarse(input).map(AnyIndex::Clusters)
+                BuildMethod::Coarse
             }
-            Some((index, ref new_rows)) => {
-                Clusters::update(input, BaseIndex { index, new_rows }).map(AnyIndex::Clusters)
-            }
-            None => AnyIndex::build(input, &params),
+            Some((index, new_rows)) => BuildMethod::Update(BaseIndex { index, new_rows }),
+            None => BuildMethod::New(params),
         };
-        let mut graph = graph.map_err(|_| Fault::Cancelled)?;
+        let job =
+            BuildJob { input, method, memory_bytes: shape.build_bytes(scale) * column.rows.len() as u64 };
+        let graph = job.dispatch().map_err(|_| Fault::Cancelled)?;
         assert_eq!(graph.len(), column.rows.len(), "an index covers all vectors of its segment");
-        if graph.calibration() == Calibration::default() {
-            graph.calibrate(input).map_err(|_| Fault::Cancelled)?;
-        }
         let name = graph_name(ordinal);
         // A damaged index of this name may still be mapped or linked, so a rename replaces it.
         let staged = format!("{}.new", graph_name(ordinal));

@@ -231,6 +231,9 @@ pub struct Index {
     #[default(30)]
     #[schemars(range(max = 1_000_000), extend("unit" = "s"))]
     pub recall_seconds: u64,
+    /// Addresses (host:port) of `flotilla builder` processes or of their load balancer, separated by commas.
+    /// They build the vector indexes of a node while they are available.
+    pub builders: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
