@@ -218,6 +218,27 @@ replica:
     cpu: 70
     memory: 0
 
+# Builders (tier cluster): they build the vector indexes, so that the shard nodes keep their cores for requests. They store nothing, and
+# suit spot instances. They use security.nodeSecret.
+builder:
+  enabled: false
+  # Only used without autoscaling.
+  replicas: 1
+  # A build that does not fit into the memory, with its vectors, runs on its node.
+  resources:
+    requests: {cpu: "4", memory: 8Gi}
+    limits: {cpu: "8", memory: 16Gi}
+  # With the URL of Prometheus, KEDA scales the builders by the backlog of the indexes, down to zero. The series need the labels of
+  # monitoring.serviceMonitor.
+  autoscaling: {prometheusAddress: "", maxReplicas: 4, vectorsPerPod: 250000, cooldownSeconds: 300}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
+  extraEnv: []
+
 # Routers (tier cluster). They serve the API and store nothing.
 router:
   # Only used without an autoscaler (autoscaling.kind: none).

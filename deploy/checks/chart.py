@@ -428,6 +428,21 @@ def check_backups(helm):
     return "settings, credentials, key and egress only for shard nodes or the single pod; with object storage, access for read replicas"
 
 
+def check_builders(helm):
+    """Checks that the nodes can call the builders under a name in their certificate, and that the builders scale to zero."""
+    flags = [flag for values in ("cert-manager", "keda") for flag in ("-f", str(CHART / f"ci/{values}-values.yaml"))]
+    objects = by_name(rendered(helm, *flags, "--set", "monitoring.serviceMonitor.enabled=false"))
+    env = objects["StatefulSet", "flotilla-shard"]["spec"]["template"]["spec"]["containers"][0]["env"]
+    host, port = next(one["value"] for one in env if one["name"] == "FLOTILLA_INDEX_BUILDERS").split(":")
+    assert objects["Service", host.split(".")[0]]["spec"]["ports"][0]["port"] == int(port)
+    assert host in objects["Certificate", "flotilla-node-tls"]["spec"]["dnsNames"]
+    assert any(rule["ports"][0]["port"] == int(port) for rule in objects["NetworkPolicy", "flotilla-shard"]["spec"]["egress"])
+    builder = json.dumps(objects["Deployment", "flotilla-builder"])
+    assert "flotilla-node-tls" in builder and "--insecure-bind" not in builder
+    assert objects["ScaledObject", "flotilla-builder"]["spec"]["minReplicaCount"] == 0
+    return "service, certificate, network policy and autoscaler"
+
+
 def check_with_checkov(helm):
     program = TOOLS / "checkov/bin/checkov"
     file = HOME / "hardened.yaml"
@@ -466,4 +481,5 @@ def run(report):
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)
+    report.check("chart: builders", check_builders, helm)
     report.check("chart: checkov with the hardened values", check_with_checkov, helm)

@@ -142,7 +142,7 @@ def autoscalers_fit(objects):
     for one in of(objects, "HorizontalPodAutoscaler", "ScaledObject"):
         spec = one["spec"]
         target = sets.get((spec["scaleTargetRef"]["kind"], spec["scaleTargetRef"]["name"]))
-        least, most = (spec.get(key) or spec.get(other) for key, other in
+        least, most = (spec.get(key, spec.get(other)) for key, other in
                        (("minReplicas", "minReplicaCount"), ("maxReplicas", "maxReplicaCount")))
         if target is None:
             yield f"{name(one)}: the target does not exist"

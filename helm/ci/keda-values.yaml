@@ -1,4 +1,7 @@
-# Routers and read replicas scaled by KEDA.
+# Routers, read replicas and builders scaled by KEDA.
+builder:
+  enabled: true
+  autoscaling: {prometheusAddress: "http://prometheus.monitoring:9090"}
 replica:
   enabled: true
   autoscaling: {enabled: true, kind: keda}

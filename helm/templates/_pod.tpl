@@ -80,6 +80,14 @@ capabilities: {drop: [ALL]}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 {{ include "flotilla.zoneEnv" . }}
+{{- if .root.Values.builder.enabled }}
+- {name: FLOTILLA_INDEX_BUILDERS, value: "{{ include "flotilla.builderHost" .root }}:15004"}
+{{- end }}
+{{- end -}}
+
+{{/* Parameter: the root. */}}
+{{- define "flotilla.builderHost" -}}
+{{ include "flotilla.fullname" . }}-builder.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
 {{- define "flotilla.zoneEnv" -}}
@@ -96,7 +104,7 @@ capabilities: {drop: [ALL]}
 {{- define "flotilla.guarded" -}}
 {{- $security := .root.Values.config.security | default dict }}
 {{- $tls := $security.tls | default dict }}
-{{- if has .component (list "shard" "replica") }}
+{{- if has .component (list "shard" "replica" "builder") }}
 {{- dig "peer_tls" "cert_file" "" $security }}
 {{- else if and $tls.cert_file (or $security.api_keys_file $security.jwt $security.oidc $tls.client_ca_file) }}
 {{- $tls.cert_file }}
@@ -111,7 +119,7 @@ capabilities: {drop: [ALL]}
 
 {{/* Scheme of the port for probes: HTTP or HTTPS. */}}
 {{- define "flotilla.scheme" -}}
-{{- $section := ternary "peer_tls" "tls" (has .component (list "shard" "replica")) }}
+{{- $section := ternary "peer_tls" "tls" (has .component (list "shard" "replica" "builder")) }}
 {{- ternary "HTTPS" "HTTP" (ne "" (dig $section "cert_file" "" (.root.Values.config.security | default dict))) }}
 {{- end -}}
 

@@ -17,6 +17,9 @@
 {{- range list "shard" "replica" }}
 {{- $hosts = append $hosts (printf "*.%s-%s.%s.svc.%s" $full . $.Release.Namespace $.Values.clusterDomain) }}
 {{- end }}
+{{- if .Values.builder.enabled }}
+{{- $hosts = append $hosts (include "flotilla.builderHost" .) }}
+{{- end }}
 {{- /* Members call nodes by the names of their pods. They never call a router, so its certificate needs no DNS name. */}}
 {{- range $of, $more := dict "node" (dict "dnsNames" $hosts) "router" dict }}
 {{- $them := merge (dict "uris" (list (printf "flotilla://%s" $of))) $more }}

@@ -51,6 +51,12 @@ spec:
     {{- include "flotilla.modelEgress" $ | nindent 4 }}
     {{- end }}
     {{- include "flotilla.backupEgress" (dict "root" $ "component" $set) | nindent 4 }}
+    {{- if $.Values.builder.enabled }}
+    - to:
+        - podSelector:
+            matchLabels: {{- include "flotilla.podLabels" (dict "root" $ "component" "builder") | nindent 14 }}
+      ports: [{port: 15004, protocol: TCP}]
+    {{- end }}
     {{- if and (eq $set "shard") $.Values.shard.scaleIn.policy }}
     {{- include "flotilla.apiServerEgress" $ | nindent 4 }}
     {{- end }}
