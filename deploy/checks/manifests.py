@@ -212,7 +212,9 @@ def monitors_reach_every_process(objects):
                         if selects({"matchLabels": service["spec"]["selector"]}, labels):
                             reached[name(one)] = reached.get(name(one), 0) + 1
         for one in of(objects, *SETS):
-            if reached.get(name(one), 0) != (0 if is_operator(one) else 1):
+            # The nodes export the metrics of their builds.
+            has_metrics = one["metadata"]["labels"]["app.kubernetes.io/component"] not in ("operator", "builder")
+            if reached.get(name(one), 0) != has_metrics:
                 yield f"{name(monitor)} scrapes {name(one)} {reached.get(name(one), 0)} times"
 
 

@@ -89,7 +89,7 @@ spec:
       metricType: AverageValue
       metadata:
         serverAddress: {{ $scaling.prometheusAddress }}
-        query: {{ printf "sum(rate(flotilla_index_build_milliseconds_total{%s}[5m])) / 1000" $own | quote }}
+        query: {{ printf "sum(rate(flotilla_index_build_seconds_total{%s}[5m]))" $own | quote }}
         threshold: "1"
         activationThreshold: "0.1"
 {{- end }}

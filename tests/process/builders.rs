@@ -13,9 +13,9 @@ const ROWS: u64 = 3_000;
 const DIMS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Loads a new collection, and waits for its index. Returns the total milliseconds of the builds on builders,
+/// Loads a new collection, and waits for its index. Returns the total seconds of the builds on builders,
 /// and on the server.
-async fn load(server: &Server, name: &str) -> [u64; 2] {
+async fn load(server: &Server, name: &str) -> [f64; 2] {
     let client = server.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(name, DIMS as u32, vec![]) };
     client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
@@ -32,7 +32,7 @@ async fn load(server: &Server, name: &str) -> [u64; 2] {
     assert_eq!(hits[0].record.as_ref().unwrap().key, Some(api::number_key(7)));
     let page = http::get(server.address(), "/metrics").unwrap().body;
     ["builder", "node"].map(|place| {
-        let series = format!("flotilla_index_build_milliseconds_total{{place=\"{place}\"}} ");
+        let series = format!("flotilla_index_build_seconds_total{{place=\"{place}\"}} ");
         page.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).unwrap()
     })
 }
@@ -49,10 +49,11 @@ async fn server_builds_only_without_its_builder() {
         .unwrap();
     let args = ["--config", settings.to_str().unwrap()];
     let server = Server::start(crate::binary(), &dir.path().join("data"), &args).unwrap();
-    assert!(matches!(load(&server, "first").await, [(1..), 0]), "{}", server.log());
+    let [on_builder, on_server] = load(&server, "first").await;
+    assert!(on_builder > 0.0 && on_server == 0.0, "{}", server.log());
     builder.freeze(InFlight::Nothing).unwrap();
     let [_, while_frozen] = load(&server, "second").await;
     builder.kill9();
     let [_, after_kill] = load(&server, "third").await;
-    assert!(0 < while_frozen && while_frozen < after_kill);
+    assert!(0.0 < while_frozen && while_frozen < after_kill);
 }

@@ -14,7 +14,7 @@ use flotilla_storage::vector_cache::VectorCache;
 use flotilla_trace::LatencyHistograms;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{GaugeVec, IntCounter, IntCounterVec, Opts};
+use prometheus::{CounterVec, GaugeVec, IntCounter, IntCounterVec, Opts};
 
 use crate::builders::BuildCounters;
 use crate::objects::ObjectTier;
@@ -170,8 +170,8 @@ fn read_replica(scrape: &mut Scrape, replica: &Replica, id: &str) {
 fn read_builds(scrape: &mut Scrape, counters: &BuildCounters) {
     let help = "Duration of the node's builds of vector indexes, by the process that has run them";
     for (place, micros) in [("builder", &counters.builder_micros), ("node", &counters.node_micros)] {
-        let count = micros.load(Ordering::Relaxed).div_ceil(1_000);
-        scrape.counter("index_build_milliseconds_total", help, ("place", place), count);
+        let seconds = micros.load(Ordering::Relaxed) as f64 / 1e6;
+        scrape.fractional_counter("index_build_seconds_total", help, ("place", place), seconds);
     }
 }
 
@@ -350,7 +350,7 @@ impl NodeMetrics {
 #[derive(Default)]
 struct Scrape {
     gauges: BTreeMap<&'static str, prometheus::Result<GaugeVec>>,
-    counters: BTreeMap<&'static str, prometheus::Result<IntCounterVec>>,
+    counters: BTreeMap<&'static str, prometheus::Result<CounterVec>>,
 }
 
 impl Scrape {
@@ -362,15 +362,25 @@ impl Scrape {
     }
 
     /// Adds to a counter, which starts at 0 in each scrape.
-    fn counter(&mut self, name: &'static str, help: &str, (label, value): (&str, &str), count: u64) {
+    fn counter(&mut self, name: &'static str, help: &str, label: (&str, &str), count: u64) {
+        self.fractional_counter(name, help, label, count as f64);
+    }
+
+    fn fractional_counter(
+        &mut self,
+        name: &'static str,
+        help: &str,
+        (label, value): (&str, &str),
+        count: f64,
+    ) {
         let counter =
-            self.counters.entry(name).or_insert_with(|| IntCounterVec::new(options(name, help), &[label]));
+            self.counters.entry(name).or_insert_with(|| CounterVec::new(options(name, help), &[label]));
         counter.iter().for_each(|counter| counter.with_label_values(&[value]).inc_by(count));
     }
 
     fn families(&self) -> impl Iterator<Item = MetricFamily> {
         let gauges = self.gauges.values().flatten().flat_map(GaugeVec::collect);
-        gauges.chain(self.counters.values().flatten().flat_map(IntCounterVec::collect))
+        gauges.chain(self.counters.values().flatten().flat_map(CounterVec::collect))
     }
 }
 
