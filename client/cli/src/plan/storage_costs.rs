@@ -13,8 +13,8 @@ const READ_PRICE: f64 = 0.0004 / 1_000.0;
 pub const CACHED_SHARE: f64 = 0.1;
 /// The share of the data that stays on the disks, and the requests of a search with an empty cache in one
 /// partition: see `benches/results/2026-12-31-objects.txt`.
-const LOCAL_SHARE: f64 = 0.03;
-const COLD_SEARCH_READS: f64 = 200.0;
+const LOCAL_SHARE: f64 = 0.02;
+const COLD_SEARCH_READS: f64 = 150.0;
 
 pub struct StorageCosts {
     pub on_disks: f64,

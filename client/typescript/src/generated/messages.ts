@@ -2139,6 +2139,26 @@ export type Notice = {
   text: string;
 };
 
+/** The reads of data that is in object storage, summed over the partitions. */
+export type ObjectReads = {
+  /**
+   * size of the requested ranges
+   */
+  bytes: Int64;
+  /**
+   * ranges that were in the cache of the node
+   */
+  cache_hits: Int64;
+  /**
+   * requests to the store
+   */
+  requests: Int64;
+  /**
+   * waits for requests that depend on earlier answers
+   */
+  round_trips: Int64;
+};
+
 /** A collection that was not available at the time of a cut. */
 export type OmittedCollection = {
   aliases: string[];
@@ -3021,6 +3041,8 @@ export type RequestCost = {
    * input of all calls to models
    */
   model_tokens: Int64;
+  /** missing unless the request has read data that is in object storage */
+  objects?: ObjectReads;
 };
 
 /** Identifies a write, so that the server applies it once even if the client sends it several times. The server remembers the

@@ -69,7 +69,9 @@ fn backup_values_of_the_chart_match_the_keys() {
     let schema: Json = serde_json::from_str(&std::fs::read_to_string(SCHEMA_PATH).unwrap()).unwrap();
     let mut values = Map::new();
     for (name, value) in schema["properties"]["backup"]["properties"].as_object().unwrap() {
-        if !["env", "credentialsSecret", "podLabels", "keySecret", "caSecret"].contains(&name.as_str()) {
+        if !["env", "credentialsSecret", "keepAccess", "podLabels", "keySecret", "caSecret"]
+            .contains(&name.as_str())
+        {
             values.insert(format!("backup.{}", name.to_lowercase()), value.clone());
         }
     }
