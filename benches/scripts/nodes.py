@@ -31,9 +31,9 @@ WRITE_INTERVAL_S = 0.1
 
 
 class Cluster:
-    """The last process is the router. A folder keeps its ports."""
+    """The last process is the router. A folder keeps its ports. `variables` has further ones for some processes, by their number."""
 
-    def __init__(self, options, stack):
+    def __init__(self, options, stack, variables=None):
         self.options = options
         path = options.folder / "ports"
         if not path.exists():
@@ -44,17 +44,24 @@ class Cluster:
             command.append(f"--seed=127.0.0.1:{ports[1]}")
         commands.append(["router", f"--port={router}", *(f"--node=127.0.0.1:{port}" for port in ports[::2])])
         self.url = f"http://127.0.0.1:{router}"
-        self.pids = []
-        log = stack.enter_context(open(options.folder / "log", "a"))
-        environment = os.environ | {"FLOTILLA_CACHE_ENABLED": "false"}
-        started = []
-        for command in commands:
-            process = subprocess.Popen([options.bin, *command], cwd=options.folder, env=environment, stdout=subprocess.PIPE, stderr=log)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
-            started.append(process)
-            self.pids.append(process.pid)
-        assert all(process.stdout.readline() for process in started), f"a process did not start: see {log.name}"
+        self.log = stack.enter_context(open(options.folder / "log", "a"))
+        self.stack = stack
+        self.commands = commands
+        self.variables = variables or {}
+        self.processes = [self.start(number) for number in range(len(commands))]
+        assert all(process.stdout.readline() for process in self.processes), f"a process did not start: see {self.log.name}"
+
+    def start(self, number):
+        environment = os.environ | {"FLOTILLA_CACHE_ENABLED": "false"} | self.variables.get(number, {})
+        command = [self.options.bin, *self.commands[number]]
+        process = subprocess.Popen(command, cwd=self.options.folder, env=environment, stdout=subprocess.PIPE, stderr=self.log)
+        self.stack.callback(process.wait)
+        self.stack.callback(process.kill)
+        return process
+
+    @property
+    def pids(self):
+        return [process.pid for process in self.processes]
 
     def run(self, *arguments):
         done = subprocess.run([self.options.bin, *arguments, f"--to={self.url}"], cwd=self.options.folder, capture_output=True, text=True)
