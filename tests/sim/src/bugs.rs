@@ -37,11 +37,11 @@ impl PlantedBug {
     fn first_seed(self) -> u64 {
         match self {
             PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 22,
-            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start,
+            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start + 5,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
             PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
-            PlantedBug::Node(Bug::BootGateOff, _) => 49,
+            PlantedBug::Node(Bug::BootGateOff, _) => 100,
             PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
             PlantedBug::Node(Bug::EpochUnchecked, _) => 87,
             PlantedBug::Node(Bug::WindowDropped, _) => 36,

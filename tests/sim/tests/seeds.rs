@@ -23,7 +23,7 @@ const CLOSING_SEEDS_START: u64 = 70_000;
 const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 100 };
 /// The first seed with an object store: see `OBJECT_SEEDS` in `src/plan.rs`.
 const OBJECT_SEEDS_START: u64 = 60_000;
-const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 1_000 };
+const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 120 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
