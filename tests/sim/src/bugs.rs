@@ -36,7 +36,7 @@ impl PlantedBug {
     /// that has found them last, to save time.
     fn first_seed(self) -> u64 {
         match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 22,
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 27,
             PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start + 5,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
