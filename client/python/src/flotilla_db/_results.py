@@ -272,7 +272,7 @@ class Hits(Records[Hit]):
         self.plan: dict[str, Any] = {name: response.get(name) for name in ("stages", "plans", "text_plan")}
         """With `explain`: these fields of the message `SearchResponse`."""
         self.cost: dict[str, Any] | None = response.get("cost")
-        """With `explain`: `cpu_micros`, `memory_bytes`, `bytes_read`, `model_tokens`, and possibly `objects`."""
+        """With `explain`: `cpu_micros`, `memory_bytes`, `bytes_read`, `model_tokens`, `objects` if any."""
 
     def _score_columns(self, rows: list[Hit]) -> Columns:
         columns: Columns = {SCORE: attribute(rows, "score")}
