@@ -55,6 +55,11 @@ pub fn check_location(url: &str) -> anyhow::Result<()> {
     parse(url).map(drop)
 }
 
+/// Returns `None` for a bucket.
+pub(crate) fn folder_of(url: &str) -> Option<&str> {
+    if let Ok(Location::Folder(path)) = parse(url) { Some(path) } else { None }
+}
+
 /// Returns the store and the path in it.
 pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Arc<dyn ObjectStore>, Path)> {
     let (scheme, bucket, prefix) = match parse(url)? {
@@ -65,10 +70,7 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
             let exists = std::path::Path::new(path).is_dir();
             ensure!(exists, "{url} contains no backups: the folder does not exist");
             let folder = LocalFileSystem::new_with_prefix(path)?;
-            return Ok((
-                Arc::new(folder.with_fsync(true).with_automatic_cleanup(options.removes_empty_folders)),
-                Path::default(),
-            ));
+            return Ok((Arc::new(folder.with_fsync(true)), Path::default()));
         }
         Location::Bucket { scheme, bucket, prefix } => (scheme, bucket, prefix),
     };

@@ -50,8 +50,6 @@ pub struct RepositoryOptions {
     pub retry_time: Duration,
     /// Whether to create the repository if it does not exist. Default false.
     pub may_create: bool,
-    /// Whether a store in a folder removes its empty subfolders, as a bucket seems to. Default false.
-    pub removes_empty_folders: bool,
 }
 
 /// An open repository. Clones share the connections and the rate limit.

@@ -1,6 +1,9 @@
 //! The object store for the segments of a node. It has the URLs, credentials and retries of a repository.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,15 +27,91 @@ const LISTING_BYTES: u64 = 4 << 20;
 /// # Errors
 /// If the URL or a variable of its provider is invalid.
 pub fn open_segment_store(url: &str, ca: StoreCa) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    let options = RepositoryOptions {
-        ca,
-        retry_time: RETRY_TIME,
-        may_create: true,
-        removes_empty_folders: true,
-        ..Default::default()
-    };
+    let options = RepositoryOptions { ca, retry_time: RETRY_TIME, may_create: true, ..Default::default() };
     let (store, prefix) = location::open(url, &options)?;
-    Ok(Arc::new(StoreClient { store, prefix, url: url.into(), retry_time: RETRY_TIME }))
+    let client = StoreClient { store, prefix, url: url.into(), retry_time: RETRY_TIME };
+    Ok(match location::folder_of(url) {
+        Some(root) => Arc::new(FolderStore { client, root: root.into() }),
+        None => Arc::new(client),
+    })
+}
+
+/// A crash during a write leaves a file `NAME#1`, which the library neither lists nor deletes. This store
+/// treats such files as parts of the object `NAME`.
+#[derive(Debug)]
+struct FolderStore {
+    client: StoreClient,
+    root: PathBuf,
+}
+
+/// Returns the paths in a folder by the name of their object.
+fn read_folder(folder: &Path) -> io::Result<BTreeMap<String, Vec<PathBuf>>> {
+    let mut objects: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    for entry in unless_missing(std::fs::read_dir(folder))?.into_iter().flatten() {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().split('#').take(1).collect();
+        objects.entry(name).or_default().push(entry.path());
+    }
+    Ok(objects)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Also removes the folders that become empty, so that listings omit them.
+fn remove_objects(root: &Path, names: &[String]) -> io::Result<()> {
+    let mut folders: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (folder, name) in names.iter().map(|name| name.rsplit_once('/').unwrap_or(("", name))) {
+        folders.entry(folder).or_default().push(name);
+    }
+    for (folder, names) in folders {
+        let folder = root.join(folder);
+        let objects = read_folder(&folder)?;
+        for path in names.into_iter().filter_map(|name| objects.get(name)).flatten() {
+            unless_missing(std::fs::remove_file(path))?;
+        }
+        // This fails at the first folder with other files.
+        let _ = folder.ancestors().take_while(|folder| *folder != root).try_for_each(std::fs::remove_dir);
+    }
+    Ok(())
+}
+
+impl FolderStore {
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> ObjectResult<'_, T> {
+        let root = self.root.clone();
+        Box::pin(async move {
+            let result = tokio::task::spawn_blocking(move || work(&root))
+                .await
+                .unwrap_or_else(|lost| Err(lost.into()));
+            result.map_err(|error| ObjectError::Unavailable(format!("{}: {error}", self.root.display())))
+        })
+    }
+}
+
+impl ObjectStore for FolderStore {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectResult<'a, ()> {
+        ObjectStore::put(&self.client, name, content)
+    }
+
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectResult<'a, Bytes> {
+        ObjectStore::get(&self.client, name, range)
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> ObjectResult<'a, Vec<String>> {
+        let folder = folder.to_owned();
+        self.run(move |root| Ok(read_folder(&root.join(folder))?.into_keys().collect()))
+    }
+
+    fn delete(&self, names: Vec<String>) -> ObjectResult<'_, ()> {
+        self.run(move |root| remove_objects(root, &names))
+    }
 }
 
 fn unavailable(error: anyhow::Error) -> ObjectError {
@@ -81,4 +160,22 @@ impl ObjectStore for StoreClient {
 fn is_beyond_the_end(error: &Error) -> bool {
     let text = error.to_string();
     ["416 Range Not Satisfiable", "but object was only"].iter().any(|part| text.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn files_of_interrupted_writes_are_listed_and_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_segment_store(dir.path().to_str().unwrap(), StoreCa::default()).unwrap();
+        store.put("partitions/1/a", Bytes::new()).await.unwrap();
+        for name in ["a#1", "b#2"] {
+            std::fs::write(dir.path().join("partitions/1").join(name), "record").unwrap();
+        }
+        assert_eq!(store.list("partitions/1").await.unwrap(), ["a", "b"]);
+        store.delete(["partitions/1/a", "partitions/1/b", "other"].map(str::to_owned).into()).await.unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
 }

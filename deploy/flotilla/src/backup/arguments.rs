@@ -51,7 +51,6 @@ impl RepositoryArgs {
             parallelism: self.parallel.into(),
             retry_time: self.timeout,
             may_create,
-            ..RepositoryOptions::default()
         };
         Repository::open(url, options).await
     }
