@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use self::claims::Claim;
+pub(crate) use self::claims::has_marker;
 
 /// The leaders list their folders again after this number of intervals, because an abandoned upload can
 /// arrive after its deletion.

@@ -163,6 +163,16 @@ def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):
         assert done.returncode != 0 and min(objects).removeprefix(f"{FOLDER}/") in done.stdout + done.stderr
 
 
+def test_path_that_has_lost_its_objects_receives_no_further_ones(store):
+    with store.server() as client:
+        store.load(client)
+        store.bucket.objects.delete()
+        wait_until(lambda: (store.folder / "server/server.log").read_text().count("marker is missing") > 2, "the node notices the loss")
+        assert store.metric("object_store_read_only") == 1
+        store.bucket.put_object(Key=f"{FOLDER}/marker", Body=b"new")
+        wait_until(lambda: store.metric("object_store_read_only") == 0, "the node uses the path again")
+
+
 def test_other_clusters_and_old_copies_change_nothing(store):
     with store.server() as client:
         store.load(client)

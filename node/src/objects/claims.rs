@@ -7,6 +7,9 @@
 //! a further claim by then.
 //!
 //! This needs no conditional write. If two histories write a claim at once, both see the other one, and stop.
+//!
+//! A **marker** precedes the first claim, and stays. A path without it, such as the folder of a share that is
+//! not mounted, receives no objects: they would be lost when the real one returns.
 
 use std::sync::atomic::Ordering;
 
@@ -21,6 +24,7 @@ use uuid::Uuid;
 use super::{CHANGE_TIMEOUT, ObjectTier};
 
 const CLAIMS_FOLDER: &str = "claims";
+const MARKER: &str = "marker";
 const START_INTERVALS: u32 = 2;
 
 /// The entry of the catalogue. Its layout must not change.
@@ -73,6 +77,16 @@ async fn list(client: &ObjectClient) -> Result<Vec<ListedClaim>, ObjectError> {
     Ok(client.list(CLAIMS_FOLDER).await?.iter().filter_map(|name| ListedClaim::parse(name)).collect())
 }
 
+/// Whether the store is the one that has received the earlier objects.
+pub(crate) async fn has_marker(client: &ObjectClient) -> Result<bool, ObjectError> {
+    match client.get(MARKER, 0..1).await {
+        // An operator can have created an empty one.
+        Ok(_) | Err(ObjectError::Damaged(_)) => Ok(true),
+        Err(ObjectError::Missing(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 impl ObjectTier {
     /// Checks the credentials and the owner of the store, as far as a possibly outdated catalogue allows.
     pub(super) async fn check_store(
@@ -121,6 +135,13 @@ impl ObjectTier {
                 "another copy of this cluster has used {url}; if it has stopped for good, delete {url}/{CLAIMS_FOLDER}"
             ));
         }
+        let is_in_use = own.as_ref().is_some_and(|own| !own.is_drained);
+        if is_in_use && !has_marker(client).await.map_err(|error| error.to_string())? {
+            conflict.get_or_insert(format!(
+                "the object {url}/{MARKER} is missing: check the mount or the endpoint; if the former objects \
+                 are lost for good, create it"
+            ));
+        }
         let has_waited = self.started.elapsed() >= self.options.interval * START_INTERVALS;
         let is_current = own.as_ref().is_some_and(|own| own.url == url && !own.is_drained);
         // Without any claim, this node may see another store than the meta leader.
@@ -136,6 +157,9 @@ impl ObjectTier {
         }
         let is_drained =
             !is_enabled && client.list(PARTITIONS_FOLDER).await.is_ok_and(|names| names.is_empty());
+        if !is_in_use {
+            client.put(MARKER, self.cluster.to_string().into()).await.map_err(|error| error.to_string())?;
+        }
         let sequence = own.map_or(1, |own| own.sequence + 1);
         let next = Claim { url, sequence, random: random::u64(), is_drained };
         self.write_claim(client, &map, &next, &listed).await
@@ -155,14 +179,16 @@ impl ObjectTier {
         if Claim::of(&map).as_ref() != Some(next) {
             return Ok(());
         }
+        let mut outdated: Vec<_> = former.iter().map(ListedClaim::name).collect();
         if next.is_drained {
+            outdated.push(MARKER.to_owned());
             tracing::info!(url = next.url, "the object store is empty, and no longer needed");
         } else {
             let name =
                 ListedClaim { cluster: self.cluster, sequence: next.sequence, random: next.random }.name();
             client.put(&name, Bytes::new()).await.map_err(|error| error.to_string())?;
         }
-        client.delete(former.iter().map(ListedClaim::name).collect()).await.map_err(|error| error.to_string())
+        client.delete(outdated).await.map_err(|error| error.to_string())
     }
 }
 

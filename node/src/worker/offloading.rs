@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use super::releasing::{CALL_TIMEOUT, Sweep, unavailable};
 use super::{Track, Worker, WorkerState};
 use crate::machine::stored_objects::{ObjectSignals, ObjectStep};
-use crate::objects::{ObjectTier, SWEEP_INTERVALS};
+use crate::objects::{ObjectTier, SWEEP_INTERVALS, has_marker};
 
 /// While work is pending, this number of passes run in each interval.
 const PASSES_PER_INTERVAL: u32 = 10;
@@ -376,6 +376,9 @@ impl Offloader {
             let content;
             (upload, content) = sealed.await.map_err(|_| Fault::Cancelled)??;
             client.put(&id.chunk_name(chunk), content).await.map_err(unavailable)?;
+        }
+        if !has_marker(self.tier.client().ok_or(Fault::Cancelled)?).await.map_err(unavailable)? {
+            return Err(unavailable("the store has lost its marker, so it may lose this object too"));
         }
         Ok(files)
     }

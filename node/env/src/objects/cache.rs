@@ -404,7 +404,8 @@ impl ObjectCache {
         }
     }
 
-    /// While the store fails, it does not wait for all retries: the caller needs the reason before its deadline.
+    /// While the store fails, it does not wait for all retries: the caller needs the reason before its
+    /// deadline.
     fn wait_for_claims(&self, object: &CachedObject, blocks: &Range<u32>) -> Result<(), Fault> {
         let mut steps = 0;
         while object.wait_for_claims(blocks, WAIT_STEP) {
