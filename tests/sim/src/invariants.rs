@@ -115,6 +115,11 @@ pub fn check_deletion(
     has_disk_errors: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
     let running = registry.running();
+    // A node with an outdated map can still have a replica of a deleted collection.
+    let newest = running.iter().map(|(.., node)| node.map()).max_by_key(|map| map.epoch);
+    if newest.is_some_and(|map| map.partition(PartitionId(id.partition)).is_none()) {
+        return Ok(());
+    }
     let groups =
         running.iter().flat_map(|(.., node)| node.led_groups()).filter(|group| group.id.0 == id.partition);
     let Some(group) = groups.max_by_key(|group| group.term) else { return Ok(()) };
