@@ -304,7 +304,8 @@ impl Plan {
         if OBJECT_SEEDS.contains(&seed) {
             // Each of these seeds varies the plan of another one.
             let firsts = [0, 1_000, 2_000, SELF_RUNNING_SEEDS.start, BACKUP_SEEDS.start, CLOSING_SEEDS.start];
-            let (number, kind) = ((seed - OBJECT_SEEDS.start) / 6, seed as usize % 6);
+            let number = (seed - OBJECT_SEEDS.start) / firsts.len() as u64;
+            let kind = seed as usize % firsts.len();
             let plan = Plan::from_seed(firsts[kind] + number);
             let node_settings = NodeSettings { objects: Some(number % 2 == 1), ..plan.node_settings };
             return Plan { seed, node_settings, ..plan };
