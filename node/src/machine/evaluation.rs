@@ -27,7 +27,7 @@ pub struct Evaluation {
     pub is_long: bool,
     /// Maximum total weight of the rows that the state machine evaluates itself.
     pub weight_max: usize,
-    /// For a write of listed records, by encoded key.
+    /// By encoded key: for a write of listed records, and for a patch by filter with an object store.
     pub verdicts: BTreeMap<Vec<u8>, KeyVerdict>,
     /// For a write by filter: `matches` covers the rows up to this write index.
     pub at: LogIndex,
@@ -42,7 +42,8 @@ pub struct KeyVerdict {
     pub write_index: Option<LogIndex>,
     /// The reasons for the rejected items, by their position among the items of this key.
     pub rejected: BTreeMap<u32, String>,
-    /// The patched row, if the state machine would need many passes over it, or the object store.
+    /// The patched row, if the state machine would need many passes over it, or the object store. For a patch
+    /// by filter, the row before the patch.
     pub row: Option<StoredRow>,
     /// The size of the row that the state machine writes again, in bytes.
     pub rewritten_bytes: usize,

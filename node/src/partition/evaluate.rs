@@ -42,17 +42,17 @@ impl Replica {
                 evaluator = self.evaluate(evaluator).await?;
             }
             let bytes = evaluator.rewritten_bytes();
+            if evaluator.needs_steps {
+                // The steps must see all earlier writes, as they do after a rejection in the log.
+                self.group.read_fence().await?;
+                return Ok(needs_smaller_steps());
+            }
             if let Operation::Patch(PatchTarget::Matching(_, Some(PatchStep::Change(keys))), _) =
                 &evaluator.command.body
                 && keys.len() > 1
                 && bytes > STEPS_BYTES_MAX / self.store.spec().partitions.max(1) as usize
             {
-                // The caller halves the step.
-                let reason = "the step is too large".to_owned();
-                return Ok(Reply::Rejected(Rejection::LimitExceeded {
-                    field: "matching".to_owned(),
-                    reason,
-                }));
+                return Ok(needs_smaller_steps());
             }
             check_entry_size(&evaluator.command)?;
             // During a pause, the other patches could wait for this one.
@@ -73,6 +73,12 @@ impl Replica {
             None => self.compute(move || evaluator.run().map(|()| evaluator)).await,
         }
     }
+}
+
+/// Returns the reply after which the caller divides a patch by filter.
+fn needs_smaller_steps() -> Reply {
+    let reason = "the step is too large".to_owned();
+    Reply::Rejected(Rejection::LimitExceeded { field: "matching".to_owned(), reason })
 }
 
 fn check_entry_size(command: &Command) -> Result<(), ApiError> {

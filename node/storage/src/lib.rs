@@ -75,7 +75,7 @@ pub use row::{StoredRow, encode_payload};
 pub use sealed::{FileRange, IndexSize, SegmentName, SegmentRead, SumKey};
 pub use sparse::{SparseIndex, SparseStats};
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
-pub use view::View;
+pub use view::{View, with_requests};
 
 /// The part of a row to prefetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

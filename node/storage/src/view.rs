@@ -3,7 +3,7 @@
 //! A view is a set of segments and their common log index, taken atomically. It keeps its chunks and file
 //! maps alive until it is dropped, even if their folders are already removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,6 +12,21 @@ use flotilla_model::record::Key;
 
 use super::shape::{Shapes, remove_dropped};
 use super::{Digest, Fault, OwnershipDiff, SegmentView, StoredRow};
+
+/// Number of rows that [`with_requests`] fetches at once.
+const REQUESTED_ROWS_MAX: usize = 64;
+
+/// Returns the same rows, and [requests](SegmentView::request) each of them some time before.
+pub fn with_requests<'a>(
+    rows: impl Iterator<Item = (&'a dyn SegmentView, u32)>,
+) -> impl Iterator<Item = (&'a dyn SegmentView, u32)> {
+    let mut rows = rows.fuse().inspect(|(segment, row)| segment.request(*row, true, true));
+    let mut requested = VecDeque::new();
+    std::iter::from_fn(move || {
+        requested.extend(rows.by_ref().take(REQUESTED_ROWS_MAX - requested.len()));
+        requested.pop_front()
+    })
+}
 
 #[derive(Clone)]
 pub(super) struct ViewSegment {

@@ -8,7 +8,7 @@ use flotilla_model::limits::{PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
-use flotilla_storage::{Fault, Store, StoredRow, View};
+use flotilla_storage::{Fault, Store, StoredRow, View, with_requests};
 
 use super::matching::{KEY_WORK, MatchingRows};
 use super::patch::{PatchError, PatchSchema};
@@ -29,6 +29,8 @@ const MACHINE_PATHS_MAX: usize = 16;
 const SMALL_ROW_BYTES_MAX: usize = 32 << 10;
 /// The state machines patch a larger row themselves, unless that needs more passes over it.
 const MACHINE_PASSES_MAX: usize = 16;
+/// With an object store, a command also contains larger rows and those of a filter, up to this many bytes.
+const CARRIED_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
 
 /// A command with the results so far. It stays consistent if the meter stops [`Evaluator::run`].
 pub struct Evaluator {
@@ -39,6 +41,8 @@ pub struct Evaluator {
     matching: Option<MatchingRows>,
     /// The size of the matching rows after a patch by filter.
     patched_bytes: usize,
+    /// Whether the rows of a patch by filter do not fit into its command.
+    pub needs_steps: bool,
 }
 
 /// Returns [`Evaluation::weight_max`] for a filter and a change of this size. In the worst case, each of
@@ -57,7 +61,7 @@ impl Evaluator {
             body => body.filter().map_or(0, |filter| weight_max(encoded_size(filter))),
         };
         command.evaluation = Some(Evaluation { weight_max, ..Evaluation::default() });
-        Evaluator { command, store, state, matching: None, patched_bytes: 0 }
+        Evaluator { command, store, state, matching: None, patched_bytes: 0, needs_steps: false }
     }
 
     /// Whether the state machines probably need no results: for a patch without a filter, and for a retry.
@@ -67,7 +71,7 @@ impl Evaluator {
         let is_plain = matches!(body, Operation::Patch(PatchTarget::Keys(_, options, _), _)
             if !matches!(options.change, Some(PayloadChange::Merge { path: Some(_), .. })));
         // A failure of the object store must reach the caller, because it would block the state machines.
-        (is_plain && body.filter().is_none() && !self.store.has_stubs())
+        (is_plain && body.filter().is_none() && !self.store.uses_objects())
             || request.is_some_and(|request| self.state.dedup.lock().find_reply(None, request).is_some())
     }
 
@@ -86,6 +90,8 @@ impl Evaluator {
         let view = self.store.view();
         view.request(self.command.body.read_keys(), true, true);
         let slots = self.vector_slots();
+        // A command that contains its rows is applied and replayed without the object store.
+        let carries_rows = self.store.uses_objects();
         let Command { evaluation: Some(evaluation), body, .. } = &mut self.command else { return Ok(()) };
         let condition = if let Operation::Replace(ReplacementStep::Settle { id, .. }) = body {
             let Some(staged) = self.state.staged_filters.lock().get(id).cloned() else { return Ok(()) };
@@ -108,14 +114,16 @@ impl Evaluator {
             } else {
                 None
             };
-            let items = ListedItems { view, body, condition, schema };
+            let items = ListedItems { view, body, condition, schema, carries_rows };
+            let mut carried_bytes = 0;
             for (key, positions) in positions {
                 meter::charge(KEY_WORK);
                 let write_index = write_index_of(&items.view, &key)?;
                 if evaluation.verdicts.get(&key).is_none_or(|verdict| verdict.write_index != write_index) {
-                    let verdict = KeyVerdict { write_index, ..items.decide(&key, &positions)? };
-                    evaluation.verdicts.insert(key, verdict);
+                    let verdict = items.decide(&key, &positions, carried_bytes < CARRIED_BYTES_MAX)?;
+                    evaluation.verdicts.insert(key.clone(), KeyVerdict { write_index, ..verdict });
                 }
+                carried_bytes += evaluation.verdicts[&key].row.as_ref().map_or(0, StoredRow::size);
             }
         } else if let Some(condition) = condition {
             let matching = match &self.matching {
@@ -123,7 +131,15 @@ impl Evaluator {
                 None => MatchingRows::find(view, &condition)?,
             };
             if let Operation::Patch(PatchTarget::Matching(patch, _), _) = body {
-                self.patched_bytes = patched_bytes(&matching, encoded_size(&patch.edit))?;
+                if carries_rows {
+                    let Some(rows) = copy_rows(&matching, encoded_size(&patch.edit))? else {
+                        self.needs_steps = true;
+                        return Ok(());
+                    };
+                    evaluation.verdicts = rows;
+                } else {
+                    self.patched_bytes = patched_bytes(&matching, encoded_size(&patch.edit))?;
+                }
             }
             evaluation.matches = matching.encode()?;
             evaluation.at = matching.view.at;
@@ -165,6 +181,33 @@ fn patched_bytes(matching: &MatchingRows, edit_bytes: usize) -> Result<usize, Fa
     Ok(bytes.min(PATCH_BYTES_MAX))
 }
 
+/// Returns the matching rows for a command, or `None` if they exceed a limit.
+fn copy_rows(
+    matching: &MatchingRows,
+    edit_bytes: usize,
+) -> Result<Option<BTreeMap<Vec<u8>, KeyVerdict>>, Fault> {
+    if matching.iter().nth(PATCH_MATCHES_MAX).is_some() {
+        return Ok(None);
+    }
+    let mut verdicts = BTreeMap::new();
+    let mut bytes = 0;
+    for (segment, row) in with_requests(matching.iter()) {
+        let copy = matching.view.copy(segment, row)?;
+        meter::charge(copy.size());
+        bytes += copy.size().max(edit_bytes);
+        if bytes > CARRIED_BYTES_MAX {
+            return Ok(None);
+        }
+        let verdict = KeyVerdict {
+            write_index: Some(segment.write_index(row)),
+            rewritten_bytes: copy.size(),
+            ..KeyVerdict::default()
+        };
+        verdicts.insert(copy.key.clone(), KeyVerdict { row: Some(copy), ..verdict });
+    }
+    Ok(Some(verdicts))
+}
+
 fn field_types(body: &Operation) -> Option<&FieldTypes> {
     match body {
         Operation::Upsert(upsert) => Some(&upsert.conditions.as_ref()?.fields),
@@ -199,11 +242,13 @@ struct ListedItems<'a> {
     body: &'a Operation,
     condition: Option<RecordCondition>,
     schema: Option<PatchSchema>,
+    carries_rows: bool,
 }
 
 impl ListedItems<'_> {
     /// Decides the items of one key in order, so that each one sees the effects of those before it.
-    fn decide(&self, key: &[u8], positions: &[usize]) -> Result<KeyVerdict, Fault> {
+    /// `has_room`: the command can contain a further large row.
+    fn decide(&self, key: &[u8], positions: &[usize], has_room: bool) -> Result<KeyVerdict, Fault> {
         let mut verdict = KeyVerdict::default();
         let mut present = self.view.copy_of(key)?;
         let mut is_written = false;
@@ -229,7 +274,8 @@ impl ListedItems<'_> {
                     }
                 }
             } else if matches!(self.body, Operation::Patch(..)) {
-                verdict.rewritten_bytes = present.take().map_or(0, |row| row.size());
+                verdict.rewritten_bytes = present.as_ref().map_or(0, StoredRow::size);
+                verdict.row = present.take().filter(|_| self.carries_rows && has_room);
             } else {
                 present = self.body.rows().get(position).cloned();
             }
@@ -238,9 +284,9 @@ impl ListedItems<'_> {
         if let Operation::Patch(PatchTarget::Keys(_, options, _), _) = self.body {
             let has_many_paths = matches!(&options.change, Some(PayloadChange::Remove(paths)) if paths.len() > MACHINE_PATHS_MAX);
             let is_worth_sending = verdict.rewritten_bytes <= SMALL_ROW_BYTES_MAX
-                || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes;
-            // With the row, no state machine waits for the object store.
-            let is_expensive = positions.len() > 1 || has_many_paths || self.view.is_remote();
+                || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes
+                || self.carries_rows && has_room;
+            let is_expensive = positions.len() > 1 || has_many_paths || self.carries_rows;
             verdict.row = present.filter(|_| is_written && is_worth_sending && is_expensive);
         }
         Ok(verdict)

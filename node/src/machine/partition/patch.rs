@@ -27,11 +27,12 @@ use flotilla_storage::{Fault, Store, StoredRow, View, WriteCount};
 use super::admit::{AdmittedItems, RejectedItems};
 use super::apply_error::ApplyResult;
 use super::record_condition::undecodable;
+use super::verdicts::write_index_of;
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules};
 use crate::machine::dedup::RejectedRecords;
 use crate::machine::derived_vectors::DerivedVectors;
-use crate::machine::evaluation::{Evaluation, PAYLOAD_BYTE_WORK};
+use crate::machine::evaluation::{Evaluation, KeyVerdict, PAYLOAD_BYTE_WORK};
 use crate::machine::log_format::encoded_size;
 
 const REASON_BYTES_MAX: usize = 300;
@@ -252,9 +253,13 @@ impl PartitionMachine {
         entry: LogEntry,
         patch: &FilterPatch,
         schema: &PatchSchema,
-        evaluation: Option<Evaluation>,
+        mut evaluation: Option<Evaluation>,
     ) -> ApplyResult {
         let mut size = PatchSize::new(patch, evaluation.as_ref());
+        let verdicts = evaluation
+            .as_mut()
+            .map(|evaluation| std::mem::take(&mut evaluation.verdicts))
+            .unwrap_or_default();
         let admitted =
             self.admit_matching(entry, &patch.filter, &schema.spec.fields, patch.layout, evaluation)?;
         let found: usize = admitted.new_items.iter().map(|(_, keys)| keys.len()).sum();
@@ -269,7 +274,7 @@ impl PartitionMachine {
         // Edits the rows of all windows before the first write, so that a rejection changes nothing.
         let mut changes = Vec::with_capacity(admitted.new_items.len());
         for (window, keys) in admitted.new_items {
-            changes.push((window, self.edit_rows(keys, &patch.edit, schema, &mut size)?));
+            changes.push((window, self.edit_rows(keys, &verdicts, &patch.edit, schema, &mut size)?));
         }
         let mut affected = admitted.repeated_count.affected;
         for (window, (rows, newly_rejected)) in changes {
@@ -304,7 +309,7 @@ impl PartitionMachine {
                 matching.extend(Key::from_bytes(key));
             }
         }
-        let (rows, rejected) = self.edit_rows(matching, &patch.edit, schema, &mut size)?;
+        let (rows, rejected) = self.edit_rows(matching, &test.verdicts, &patch.edit, schema, &mut size)?;
         Ok(combined_reply(self.write(entry.index, rows)?.affected, entry.index, vec![rejected]))
     }
 
@@ -336,6 +341,7 @@ impl PartitionMachine {
     fn edit_rows(
         &self,
         keys: Vec<Key>,
+        verdicts: &BTreeMap<Vec<u8>, KeyVerdict>,
         edit: &PayloadEdit,
         schema: &PatchSchema,
         size: &mut PatchSize,
@@ -345,7 +351,7 @@ impl PartitionMachine {
             // The leader reserves no memory for a patch that is certain to be too large.
             let mut bytes_min = size.bytes;
             for key in &keys {
-                let Some(row) = view.copy_of(&key.to_bytes())? else { continue };
+                let Some(row) = present_row(&view, verdicts, &key.to_bytes())? else { continue };
                 meter::charge(row.size());
                 bytes_min += edit_bytes.max(row.size());
                 if bytes_min > PATCH_BYTES_MAX {
@@ -356,7 +362,7 @@ impl PartitionMachine {
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
-            let Some(row) = view.copy_of(&key)? else { continue };
+            let Some(row) = present_row(&view, verdicts, &key)? else { continue };
             let version = row.version;
             let read_bytes = size.edit_bytes.map_or(0, |edit_bytes| edit_bytes.max(row.size()));
             meter::charge(read_bytes);
@@ -392,6 +398,22 @@ impl PartitionMachine {
             Ok(RejectedRecords { listed: own.cloned().collect(), unlisted: *unlisted })
         });
         rejections.collect()
+    }
+}
+
+/// Returns a copy of a record, from the command if that contains its present row.
+fn present_row(
+    view: &View,
+    verdicts: &BTreeMap<Vec<u8>, KeyVerdict>,
+    key: &[u8],
+) -> Result<Option<StoredRow>, Fault> {
+    match verdicts.get(key) {
+        Some(KeyVerdict { row: Some(row), write_index, .. })
+            if *write_index == write_index_of(view, key)? =>
+        {
+            Ok(Some(row.clone()))
+        }
+        _ => view.copy_of(key),
     }
 }
 

@@ -4,6 +4,7 @@ use flotilla_meter as meter;
 use flotilla_model::filter::text;
 use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::PatchOptions;
+use flotilla_storage::store::{RemoteConditions, WorkConditions};
 use flotilla_storage::test_data::TestRandom;
 
 use super::*;
@@ -45,6 +46,13 @@ impl TestMachine {
             reopened.publish(index);
         }
         TestMachine { log, ..reopened }
+    }
+
+    /// With an object store, the commands contain the rows that they patch.
+    fn use_objects(&self, is_used: bool) {
+        let remote =
+            is_used.then_some(RemoteConditions { segment_bytes_max: u64::MAX, is_store_down: false });
+        self.store.replace_conditions(WorkConditions { remote, ..WorkConditions::default() });
     }
 
     fn commit_plain(&mut self, body: Operation) -> Reply {
@@ -134,6 +142,7 @@ fn evaluated_commands_have_the_results_of_their_log_position() {
             }
         }
         let request = Some(RequestId::new(1, round));
+        leader.use_objects(round % 5 < 2);
         let mut evaluator = leader.evaluator(request, random_operation(round, version));
         evaluator.run().unwrap();
         let rows = random_rows(rng);
@@ -302,4 +311,24 @@ fn leader_limits_the_rejected_records_for_retries() {
     let reply = replica.commit(&second);
     assert_eq!(replica.commit(&second), reply);
     assert_eq!(replica.commit(&first), Reply::Rejected(Rejection::ResultForgotten { serial: 1 }));
+}
+
+#[test]
+fn patch_by_filter_contains_its_rows_or_needs_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut leader = open(dir.path());
+    let text = "x".repeat(1 << 19);
+    let rows = (0..40).map(|n| stored(&Record::new(n as u64).field("n", n).field("text", text.as_str())));
+    leader.commit_plain(Operation::Upsert(rows.collect::<Vec<_>>().into()));
+    leader.use_objects(true);
+    for (filter, carried) in [("n < 30", Some(30)), ("n < 40", None)] {
+        let edit = Patch::new(0).set("m", 1).edit;
+        let patch = FilterPatch { filter: text::parse(filter).unwrap(), edit, layout: 0 };
+        let body = Operation::Patch(PatchTarget::Matching(patch, None), PayloadRules::default());
+        let mut evaluator = leader.evaluator(None, body);
+        evaluator.run().unwrap();
+        let rows =
+            evaluator.command.evaluation.unwrap().verdicts.into_values().flat_map(|verdict| verdict.row);
+        assert_eq!((!evaluator.needs_steps).then(|| rows.count()), carried);
+    }
 }

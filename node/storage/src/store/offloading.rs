@@ -138,6 +138,12 @@ impl Store {
         self.state.lock().sealed.iter().any(|segment| segment.has_stubs())
     }
 
+    /// Whether rows are in the object store, or can move there.
+    pub fn uses_objects(&self) -> bool {
+        let is_remote = self.state.lock().conditions.remote.is_some();
+        is_remote || self.has_stubs()
+    }
+
     /// Whether a file of a segment is large enough for the object store.
     pub fn has_movable_files(&self, block_bytes: u32) -> bool {
         self.sealed_segments().iter().any(|segment| !segment.movable_files(block_bytes).is_empty())
