@@ -155,8 +155,9 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
         return u64::MAX;
     }
     if input.cluster_rows.is_some() {
-        // The vectors stay on disk, and the cost model does not contain the time to read them.
-        return u64::MAX;
+        // The vectors stay on disk, so only a filter that accepts few rows makes the search short.
+        let accepted_max = round.filter.map_or(u64::MAX, |filter| segment.cost(filter.filter));
+        return PlanInput { accepted: accepted_max, ..input }.cost_with_read_calls();
     }
     let Some(RoundFilter { filter, .. }) = round.filter else { return input.cost() };
     let filter_cost = if segment.has_cached_matches(filter) {

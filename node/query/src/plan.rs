@@ -47,6 +47,10 @@ const GRAPH_VECTOR: u64 = 200;
 const SHORT_BEAM: u64 = 1_024;
 /// Cost of a vector in a scan.
 const SCANNED_VECTOR: u64 = 100;
+/// Cost of a vector that a system call copies from the page cache.
+const COPIED_VECTOR: u64 = 1_500;
+/// The set of the accepted rows costs one unit for this number of rows of its segment.
+const SET_ROWS_PER_UNIT: u64 = 32;
 
 /// Number of nearest rows that a probe looks up.
 pub(super) const PROBE_ROWS: usize = 32;
@@ -216,6 +220,12 @@ impl PlanInput {
         }
     }
 
+    /// Returns an upper bound of the cost if the vectors stay on disk, and the page cache has them.
+    pub(super) fn cost_with_read_calls(&self) -> u64 {
+        let vectors = self.accepted.saturating_mul(self.passages).saturating_mul(COPIED_VECTOR);
+        vectors.saturating_add(self.rows / SET_ROWS_PER_UNIT)
+    }
+
     /// Returns the number of rows of an exact scan with the same [cost](PlanInput::cost).
     pub(super) fn cost_in_rows(&self) -> u64 {
         self.cost() / SCANNED_VECTOR
@@ -360,6 +370,8 @@ mod tests {
         assert_eq!(choose(&clusters(30_000)), SegmentPlan::Codes);
         assert_eq!(choose(&clusters(50)), SegmentPlan::Exact);
         assert!(!is_worth_a_probe(&clusters(100_000)));
+        let is_short = |accepted| duration(clusters(accepted).cost_with_read_calls(), 384).as_millis() == 0;
+        assert!(is_short(100) && !is_short(1_000) && !is_short(u64::MAX));
     }
 
     #[test]
