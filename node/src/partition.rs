@@ -168,7 +168,7 @@ pub struct Replica {
     pub(crate) worker: Arc<Worker>,
     /// See [`WorkerSignals::is_short_of_memory`].
     pub(crate) is_short_of_memory: Arc<AtomicBool>,
-    digests: Arc<Digests>,
+    pub(crate) digests: Arc<Digests>,
     quarantine: Arc<Quarantine>,
     shared: ReplicaContext,
     maintenance: Mutex<Option<task::JoinHandle<()>>>,
@@ -432,7 +432,7 @@ async fn run_maintenance(
     let expiry = async {
         loop {
             digests.wait_for_view().await;
-            while digests.expire() {
+            while digests.expire(DIGEST_VIEW_AGE_MAX) {
                 clock::sleep(DIGEST_VIEW_AGE_MAX).await;
             }
         }

@@ -71,10 +71,10 @@ impl Digests {
         self.view_stored.notified().await;
     }
 
-    /// Drops expired views. Returns whether other views remain.
-    pub fn expire(&self) -> bool {
+    /// Drops the views that are older than `age_max`. Returns whether other views remain.
+    pub fn expire(&self, age_max: Duration) -> bool {
         let mut stored = self.stored.lock();
-        stored.views.retain(|(since, _)| since.elapsed() < DIGEST_VIEW_AGE_MAX);
+        stored.views.retain(|(since, _)| since.elapsed() < age_max);
         !stored.views.is_empty()
     }
 }

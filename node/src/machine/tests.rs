@@ -129,7 +129,7 @@ fn stored_digests_and_views_are_bounded() {
     let views: Vec<LogIndex> =
         (1..=40).filter(|index| replica.signals.digests.view(*index).is_some()).collect();
     assert_eq!(views, [38, 40]);
-    assert!(replica.signals.digests.expire(), "the views have not expired yet");
+    assert!(replica.signals.digests.expire(DIGEST_VIEW_AGE_MAX), "the views have not expired yet");
 }
 
 #[test]

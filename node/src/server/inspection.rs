@@ -1,5 +1,7 @@
 //! The state of a node that only the simulator's checks read.
 
+use std::time::Duration;
+
 use flotilla_env::objects::ObjectId;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::peer::FolderMark;
@@ -51,6 +53,14 @@ impl Node {
             .flat_map(|replica| replica.store.stub_locations())
             .map(|file| file.object.id)
             .collect()
+    }
+
+    /// Drops the views that would expire within the next minute, unless they are younger than `age_max`.
+    pub fn drop_old_views(&self, age_max: Duration) {
+        for replica in self.registry.serving() {
+            replica.views.evict(age_max, true);
+            replica.digests.expire(age_max);
+        }
     }
 
     /// Whether this node takes part in no group, because its data folder is an old copy.

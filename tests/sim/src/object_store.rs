@@ -1,7 +1,7 @@
 //! An object store that delays, reorders and fails calls, and the invariants of its objects.
 //!
 //! A write or a deletion takes effect at its own time, also if its caller has received an error or has died.
-//! A read answers at once, because a computation of the simulator cannot wait. It can fail, or be damaged.
+//! A read can fail, be damaged, or be late. A computation of the simulator cannot wait, so a late read fails it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -156,8 +156,12 @@ impl ObjectStore for SimulatedStore {
             return std::future::ready(Err(failure())).boxed();
         }
         let is_flipped = conditions.has_faults && next_below(100) == 0;
+        let is_late = conditions.has_faults && next_below(20) == 0;
         Box::pin(async move {
             let mut bytes = self.content.get(name, range).await?.to_vec();
+            if is_late {
+                tokio::time::sleep(Duration::from_millis(1 + next_below(LATE_DELAY_MS_MAX))).await;
+            }
             if is_flipped && !bytes.is_empty() {
                 let position = next_below(bytes.len() as u64) as usize;
                 bytes[position] ^= 1;

@@ -21,6 +21,9 @@ use crate::workload::RunState;
 
 /// Old views hold their objects for a minute.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
+/// Most of the CPU time of a run would be that wait. So only one of this number of seeds keeps its views.
+const EXPIRING_SEEDS_DIVISOR: u64 = 49;
+const VIEW_AGE_MAX: Duration = Duration::from_millis(200);
 /// Timeout of the backups and restores that follow the recovery.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -189,6 +192,9 @@ impl Storm<'_> {
             let Some(leaked) = store.objects().difference(&used).next().copied() else { return Ok(()) };
             if self.elapsed() - start > DELETION_TIMEOUT {
                 return Err(format!("invariant no-leaks: no replica uses {}", leaked.chunk_name(0)));
+            }
+            if !plan.seed.is_multiple_of(EXPIRING_SEEDS_DIVISOR) {
+                self.registry.running().iter().for_each(|(.., node)| node.drop_old_views(VIEW_AGE_MAX));
             }
             (0..20).try_for_each(|_| self.step())?;
         }
