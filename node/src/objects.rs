@@ -144,6 +144,11 @@ impl ObjectTier {
         Ok(Arc::new(tier))
     }
 
+    /// Returns the URL of the store, also while the node only downloads from it.
+    pub(crate) fn connected_url(&self) -> Option<String> {
+        self.connected.borrow().clone()
+    }
+
     fn client_for(&self, url: &str) -> Result<ObjectClient, String> {
         let opener = self.options.opener.as_ref().ok_or("this program cannot open an object store")?;
         Ok(ObjectClient::new(opener.open(url)?, self.key_lookup()))

@@ -69,7 +69,10 @@ class Store:
         return done.stderr
 
     def run(self, *arguments):
-        return subprocess.run([BINARY, *arguments, "--to", self.url], capture_output=True, text=True, timeout=TIMEOUT_S)
+        return self.command(*arguments, "--to", self.url)
+
+    def command(self, *arguments):
+        return subprocess.run([BINARY, *arguments], env=os.environ | self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
 
     def metric(self, name):
         with urllib.request.urlopen(f"{self.url}/metrics") as response:
@@ -130,16 +133,53 @@ def test_answers_equal_those_from_the_disk_and_no_object_remains(store):
         wait_until(lambda: not store.objects(), "the objects of the collection are deleted")
 
 
+@pytest.mark.every_store
+def test_backup_into_the_same_bucket_copies_within_the_store(store):
+    vectors = np.random.default_rng(2).standard_normal((1_100, 1_024), dtype=np.float32)
+    repository = f"s3://{store.bucket.name}/backups"
+    stored = lambda folder: list(store.bucket.objects.filter(Prefix=f"backups/{folder}/"))
+    with store.server() as client:
+        client.create_collection("docs", 1_024, partitions=1).upsert({"key": np.arange(len(vectors)), "vector": vectors})
+        wait_until(lambda: store.metric("partition_object_bytes") >= vectors.nbytes, "the vectors are in the store")
+    with store.server() as client:
+        expected = client["docs"].get([0, 1_099], with_vectors=True)
+        before = store.metric("object_bytes_total")
+        assert store.run("backup", "create", "--into", repository).returncode == 0
+        assert store.metric("object_bytes_total") - before < vectors.nbytes / 4, "the node has read the vectors"
+        assert sum(item.size for item in stored("copies")) > vectors.nbytes > 4 * sum(item.size for item in stored("data"))
+
+        store.proxy.inject(error(403, "AccessDenied"), matching("PUT", "denied/copies/"))
+        assert store.run("backup", "create", "--into", f"s3://{store.bucket.name}/denied").returncode == 0
+        assert store.command("backup", "verify", "--deep", "--from", f"s3://{store.bucket.name}/denied").returncode == 0
+
+        client.delete_collection("docs")
+        wait_until(lambda: not store.objects(), "the objects of the collection are deleted")
+        assert store.run("backup", "create", "--into", repository).returncode == 0
+        first = min(item.key for item in stored("backups")).rpartition("/")[2]
+        assert store.run("restore", "--from", repository, "--backup", first).returncode == 0
+        for found, record in zip(client["docs"].get([0, 1_099], with_vectors=True), expected, strict=True):
+            assert np.array_equal(found.vectors["default"], record.vectors["default"])
+    copy = stored("copies")[0]
+    copy.put(Body=bytes(copy.size))
+    assert f"{copy.key} is damaged" in store.command("backup", "verify", first, "--from", repository).stdout
+    assert store.command("backup", "delete", first, "--from", repository).returncode == 0
+    assert not stored("copies")
+
+
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
     with store.server() as client:
-        # The next start replays this patch.
-        store.load(client).patch(flotilla_db.Patch(9, set={"odd": 3}))
+        # The next start replays these patches.
+        docs = store.load(client)
+        docs.patch(flotilla_db.Patch(9, set={"odd": 3}))
+        docs.patch(flotilla_db.Patch(10, set={"large": "x" * 40_000}))
+        docs.patch_matching("n >= 2990", set={"odd": 4})
     store.proxy.inject(error(503, "SlowDown"), lambda request: True)
     with store.server() as client:
         docs = client.with_options(timeout=10)["docs"]
         docs.upsert([{"key": 1, "n": -1}], vectors=VECTORS[:1])
         docs.delete([2])
         assert docs.count("n < 3") == 2 and docs.get([9])[0].payload["odd"] == 3
+        assert docs.get([2_995])[0].payload["odd"] == 4 and docs.get([10])[0].payload["text"] == TEXTS[10]
         for call in [lambda: docs.get([5]), lambda: docs.patch(flotilla_db.Patch(5, set={"n": 0}))]:
             with pytest.raises(flotilla_db.FlotillaError, match="object store"):
                 call()
@@ -156,11 +196,12 @@ def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):
         objects = store.objects()
         store.bucket.objects.filter(Prefix=f"{FOLDER}/partitions/").delete()
         store.run("verify", "--deep")
-        assert store.objects() == objects
+        assert store.objects() == objects and "object store" not in store.run("status").stdout
     store.bucket.objects.filter(Prefix=f"{FOLDER}/partitions/").delete()
     with store.server():
         done = store.run("verify", "--deep")
-        assert done.returncode != 0 and min(objects).removeprefix(f"{FOLDER}/") in done.stdout + done.stderr
+        assert done.returncode != 0 and min(objects).removeprefix(f"{FOLDER}/") in done.stdout
+        wait_until(lambda: re.search(r"object partitions/\S+ is missing", store.run("status").stdout), "the status names an object")
 
 
 def test_path_that_has_lost_its_objects_receives_no_further_ones(store):

@@ -78,9 +78,10 @@ pub(crate) async fn write_backup(
     lock.hold(async {
         let mut manifest =
             Manifest { is_partial: !options.collections.is_empty(), ..cut.describe(None).await? };
-        let stored = StoredObjects::list(repository, options).await?;
+        let mut stored = StoredObjects::list(repository, options).await?;
+        stored.copy_objects(&mut manifest).await;
         manifest.sent_bytes = upload(cut, repository, stored.missing(cut, &manifest), Some(progress)).await?;
-        add_further_pages(cut, &stored, &mut manifest, progress).await?;
+        add_further_pages(cut, &mut stored, &mut manifest, progress).await?;
         manifest.carry_over_from_backups(repository).await?;
         manifest.duration_ms = cut.taken_at.elapsed().as_millis() as u64;
         let summary = manifest.summary();
@@ -95,7 +96,7 @@ pub(crate) async fn write_backup(
 /// Closed collections without a change stay closed, and get the content of the previous backup.
 async fn add_further_pages(
     first: &HeldCut,
-    stored: &StoredObjects<'_>,
+    stored: &mut StoredObjects<'_>,
     manifest: &mut Manifest,
     progress: &TransferProgress,
 ) -> anyhow::Result<()> {
@@ -115,7 +116,8 @@ async fn add_further_pages(
             ..Default::default()
         };
         let cut = HeldCut::take(&first.server, request).await?;
-        let page = cut.describe(None).await?;
+        let mut page = cut.describe(None).await?;
+        stored.copy_objects(&mut page).await;
         manifest.sent_bytes +=
             upload(&cut, stored.repository, stored.missing(&cut, &page), Some(progress)).await?;
         cut.release().await;
@@ -145,7 +147,7 @@ async fn add_further_pages(
 
 /// The objects that a backup need not send.
 pub(crate) struct StoredObjects<'a> {
-    repository: &'a Repository,
+    pub repository: &'a Repository,
     sizes: BTreeMap<String, u64>,
 }
 
@@ -154,7 +156,7 @@ impl<'a> StoredObjects<'a> {
         repository: &'a Repository,
         options: &CreateOptions,
     ) -> anyhow::Result<StoredObjects<'a>> {
-        let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
+        let listed = if options.sends_all { Vec::new() } else { repository.list_chunks().await? };
         let sizes = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
         Ok(StoredObjects { repository, sizes })
     }
@@ -166,8 +168,12 @@ impl<'a> StoredObjects<'a> {
         missing
     }
 
-    fn contains(&self, chunk: &Chunk) -> bool {
-        self.sizes.get(&chunk.name) == Some(&self.repository.envelope.stored_len(chunk.bytes))
+    pub fn contains(&self, chunk: &Chunk) -> bool {
+        self.sizes.get(&chunk.name) == Some(&chunk.stored_len(self.repository))
+    }
+
+    pub fn insert(&mut self, chunk: &Chunk) {
+        self.sizes.insert(chunk.name.clone(), chunk.stored_len(self.repository));
     }
 
     /// Returns the collections of the latest backup of the whole cluster by name, unless objects are missing.
@@ -223,6 +229,7 @@ pub(crate) async fn upload(
         if progress.is_some() {
             repository.throttle.wait(chunk.bytes).await;
         }
+        assert!(chunk.copy.is_none(), "only the store writes copies");
         repository.write(&chunk.name, read_chunk(cut, content, &chunk).await?.into()).await?;
         progress.inspect(|progress| progress.advance(chunk.bytes));
         Ok(())

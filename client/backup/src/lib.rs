@@ -15,6 +15,7 @@
 
 mod archive;
 mod connection;
+mod copies;
 mod create;
 mod envelope;
 mod jobs;

@@ -60,6 +60,14 @@ pub(crate) fn folder_of(url: &str) -> Option<&str> {
     if let Ok(Location::Folder(path)) = parse(url) { Some(path) } else { None }
 }
 
+/// Returns the path of the URL `other`, if it is in the bucket of `url`.
+pub(crate) fn path_in_same_bucket(url: &str, other: &str) -> Option<Path> {
+    let Location::Bucket { scheme, bucket, prefix } = parse(other).ok()? else { return None };
+    let is_same =
+        matches!(parse(url), Ok(Location::Bucket { scheme: s, bucket: b, .. }) if s == scheme && b == bucket);
+    is_same.then_some(prefix)
+}
+
 /// Returns the store and the path in it.
 pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Arc<dyn ObjectStore>, Path)> {
     let (scheme, bucket, prefix) = match parse(url)? {

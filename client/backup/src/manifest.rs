@@ -13,11 +13,14 @@ use flotilla_storage::backup::ContentDigest;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 
+use crate::copies::{COPIES, CopiedChunk, layout_of};
 use crate::store_client::OBJECT_BYTES_MAX;
 use crate::{Omissions, Repository};
 
 /// Maximum size of the part of a blob in one object, in bytes. It is part of the format.
 const CHUNK_BYTES: u64 = 8 << 20;
+/// The folder of the objects that all backups share.
+pub(crate) const DATA: &str = "data";
 
 /// Describes a backup or a marker.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -78,6 +81,43 @@ pub(crate) struct Chunk {
     pub is_page: bool,
     pub offset: u64,
     pub bytes: u64,
+    /// Set if the object is a copy, and has no envelope.
+    pub copy: Option<CopiedChunk>,
+}
+
+impl Chunk {
+    /// Returns the size of the object, in bytes.
+    pub fn stored_len(&self, repository: &Repository) -> u64 {
+        match &self.copy {
+            Some(CopiedChunk { layout, number }) => layout.stored_bytes(*number),
+            None => repository.envelope.stored_len(self.bytes),
+        }
+    }
+}
+
+/// Returns the text that separates the objects of a partition from all others.
+pub(crate) fn place_of(collection_id: &str, partition: u64) -> String {
+    format!("{collection_id} {partition}")
+}
+
+/// Returns the objects of a blob, with the index 0.
+pub(crate) fn chunks_of(repository: &Repository, folder: &str, place: &str, blob: &v1::Blob) -> Vec<Chunk> {
+    let layout = layout_of(blob);
+    let step =
+        layout.as_ref().map_or(CHUNK_BYTES, |layout| layout.bytes_of(layout.chunk_blocks(0).end).max(1));
+    let is_page = blob.kind() != v1::blob::Kind::Files;
+    let mut chunks = Vec::new();
+    for (number, offset) in (0..).zip((0..blob.bytes).step_by(step as usize)) {
+        let name = if let Some(layout) = &layout {
+            format!("{COPIES}/{}", repository.envelope.hash(layout.id.chunk_name(number).as_bytes()))
+        } else {
+            let text = [format!("{place} {offset} ").as_bytes(), &blob.fingerprint].concat();
+            format!("{folder}/{}", repository.envelope.hash(&text))
+        };
+        let copy = layout.clone().map(|layout| CopiedChunk { layout, number });
+        chunks.push(Chunk { name, blob: 0, is_page, offset, bytes: step.min(blob.bytes - offset), copy });
+    }
+    chunks
 }
 
 /// A partition in a manifest.
@@ -96,17 +136,12 @@ impl<'a> StoredPartition<'a> {
     /// Returns the objects of the selected blobs, in their order.
     pub fn chunks(self, repository: &Repository, is_selected: impl Fn(&v1::Blob) -> bool) -> Vec<Chunk> {
         let is_marker = self.manifest.parent != 0;
-        let folder =
-            if is_marker { format!("pages/{:016x}", self.manifest.cut.id) } else { "data".to_owned() };
+        let folder = if is_marker { format!("pages/{:016x}", self.manifest.cut.id) } else { DATA.to_owned() };
+        let place = place_of(&self.collection.id, self.partition.id);
         let mut chunks = Vec::new();
         for (index, blob) in self.blobs().iter().enumerate().filter(|(_, blob)| is_selected(blob)) {
-            for offset in (0..blob.bytes).step_by(CHUNK_BYTES as usize) {
-                let place = format!("{} {} {offset} ", self.collection.id, self.partition.id);
-                let hash = repository.envelope.hash(&[place.as_bytes(), &blob.fingerprint].concat());
-                let is_page = blob.kind() != v1::blob::Kind::Files;
-                let bytes = CHUNK_BYTES.min(blob.bytes - offset);
-                chunks.push(Chunk { name: format!("{folder}/{hash}"), blob: index, is_page, offset, bytes });
-            }
+            let of_blob = chunks_of(repository, &folder, &place, blob).into_iter();
+            chunks.extend(of_blob.map(|chunk| Chunk { blob: index, ..chunk }));
         }
         chunks
     }
@@ -234,7 +269,15 @@ impl Repository {
     pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> anyhow::Result<Bytes> {
         let Chunk { name, bytes, .. } = chunk;
         self.throttle.wait(*bytes).await;
-        let data = self.read(name).await?;
+        let data = if let Some(CopiedChunk { layout, number }) = chunk.copy.clone() {
+            let open = move |stored: Bytes| {
+                layout.open_plain_chunk(number, &stored).context("the checksum of a block does not match")
+            };
+            // Zeros fill the last block.
+            self.read_with(name, open).await?.slice(..*bytes as usize)
+        } else {
+            self.read(name).await?
+        };
         ensure!(data.len() as u64 == *bytes, "{}/{name} is damaged: it has the wrong size", self.url());
         Ok(data)
     }

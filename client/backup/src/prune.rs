@@ -188,7 +188,7 @@ async fn remove_unused(
         is_old(object, lock) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))
     }));
     // The folder can also contain files of the user.
-    let chunks = repository.objects.list("data").await?.into_iter();
+    let chunks = repository.list_chunks().await?.into_iter();
     unused.extend(chunks.filter(|object| is_chunk_name(&object.name) && !needed.contains(&object.name)));
     for objects in unused.chunks(DELETIONS_AT_ONCE) {
         lock.check()?;
@@ -198,8 +198,8 @@ async fn remove_unused(
 }
 
 fn is_chunk_name(name: &str) -> bool {
-    name.strip_prefix("data/")
-        .is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+    name.split_once('/')
+        .is_some_and(|(_, hash)| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
 /// Returns the cut in the name of a marker or a page, which follows the first `separator`.

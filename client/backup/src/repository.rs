@@ -5,6 +5,7 @@
 //!                                 without an envelope
 //! backups/<id>                    manifest of a backup
 //! data/<hash>                     up to 8 MiB of a blob; all backups share these objects
+//! copies/<hash>                   the same for a blob that the store has copied: see `copies`
 //! markers/<time>-<cut>-<parent>   manifest of the changes from the cut <parent> to <cut>
 //! pages/<cut>/<hash>              the changes of a marker
 //! locks/<kind>-<id>               see `lock`
@@ -20,10 +21,12 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use smart_default::SmartDefault;
 
+use crate::copies::COPIES;
 use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
+use crate::manifest::DATA;
 use crate::store_ca::StoreCa;
-use crate::store_client::StoreClient;
+use crate::store_client::{ListedObject, StoreClient};
 use crate::transfer::Throttle;
 
 pub(crate) const FORMAT: &str = "FORMAT";
@@ -146,13 +149,23 @@ impl Repository {
     /// # Errors
     /// [`BadObject`], or an error of the store.
     pub(crate) async fn read(&self, name: &str) -> anyhow::Result<Bytes> {
+        let envelope = self.envelope.clone();
+        let sealed_name = name.to_owned();
+        self.read_with(name, move |stored| envelope.open(&sealed_name, stored.into())).await
+    }
+
+    /// Like [`Repository::read`], with a function that checks the stored form and returns the content.
+    pub(crate) async fn read_with(
+        &self,
+        name: &str,
+        open: impl Fn(Bytes) -> anyhow::Result<Vec<u8>> + Clone + Send + 'static,
+    ) -> anyhow::Result<Bytes> {
         let mut reads = 0;
         loop {
             let stored = self.objects.get(name).await?.ok_or_else(|| self.bad_object(name, "missing"))?;
-            let envelope = self.envelope.clone();
-            let sealed_name = name.to_owned();
+            let open = open.clone();
             reads += 1;
-            match task::spawn_background(move || envelope.open(&sealed_name, stored.into())).await? {
+            match task::spawn_background(move || open(stored)).await? {
                 Ok(content) => return Ok(content.into()),
                 Err(reason) if reads == READS_MAX => {
                     bail!(self.bad_object(name, &format!("damaged: {reason}")))
@@ -160,6 +173,11 @@ impl Repository {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Returns the objects with the data of backups, and any other files in their folders.
+    pub(crate) async fn list_chunks(&self) -> anyhow::Result<Vec<ListedObject>> {
+        Ok([self.objects.list(DATA).await?, self.objects.list(COPIES).await?].concat())
     }
 
     pub(crate) fn bad_object(&self, name: &str, state: &str) -> BadObject {

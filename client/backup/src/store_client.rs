@@ -101,6 +101,12 @@ impl StoreClient {
         .map(drop)
     }
 
+    /// Copies an object of this size within the store. `from` is relative to the bucket.
+    pub async fn copy(&self, from: &Path, name: &str, bytes: u64) -> anyhow::Result<()> {
+        let path = self.path(name);
+        self.retried("copy to", name, || self.timed(bytes, self.store.copy(from, &path))).await
+    }
+
     /// Returns `None` if the object does not exist.
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let path = self.path(name);

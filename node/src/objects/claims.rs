@@ -120,7 +120,7 @@ impl ObjectTier {
     /// Decides whether this node may write and delete, and writes the next claim if that is its task.
     pub(super) async fn renew_claim(&self) -> Result<(), String> {
         let is_enabled = self.options.url.is_some();
-        let url = self.connected.borrow().clone();
+        let url = self.connected_url();
         let Some((client, url)) = self.client().zip(url) else { return Ok(()) };
         if !is_enabled && Claim::of(&self.meta.map()).is_some_and(|claim| claim.is_drained) {
             self.is_owner.store(false, Ordering::SeqCst);

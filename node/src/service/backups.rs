@@ -270,9 +270,9 @@ impl backups_server::Backups for BackupService {
     async fn describe(&self, request: Request<v1::DescribeCutRequest>) -> RpcResult<v1::PartitionContent> {
         let timeout = time_left(&request);
         let request = request.into_inner();
-        Ok(Response::new(content_to_wire(
-            self.read_or_repair(request.partition, timeout, self.export(&request)).await?.content(),
-        )))
+        let content = self.read_or_repair(request.partition, timeout, self.export(&request)).await?.content();
+        let store = self.shard.registry.work_permits().objects.as_ref().and_then(|tier| tier.connected_url());
+        Ok(Response::new(content_to_wire(content, &store.unwrap_or_default())))
     }
 
     async fn read(&self, request: Request<v1::ReadCutRequest>) -> RpcResult<v1::ReadCutResponse> {

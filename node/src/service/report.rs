@@ -83,6 +83,7 @@ impl NodeReporter {
         let limits = self.registry.resources();
         let (memory_bytes, memory_limit_bytes) = limits.memory();
         let space = limits.disk();
+        let objects = self.registry.work_permits().objects.as_ref();
         v1::NodeResources {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: self.started.elapsed().as_secs(),
@@ -97,6 +98,7 @@ impl NodeReporter {
             disk,
             is_memory_full: limits.pressure_step() >= PressureStep::RefuseWrites,
             is_disk_full: space.is_low,
+            object_store_error: objects.and_then(|tier| tier.client()?.recent_error()).unwrap_or_default(),
         }
     }
 

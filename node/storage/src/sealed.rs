@@ -19,6 +19,7 @@
 //!   payload/              payload index
 //!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the
 //!                         segment is sealed
+//!   digest                content digest of all rows; added before files move to the object store
 //! ```
 //!
 //! **Graphs are built later.** A segment is durable and searchable (by scanning) before it has graphs. A
@@ -54,6 +55,7 @@ mod parts;
 mod remote;
 mod row_matcher;
 mod row_numbers;
+mod stored_digest;
 mod versions;
 mod view;
 
@@ -92,6 +94,7 @@ use remote::{Stubs, link_file};
 pub(super) use row_matcher::RowMatcher;
 use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
+use stored_digest::digest_path;
 use versions::RowVersions;
 use view::SealedView;
 
@@ -359,11 +362,6 @@ impl SealedSegment {
         Arc::ptr_eq(&self.stubs, &other.stubs)
     }
 
-    /// Returns the cache for the digest of all rows.
-    pub fn content_digest(&self) -> &OnceLock<ContentDigest> {
-        &self.files.content_digest
-    }
-
     /// Number of the segment and its folder.
     pub fn number(&self) -> u64 {
         self.files.header.number
@@ -504,6 +502,9 @@ impl SealedSegment {
             link_file(&entry.path(dir), &entry.path(target), self.stub(entry).is_some())?;
         }
         link_file(&dir.join(HEADER), &target.join(HEADER), false)?;
+        if self.has_stubs() && fs::exists(&digest_path(dir)).at_path(dir)? {
+            link_file(&digest_path(dir), &digest_path(target), false)?;
+        }
         for folder in [&payload_dir(target), target] {
             fs::sync_dir(folder).at_path(folder)?;
         }

@@ -25,6 +25,21 @@ pub struct Blob {
     pub bytes: u64,
     /// With [`BlobKind::Files`], the blob is the concatenation of these files.
     pub files: Vec<BlobFile>,
+    /// An unencrypted object of `storage.objects` with the same content.
+    pub object: Option<BlobObject>,
+}
+
+/// The id and the layout of an object that contains one blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlobObject {
+    /// The partition that owns the object.
+    pub partition: u64,
+    /// The log entry that has announced it.
+    pub log_index: u64,
+    /// Distinguishes the objects of one entry.
+    pub random: u64,
+    /// Size of its blocks, in bytes.
+    pub block_bytes: u32,
 }
 
 /// The type of a blob's content.

@@ -1,7 +1,7 @@
 //! Converts the schema of a collection in a backup.
 
 use flotilla_model::Violation;
-use flotilla_model::backup::{BaseState, Blob, BlobFile, PartitionContent};
+use flotilla_model::backup::{BaseState, Blob, BlobFile, BlobObject, PartitionContent};
 use flotilla_model::placement::ring_slots;
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
 
@@ -78,19 +78,26 @@ pub fn base_state_to_wire(state: &BaseState) -> Result<v1::BaseState, postcard::
     Ok(v1::BaseState { history: Some(history), records: state.records, owned_keys })
 }
 
-/// Converts the description of a partition's data.
-pub fn content_to_wire(content: PartitionContent) -> v1::PartitionContent {
+/// Converts the description of a partition's data. `store` is the URL of the node's objects.
+pub fn content_to_wire(content: PartitionContent, store: &str) -> v1::PartitionContent {
     v1::PartitionContent {
-        blobs: content.blobs.into_iter().map(blob_to_wire).collect(),
+        blobs: content.blobs.into_iter().map(|blob| blob_to_wire(blob, store)).collect(),
         records: content.records,
         lacks_digests: content.digests.is_none(),
         digests: content.digests.unwrap_or_default(),
     }
 }
 
-fn blob_to_wire(blob: Blob) -> v1::Blob {
+fn blob_to_wire(blob: Blob, store: &str) -> v1::Blob {
     let files = blob.files.into_iter().map(blob_file_to_wire).collect();
-    v1::Blob { kind: blob.kind.into_wire(), fingerprint: blob.fingerprint, bytes: blob.bytes, files }
+    let object = blob.object.map(|BlobObject { partition, log_index, random, block_bytes }| v1::BlobObject {
+        store: store.to_owned(),
+        partition,
+        log_index,
+        random,
+        block_bytes,
+    });
+    v1::Blob { kind: blob.kind.into_wire(), fingerprint: blob.fingerprint, bytes: blob.bytes, files, object }
 }
 
 /// Converts the name and the length of a file.

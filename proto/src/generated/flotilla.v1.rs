@@ -5220,6 +5220,9 @@ pub struct NodeResources {
     /// the node rejects writes for lack of disk space
     #[prost(bool, tag = "13")]
     pub is_disk_full: bool,
+    /// the last call has failed, or an object was missing or damaged in the last 10 minutes
+    #[prost(string, tag = "14")]
+    pub object_store_error: ::prost::alloc::string::String,
 }
 /// The memory or the disk space of one purpose. All nodes list the same purposes in the same order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6368,6 +6371,9 @@ pub struct Blob {
     /// with FILES: the blob is the concatenation of these files
     #[prost(message, repeated, tag = "4")]
     pub files: ::prost::alloc::vec::Vec<BlobFile>,
+    /// from a node: the store can copy the blob. In a backup: it is such a copy
+    #[prost(message, optional, tag = "5")]
+    pub object: ::core::option::Option<BlobObject>,
 }
 /// Nested message and enum types in `Blob`.
 pub mod blob {
@@ -6414,6 +6420,23 @@ pub mod blob {
             }
         }
     }
+}
+/// An unencrypted object of `storage.objects` that contains one blob.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlobObject {
+    /// the URL of the store
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// with `log_index` and `random`: the id of the object
+    #[prost(uint64, tag = "2")]
+    pub partition: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_index: u64,
+    #[prost(fixed64, tag = "4")]
+    pub random: u64,
+    /// each block has a checksum
+    #[prost(uint32, tag = "5")]
+    pub block_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlobFile {

@@ -12,7 +12,7 @@ use ring::digest;
 use super::scratch::ScratchSpace;
 use super::tar;
 use crate::connection::HeldCut;
-use crate::create::{read_chunk, uploads};
+use crate::create::{StoredObjects, read_chunk, uploads};
 use crate::envelope::hex;
 use crate::repository::FORMAT;
 use crate::{Connection, Manifest, Repository, RepositoryOptions};
@@ -34,11 +34,12 @@ pub(super) async fn pack(
     let is_partial = !collection.is_empty();
     let collections = Vec::from_iter(is_partial.then(|| collection.to_owned()));
     let cut = HeldCut::take(server, v1::CutRequest { collections, ..Default::default() }).await?;
-    let manifest = Manifest { is_partial, ..cut.describe(None).await? };
+    let mut manifest = Manifest { is_partial, ..cut.describe(None).await? };
     let backup = manifest.summary().id;
     // This repository encodes the two small objects, and provides the names of the others.
     let options = RepositoryOptions { may_create: true, ..Default::default() };
     let repository = Repository::in_store(Arc::new(InMemory::new()), "".into(), "archive", options).await?;
+    StoredObjects::list(&repository, &Default::default()).await?.select_objects(&mut manifest);
     let manifest_name = format!("backups/{backup}");
     repository.write_manifest(&manifest_name, &manifest).await?;
 

@@ -18,8 +18,10 @@ pub(super) async fn plan_backup(
     options: &CreateOptions,
 ) -> anyhow::Result<v1::BackupPlan> {
     let cut = HeldCut::take(server, options.cut_request()).await?;
-    let manifest = cut.describe(None).await?;
-    let missing = StoredObjects::list(repository, options).await?.missing(&cut, &manifest);
+    let mut manifest = cut.describe(None).await?;
+    let stored = StoredObjects::list(repository, options).await?;
+    stored.select_objects(&mut manifest);
+    let missing = stored.missing(&cut, &manifest);
     let mut plan = v1::BackupPlan {
         transfer_bytes: missing.iter().map(|(_, chunk)| chunk.bytes).sum(),
         warnings: omission_warnings(&Omissions::of(&manifest.cut)),

@@ -482,6 +482,8 @@ export type Blob = {
    */
   fingerprint: string;
   kind: BlobKind;
+  /** from a node: the store can copy the blob. In a backup: it is such a copy */
+  object?: BlobObject;
 };
 
 /** - `kept_keys`: replaces DELETED_KEYS if the node does not have the base */
@@ -491,6 +493,22 @@ export type BlobFile = {
   bytes: Int64;
   /** relative to the folder of the partition */
   path: string;
+};
+
+/** An unencrypted object of `storage.objects` that contains one blob. */
+export type BlobObject = {
+  /**
+   * each block has a checksum
+   */
+  block_bytes: number;
+  log_index: Int64;
+  /**
+   * with `log_index` and `random`: the id of the object
+   */
+  partition: Int64;
+  random: Int64;
+  /** the URL of the store */
+  store: string;
 };
 
 /** Rights on a set of collections. */

@@ -96,6 +96,18 @@ fn nonce(block: u32) -> aead::Nonce {
     aead::Nonce::assume_unique_for_key(bytes)
 }
 
+impl ObjectLayout {
+    /// Returns the size of a chunk in the store, in bytes.
+    pub fn stored_bytes(&self, chunk: u32) -> u64 {
+        self.chunk_blocks(chunk).len() as u64 * (u64::from(self.block_bytes) + TAG_BYTES as u64)
+    }
+
+    /// Returns the blocks in a whole chunk without encryption; `None` if it is damaged.
+    pub fn open_plain_chunk(&self, chunk: u32, stored: &[u8]) -> Option<Vec<u8>> {
+        BlockCipher::plain(self).open(self.chunk_blocks(chunk), stored)
+    }
+}
+
 /// Converts between the blocks of one object and their stored form.
 pub(super) struct BlockCipher {
     block_bytes: usize,

@@ -464,8 +464,7 @@ impl ObjectCache {
         });
         let replacement = replacement.await.map_err(|lost| ObjectError::Unavailable(lost.to_string()))?;
         let Some(content) = replacement? else { return Ok(ChunkCheck::Intact) };
-        client.put(&layout.id.chunk_name(chunk), content).await?;
-        client.counters().restored.fetch_add(1, Ordering::Relaxed);
+        client.restore(&layout.id.chunk_name(chunk), content).await?;
         Ok(ChunkCheck::Restored)
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::block_cipher::{BlockCipher, ObjectKey, TAG_BYTES};
 use super::location::{CHUNK_BLOCKS, ObjectLayout};
 use super::store::{ObjectError, ObjectResult, ObjectStore};
-use crate::clock;
+use crate::clock::{self, Instant};
 
 const HEDGE_FACTOR: u32 = 3;
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(20);
@@ -24,6 +24,8 @@ const HEDGE_DIVISOR: u64 = 20;
 /// The usual speed of one response, in bytes per microsecond.
 const BYTES_PER_MICROSECOND: u64 = 50;
 const INITIAL_LATENCY_MICROS: u64 = 100_000;
+/// A missing or damaged object is reported for this time after its last read.
+const DAMAGE_REPORT_TIME: Duration = Duration::from_secs(600);
 
 /// Returns the key with a name, or the reason why it is not available.
 pub type KeyLookup = Box<dyn Fn(&str) -> Result<ObjectKey, String> + Send + Sync>;
@@ -54,6 +56,8 @@ pub struct ObjectClient {
     counters: ObjectCounters,
     /// The error of the last call, if it has received no useful answer.
     failure: Mutex<Option<String>>,
+    /// The last read that has found a missing or damaged chunk.
+    damage: Mutex<Option<(Instant, ObjectError)>>,
     /// Moving average of the duration of reads.
     latency_micros: AtomicU64,
 }
@@ -73,6 +77,7 @@ impl ObjectClient {
             keys,
             counters: ObjectCounters::default(),
             failure: Mutex::default(),
+            damage: Mutex::default(),
             latency_micros,
         }
     }
@@ -90,6 +95,12 @@ impl ObjectClient {
     /// Returns the reason of [`ObjectClient::is_failing`].
     pub(super) fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
+    }
+
+    /// Returns why the last call has failed, or else the error of a recent read of a lost chunk.
+    pub fn recent_error(&self) -> Option<String> {
+        let damage = self.damage.lock().clone().filter(|(at, _)| at.elapsed() < DAMAGE_REPORT_TIME);
+        self.failure().or(damage.map(|(_, error)| error.to_string()))
     }
 
     async fn counted<T>(&self, call: ObjectResult<'_, T>) -> Result<T, ObjectError> {
@@ -193,10 +204,21 @@ impl ObjectClient {
         let name = layout.id.chunk_name(blocks.start / CHUNK_BLOCKS);
         let opened = response
             .and_then(|stored| self.cipher(layout)?.open(blocks, &stored).ok_or(ObjectError::Damaged(name)));
-        if let Err(ObjectError::Missing(_) | ObjectError::Damaged(_)) = opened {
+        if let Err(error @ (ObjectError::Missing(_) | ObjectError::Damaged(_))) = &opened {
             self.counters.damaged.fetch_add(1, Ordering::Relaxed);
+            *self.damage.lock() = Some((clock::now(), error.clone()));
         }
         opened
+    }
+
+    /// Writes a chunk again that was missing or damaged.
+    pub(super) async fn restore(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
+        self.put(name, content).await?;
+        self.counters.restored.fetch_add(1, Ordering::Relaxed);
+        self.damage.lock().take_if(|(_, error)| {
+            matches!(error, ObjectError::Missing(lost) | ObjectError::Damaged(lost) if lost == name)
+        });
+        Ok(())
     }
 
     /// Checks that this node can read the last block of an object. Its chunk is the last one to be written.

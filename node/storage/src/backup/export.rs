@@ -16,8 +16,8 @@ mod lost_base;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_env::objects::FileSource;
-use flotilla_model::backup::{Blob, BlobFile, BlobKind, PartitionContent};
+use flotilla_env::objects::{FileSource, ObjectId};
+use flotilla_model::backup::{Blob, BlobFile, BlobKind, BlobObject, PartitionContent};
 use flotilla_model::key_set::KeySet;
 use roaring::{RoaringBitmap, RoaringTreemap};
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
 use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
-use crate::{Fault, SegmentView, View};
+use crate::{Fault, SegmentView, View, with_requests};
 
 /// Size of the parts of files that each read checks, in bytes.
 const BLOCK_BYTES: u64 = 1 << 20;
@@ -81,6 +81,12 @@ impl OwnedRows {
         Ok(self.contains(segment, row)?.then(|| segment.write_index(row)))
     }
 
+    /// Returns the rows at positions of this view, for a pass that reads them.
+    fn requested(&self, positions: &[RowPosition]) -> impl Iterator<Item = (&dyn SegmentView, u32)> {
+        let segments: Vec<&dyn SegmentView> = self.view.segments().collect();
+        with_requests(positions.iter().map(move |(ordinal, row)| (segments[*ordinal as usize], *row)))
+    }
+
     fn segment(&self, ordinal: u32) -> Result<&dyn SegmentView, Fault> {
         self.view.segment(ordinal as usize).ok_or(Fault::Cancelled)
     }
@@ -124,8 +130,8 @@ impl Export {
         Export { rows, base: None, blobs: Vec::new(), records: 0, digest, pending_digest: None }
     }
 
-    /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each
-    /// time.
+    /// Describes all records. Reads the rows of each sealed segment at most once per process, and all other
+    /// rows each time.
     pub fn complete(rows: OwnedRows) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
         let mut segments = Vec::new();
@@ -180,22 +186,15 @@ impl Export {
         segment: &dyn SegmentView,
         sealed: &Arc<SealedSegment>,
     ) -> Result<SegmentEntry, Fault> {
-        let digest = sealed.content_digest();
-        if digest.get().is_none() {
-            let mut all_rows = ContentDigest::default();
-            for row in 0..segment.rows() {
-                sealed.read_ahead(row);
-                all_rows.add(&segment.stored(row)?);
-            }
-            digest.get_or_init(|| all_rows);
-        }
-        digest.get().into_iter().for_each(|digest| self.digest.merge(digest));
+        self.digest.merge(sealed.content_digest()?);
         let mut deleted = RoaringBitmap::new();
         for row in 0..segment.rows() {
             if !self.rows.contains(segment, row)? {
                 deleted.insert(row);
-                self.digest.remove(&segment.stored(row)?);
             }
+        }
+        for (segment, row) in with_requests(deleted.iter().map(|row| (segment, row))) {
+            self.digest.remove(&segment.stored(row)?);
         }
         self.records += u64::from(segment.rows()) - deleted.len();
         // The header contains the checksums of all files, also those of the keys and versions, which identify
@@ -227,6 +226,7 @@ impl Export {
         let blob = Blob {
             bytes: files.iter().map(|file| file.len).sum(),
             files: listed.collect(),
+            object: if let [file] = files.as_slice() { plain_object_of(sealed, file) } else { None },
             ..blob_of(BlobKind::Files, identity)
         };
         self.blobs.push((blob, BlobSource::Files(sealed.clone(), files, OnceLock::new())));
@@ -236,8 +236,8 @@ impl Export {
     fn add_deleted(&mut self, base: &OwnedRows) -> Result<(), Fault> {
         let mut page = Vec::new();
         let mut bytes = 0;
-        for (ordinal, row) in base.missing_in(Some(&self.rows))? {
-            let segment = base.segment(ordinal)?;
+        let missing = base.missing_in(Some(&self.rows))?;
+        for (&(ordinal, _), (segment, row)) in missing.iter().zip(base.requested(&missing)) {
             let stored = segment.stored(row)?;
             self.digest.remove(&stored);
             self.records = self.records.saturating_sub(1);
@@ -404,9 +404,22 @@ fn block_checksums(dir: &Path, files: &[FileEntry]) -> Result<Vec<u32>, Fault> {
     Ok(checksums)
 }
 
+/// Returns the object that contains only this file, unless it is encrypted.
+fn plain_object_of(sealed: &SealedSegment, file: &FileEntry) -> Option<BlobObject> {
+    let stub = sealed.stub(file).filter(|stub| stub.location().is_whole_object())?;
+    let layout = &stub.location().object;
+    let ObjectId { partition, log_index, random } = layout.id;
+    layout.key.is_none().then_some(BlobObject {
+        partition,
+        log_index,
+        random,
+        block_bytes: layout.block_bytes,
+    })
+}
+
 fn blob_of(kind: BlobKind, content: &[u8]) -> Blob {
     let fingerprint = xxh3_128(content).to_le_bytes().to_vec();
-    Blob { kind, fingerprint, bytes: content.len() as u64, files: Vec::new() }
+    Blob { kind, fingerprint, bytes: content.len() as u64, files: Vec::new(), object: None }
 }
 
 fn describe(files: &[FileEntry]) -> String {

@@ -94,8 +94,8 @@ impl SealedSegment {
         if self.versions().committed_at() != 0 {
             opened.versions().commit(self.versions().committed_at());
         }
-        if let Some(digest) = self.content_digest().get() {
-            opened.content_digest().get_or_init(|| digest.clone());
+        if let Some(digest) = self.files.content_digest.get() {
+            opened.files.content_digest.get_or_init(|| digest.clone());
         }
         if self.needs_rewrite() {
             opened.request_rewrite();

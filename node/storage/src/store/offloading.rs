@@ -223,6 +223,9 @@ impl Store {
         };
         let is_searched = self.state.lock().is_searched();
         let segment = &claim.segments[0];
+        if segment.remote_bytes() == 0 {
+            segment.save_content_digest()?;
+        }
         let files = segment.movable_files(0);
         let result = objects.iter().try_for_each(|(name, object)| {
             let file =

@@ -120,6 +120,12 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
     if let Some(resources) = &entry.resources {
         notices.extend(disk_notice(id, resources));
         notices.extend(memory_notice(id, resources));
+        if !resources.object_store_error.is_empty() {
+            let text =
+                format!("Node {id} has a problem with the object store: {}.", resources.object_store_error);
+            let remedy = "Check the store. `flotilla verify --deep` lists the lost objects, and restores the cached ones.";
+            notices.push(notice(Warning, "object_store_failing", &text, remedy));
+        }
         if resources.version != summary.version {
             let text =
                 format!("Node {id} runs version {}, and the router {}.", resources.version, summary.version);
