@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_meter as meter;
-use flotilla_model::limits::{PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
@@ -29,8 +29,11 @@ const MACHINE_PATHS_MAX: usize = 16;
 const SMALL_ROW_BYTES_MAX: usize = 32 << 10;
 /// The state machines patch a larger row themselves, unless that needs more passes over it.
 const MACHINE_PASSES_MAX: usize = 16;
-/// With an object store, a command also contains larger rows and those of a filter, up to this many bytes.
+/// With an object store, the commands of one request also contain larger rows and those of a filter, up to
+/// this many bytes in all partitions together. They are copied before their memory is reserved.
 const CARRIED_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
+/// No row is added for the object store to a command of this size, in bytes.
+const CARRYING_COMMAND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 
 /// A command with the results so far. It stays consistent if the meter stops [`Evaluator::run`].
 pub struct Evaluator {
@@ -43,6 +46,35 @@ pub struct Evaluator {
     patched_bytes: usize,
     /// Whether the rows of a patch by filter do not fit into its command.
     pub needs_steps: bool,
+}
+
+/// The space in a command for rows that the state machines would otherwise read from the object store. All
+/// values are in bytes.
+#[derive(Clone, Copy)]
+struct RowRoom {
+    /// The part of [`CARRIED_BYTES_MAX`] for this partition.
+    share: usize,
+    /// The first row, and small ones of listed keys, can exceed the share up to this total.
+    total: usize,
+    small_row_max: usize,
+    used: usize,
+}
+
+impl RowRoom {
+    fn new(command: &Command, store: &Store) -> RowRoom {
+        let is_by_key = matches!(command.body, Operation::Patch(PatchTarget::Keys(..), _));
+        RowRoom {
+            share: CARRIED_BYTES_MAX / store.spec().partitions.max(1) as usize,
+            total: CARRYING_COMMAND_BYTES_MAX.saturating_sub(encoded_size(&command.body)),
+            small_row_max: if is_by_key { SMALL_ROW_BYTES_MAX } else { 0 },
+            used: 0,
+        }
+    }
+
+    fn next_row_bytes_max(self) -> usize {
+        let wanted = if self.used == 0 { usize::MAX } else { self.share.saturating_sub(self.used) };
+        wanted.max(self.small_row_max).min(self.total.saturating_sub(self.used))
+    }
 }
 
 /// Returns [`Evaluation::weight_max`] for a filter and a change of this size. In the worst case, each of
@@ -91,7 +123,7 @@ impl Evaluator {
         view.request(self.command.body.read_keys(), true, true);
         let slots = self.vector_slots();
         // A command that contains its rows is applied and replayed without the object store.
-        let carries_rows = self.store.uses_objects();
+        let mut room = self.store.uses_objects().then(|| RowRoom::new(&self.command, &self.store));
         let Command { evaluation: Some(evaluation), body, .. } = &mut self.command else { return Ok(()) };
         let condition = if let Operation::Replace(ReplacementStep::Settle { id, .. }) = body {
             let Some(staged) = self.state.staged_filters.lock().get(id).cloned() else { return Ok(()) };
@@ -114,16 +146,18 @@ impl Evaluator {
             } else {
                 None
             };
-            let items = ListedItems { view, body, condition, schema, carries_rows };
-            let mut carried_bytes = 0;
+            let items = ListedItems { view, body, condition, schema };
             for (key, positions) in positions {
                 meter::charge(KEY_WORK);
                 let write_index = write_index_of(&items.view, &key)?;
                 if evaluation.verdicts.get(&key).is_none_or(|verdict| verdict.write_index != write_index) {
-                    let verdict = items.decide(&key, &positions, carried_bytes < CARRIED_BYTES_MAX)?;
+                    let verdict =
+                        items.decide(&key, &positions, room.map_or(0, RowRoom::next_row_bytes_max))?;
                     evaluation.verdicts.insert(key.clone(), KeyVerdict { write_index, ..verdict });
                 }
-                carried_bytes += evaluation.verdicts[&key].row.as_ref().map_or(0, StoredRow::size);
+                if let Some((room, row)) = room.as_mut().zip(evaluation.verdicts[&key].row.as_ref()) {
+                    room.used += row.size();
+                }
             }
         } else if let Some(condition) = condition {
             let matching = match &self.matching {
@@ -131,8 +165,8 @@ impl Evaluator {
                 None => MatchingRows::find(view, &condition)?,
             };
             if let Operation::Patch(PatchTarget::Matching(patch, _), _) = body {
-                if carries_rows {
-                    let Some(rows) = copy_rows(&matching, encoded_size(&patch.edit))? else {
+                if let Some(room) = room {
+                    let Some(rows) = copy_rows(&matching, encoded_size(&patch.edit), room.share)? else {
                         self.needs_steps = true;
                         return Ok(());
                     };
@@ -185,6 +219,7 @@ fn patched_bytes(matching: &MatchingRows, edit_bytes: usize) -> Result<usize, Fa
 fn copy_rows(
     matching: &MatchingRows,
     edit_bytes: usize,
+    bytes_max: usize,
 ) -> Result<Option<BTreeMap<Vec<u8>, KeyVerdict>>, Fault> {
     if matching.iter().nth(PATCH_MATCHES_MAX).is_some() {
         return Ok(None);
@@ -195,7 +230,7 @@ fn copy_rows(
         let copy = matching.view.copy(segment, row)?;
         meter::charge(copy.size());
         bytes += copy.size().max(edit_bytes);
-        if bytes > CARRIED_BYTES_MAX {
+        if bytes > bytes_max {
             return Ok(None);
         }
         let verdict = KeyVerdict {
@@ -242,13 +277,12 @@ struct ListedItems<'a> {
     body: &'a Operation,
     condition: Option<RecordCondition>,
     schema: Option<PatchSchema>,
-    carries_rows: bool,
 }
 
 impl ListedItems<'_> {
     /// Decides the items of one key in order, so that each one sees the effects of those before it.
-    /// `has_room`: the command can contain a further large row.
-    fn decide(&self, key: &[u8], positions: &[usize], has_room: bool) -> Result<KeyVerdict, Fault> {
+    /// The verdict of a patch contains its row at least if that has up to `carried_max` bytes.
+    fn decide(&self, key: &[u8], positions: &[usize], carried_max: usize) -> Result<KeyVerdict, Fault> {
         let mut verdict = KeyVerdict::default();
         let mut present = self.view.copy_of(key)?;
         let mut is_written = false;
@@ -275,7 +309,7 @@ impl ListedItems<'_> {
                 }
             } else if matches!(self.body, Operation::Patch(..)) {
                 verdict.rewritten_bytes = present.as_ref().map_or(0, StoredRow::size);
-                verdict.row = present.take().filter(|_| self.carries_rows && has_room);
+                verdict.row = present.take().filter(|row| row.size() <= carried_max);
             } else {
                 present = self.body.rows().get(position).cloned();
             }
@@ -284,10 +318,10 @@ impl ListedItems<'_> {
         if let Operation::Patch(PatchTarget::Keys(_, options, _), _) = self.body {
             let has_many_paths = matches!(&options.change, Some(PayloadChange::Remove(paths)) if paths.len() > MACHINE_PATHS_MAX);
             let is_worth_sending = verdict.rewritten_bytes <= SMALL_ROW_BYTES_MAX
-                || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes
-                || self.carries_rows && has_room;
-            let is_expensive = positions.len() > 1 || has_many_paths || self.carries_rows;
-            verdict.row = present.filter(|_| is_written && is_worth_sending && is_expensive);
+                || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes;
+            let is_expensive = positions.len() > 1 || has_many_paths;
+            verdict.row = present
+                .filter(|row| is_written && (is_worth_sending && is_expensive || row.size() <= carried_max));
         }
         Ok(verdict)
     }

@@ -332,3 +332,20 @@ fn patch_by_filter_contains_its_rows_or_needs_steps() {
         assert_eq!((!evaluator.needs_steps).then(|| rows.count()), carried);
     }
 }
+
+#[test]
+fn large_patches_contain_only_the_rows_that_fit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut leader = open(dir.path());
+    let rows = (0..1_000).map(|key: u64| stored(&Record::new(key).field("n", 0)));
+    leader.commit_plain(Operation::Upsert(rows.collect::<Vec<_>>().into()));
+    leader.use_objects(true);
+    for (bytes, carried) in [(10_000, 1_000..1_001), (30_000, 100..130), (40_000, 0..1)] {
+        let patches = (0..1_000).map(|key: u64| patch_row(Patch::new(key).set("text", "x".repeat(bytes))));
+        let target = PatchTarget::Keys(patches.collect(), PatchOptions::default(), Author::User);
+        let mut evaluator = leader.evaluator(None, Operation::Patch(target, PayloadRules::default()));
+        evaluator.run().unwrap();
+        let verdicts = evaluator.command.evaluation.unwrap().verdicts.into_values();
+        assert!(carried.contains(&verdicts.flat_map(|verdict| verdict.row).count()), "{bytes}");
+    }
+}
