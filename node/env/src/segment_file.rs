@@ -243,6 +243,8 @@ pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
     });
     // The disk now works on all missing ranges, so one wait serves all of them.
     for RangeRead { file, offset, buffer } in reads {
+        // A thread of the runtime must not wait.
+        flotilla_meter::exceed_limit();
         if file.reader_at(offset).is_none_or(|(reader, at)| reader.read(buffer, at).is_err()) {
             // A merge may have removed the file, or no descriptor is free. The slice is always readable.
             let range = offset..offset.saturating_add(buffer.len());

@@ -155,9 +155,9 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
         return u64::MAX;
     }
     if input.cluster_rows.is_some() {
-        // The vectors stay on disk, so only a filter that accepts few rows makes the search short.
-        let accepted_max = round.filter.map_or(u64::MAX, |filter| segment.cost(filter.filter));
-        return PlanInput { accepted: accepted_max, ..input }.cost_with_read_calls();
+        // The vectors stay on disk, so the search is short only if an index finds few rows for its filter.
+        let accepted = round.filter.map_or(u64::MAX, |filter| segment.cost(filter.filter));
+        return PlanInput { accepted, ..input }.cost_with_read_calls();
     }
     let Some(RoundFilter { filter, .. }) = round.filter else { return input.cost() };
     let filter_cost = if segment.has_cached_matches(filter) {

@@ -220,7 +220,7 @@ impl PlanInput {
         }
     }
 
-    /// Returns an upper bound of the cost if the vectors stay on disk, and the page cache has them.
+    /// Returns the cost of reading each accepted vector from the page cache.
     pub(super) fn cost_with_read_calls(&self) -> u64 {
         let vectors = self.accepted.saturating_mul(self.passages).saturating_mul(COPIED_VECTOR);
         vectors.saturating_add(self.rows / SET_ROWS_PER_UNIT)

@@ -189,13 +189,18 @@ pub fn checkpoint() {
     });
 }
 
+/// Stops the computation if it runs [`within`] a limit. Call it before a wait for the disk.
+pub fn exceed_limit() {
+    if COUNTERS.with(|counters| counters.work_max.get()) != u64::MAX {
+        stop(WorkExceeded);
+    }
+}
+
 /// A checkpoint for a computation that waits for another machine. It needs no core until its next
 /// [`checkpoint`]. A wait exceeds each limit of [`within`].
 pub fn wait() {
+    exceed_limit();
     COUNTERS.with(|counters| {
-        if counters.work_max.get() != u64::MAX {
-            stop(WorkExceeded);
-        }
         if let Some(supervisor) = counters.supervisor.get() {
             supervisor(Usage { is_waiting: true, ..usage() });
         }
