@@ -42,6 +42,10 @@ pub(super) fn outdated_pods(observation: &Observation) -> impl Iterator<Item = &
 
 /// Whether no quorum depends on a pod that is not ready. Such a pod may still vote.
 fn is_dispensable(observation: &Observation, pod: &ShardPod) -> bool {
+    // The database can return after an outage at any moment, and then needs the pods that still run.
+    if pod.is_started && observation.pods.iter().any(|other| other.is_terminating) {
+        return false;
+    }
     let has_status = observation.status().is_some();
     let is_outage = !has_status && observation.pods.iter().all(|pod| !pod.is_ready);
     match observation.member(pod.ordinal) {

@@ -235,6 +235,8 @@ fn dead_node_restarts_first_and_then_blocks_the_rollout() {
     cluster.pods[2].is_ready = false;
     cluster.database_mut().status = None;
     assert_eq!(cluster.next(&fixed(3)), Ok(Step::RestartPod(1)), "only the new template can end an outage");
+    cluster.pods[1].is_terminating = true;
+    assert_eq!(cluster.next(&fixed(3)), Err(Reason::RolloutWaiting), "the outage may have ended meanwhile");
 }
 
 #[test]
