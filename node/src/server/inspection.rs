@@ -55,7 +55,7 @@ impl Node {
             .collect()
     }
 
-    /// Drops the views that would expire within the next minute, unless they are younger than `age_max`.
+    /// Drops the stored views of all scans, and other views from this age on.
     pub fn drop_old_views(&self, age_max: Duration) {
         for replica in self.registry.serving() {
             replica.views.evict(age_max, true);

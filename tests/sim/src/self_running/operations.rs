@@ -140,6 +140,7 @@ impl SelfRunning<'_> {
         let mut assigned = map.partitions().flat_map(|(_, partition)| partition.replica_nodes());
         !self.had_few_replicas
             && self.recovering.is_none()
+            && self.oracle.are_voters_committed()
             && !assigned.any(|node| self.lost.contains(&node))
             && self.oracle.configurations().all(|voters| voters.len() >= 3 && voters.is_disjoint(&self.lost))
     }

@@ -88,6 +88,11 @@ impl QuorumOracle {
         self.groups.values().flat_map(|group| &group.members.configurations)
     }
 
+    /// Whether all groups have committed their voters. Before that, a follower can still need the former ones.
+    pub fn are_voters_committed(&self) -> bool {
+        self.groups.values().all(|group| group.members.is_committed)
+    }
+
     /// Records the state after a tick, and checks the decisions of the cluster in it. `running` contains the
     /// nodes by host.
     ///
