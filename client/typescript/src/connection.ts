@@ -48,6 +48,7 @@ export class Connection {
   async *send(call: Call): AsyncGenerator<unknown> {
     const deadline = performance.now() + call.timeoutMs;
     let backoffMs = BACKOFF_MS_MIN;
+    let firstTimeout: FlotillaError | undefined;
     const failures: Failures = { mayBeApplied: false };
     try {
       for (;;) {
@@ -56,8 +57,10 @@ export class Connection {
           return;
         }
         const delayMs = retryDelayMs(call, error, backoffMs);
+        // The first attempt has had the most time to find the cause.
+        const reported = error.code === "deadline_exceeded" ? (firstTimeout ??= error) : error;
         if (performance.now() + delayMs + call.timeoutMs * RETRY_SHARE_MIN >= deadline) {
-          throw error;
+          throw reported;
         }
         await this.sleep(delayMs, call.signal);
         backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);

@@ -185,6 +185,7 @@ class Transport:
         """Returns the response. Retries with backoff until the timeout of the call, which starts now."""
         deadline = time.monotonic() + call.timeout
         backoff = _BACKOFF_S_MIN
+        first_timeout: FlotillaError | None = None
         while True:
             try:
                 return await self._try_hosts(call, deadline)
@@ -198,7 +199,12 @@ class Transport:
                 else:
                     raise
                 if time.monotonic() + delay >= deadline - call.timeout * _RETRY_SHARE_MIN:
+                    # The first attempt has had the most time to find the cause.
+                    if first_timeout and error.code == "deadline_exceeded":
+                        raise first_timeout from error
                     raise
+                if error.code == "deadline_exceeded":
+                    first_timeout = first_timeout or error
             await self.runtime.sleep(delay)
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
 
