@@ -3,8 +3,8 @@
   python builders.py --bin FLOTILLA [--rows 100000] [--dims 384]
 
 The server has one core. The builder has another one, which it shares with the clients at a low priority. A collection gets `--rows` vectors
-of large.py, and then as many again while a client searches it 100 times per second. The load is either as fast as possible, or has a fixed
-rate. Prints one JSON line per run. Requires the same as nodes.py; the data is in TMPDIR.
+of large.py, and then as many again while a client searches it 100 times per second. The load is as fast as possible, has a fixed
+rate, or waits for the index. Prints one JSON line per run. Requires the same as nodes.py; the data is in TMPDIR.
 """
 import argparse
 import contextlib
@@ -21,6 +21,8 @@ import flotilla_db
 
 BATCH = 250
 PACED_ROWS_PER_S = 5_000
+# The rate of the load, and the settings of the server.
+LOADS = {"bulk": (np.inf, {}), "paced": (PACED_ROWS_PER_S, {}), "small backlog": (np.inf, {"FLOTILLA_INDEX_BACKLOG_MAX": "1000"})}
 REST_S = 10
 SEARCH_INTERVAL_S = 0.01
 
@@ -63,11 +65,12 @@ def latencies_ms(collection, queries, is_done):
     return np.round(1e3 * np.percentile(times_s, [50, 99]), 2).tolist()
 
 
-def measure(options, folder, has_builder, rows_per_s, pool):
+def measure(options, folder, has_builder, name, pool):
+    rows_per_s, settings = LOADS[name]
     with contextlib.ExitStack() as stack:
         builder, address = stack.enter_context(running(["nice", "-n19", options.bin, "builder", "--port=0"]))
         command = ["taskset", "-c", "0", options.bin, "up", f"--data={folder}", "--port=0"]
-        server, url = stack.enter_context(running(command, **({"FLOTILLA_INDEX_BUILDERS": address} if has_builder else {})))
+        server, url = stack.enter_context(running(command, **settings, **({"FLOTILLA_INDEX_BUILDERS": address} if has_builder else {})))
         collection = stack.enter_context(flotilla_db.connect(url, timeout=300))["c"]
         queries = Mixture(options.dims).draw(1_000, 1 << 40)
         for query in queries:
@@ -80,7 +83,7 @@ def measure(options, folder, has_builder, rows_per_s, pool):
         loading.result()
         seconds = {"seconds": time.monotonic() - end_s, "server_cpu_s": cpu_s(server) - before_s, "builder_cpu_s": cpu_s(builder)}
         figures = {"rest_ms": rest_ms, "load_ms": load_ms, "p99_ratio": round(load_ms[1] / rest_ms[1], 1)}
-        report("paced" if rows_per_s < np.inf else "bulk", builder=has_builder, **figures, **{name: round(s, 1) for name, s in seconds.items()})
+        report(name, builder=has_builder, **figures, **{label: round(s, 1) for label, s in seconds.items()})
 
 
 def main():
@@ -88,16 +91,17 @@ def main():
     parser.add_argument("--bin", required=True, type=os.path.abspath)
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--dims", type=int, default=384)
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="flotilla-builders-") as folder:
         with running([options.bin, "up", f"--data={folder}/base", "--port=0"]) as (_, url), flotilla_db.connect(url) as client:
             client.create_collection("c", options.dims, partitions=1)
             load(url, options, 0, np.inf)
         os.sched_setaffinity(0, {1})
-        with ProcessPoolExecutor(1) as pool:
-            for rows_per_s in (np.inf, PACED_ROWS_PER_S):
+        with ProcessPoolExecutor(1, initializer=os.nice, initargs=(10,)) as pool:
+            for name in options.loads:
                 for has_builder in (False, True):
-                    measure(options, shutil.copytree(f"{folder}/base", f"{folder}/{rows_per_s}-{has_builder}"), has_builder, rows_per_s, pool)
+                    measure(options, shutil.copytree(f"{folder}/base", f"{folder}/{name}-{has_builder}"), has_builder, name, pool)
 
 
 if __name__ == "__main__":

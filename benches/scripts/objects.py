@@ -182,6 +182,16 @@ def measure_small_cache(options, local_mb):
         report("a tenth in the cache", recall=recall, cache_mb=metric(cluster, 'cache_bytes{cache="objects"').max() // 10**6, peak_resident_mb=cluster.counter("status", "VmHWM") // 1000)
 
 
+def measure_backup(options, bucket):
+    """The repository is in the bucket of the segments, and the caches are empty."""
+    with started(options) as (cluster, _, _):
+        before_s = cluster.cpu_s()
+        _, time_ms = timed(cluster.run, "backup", "create", "--into=s3://segments/backups")
+        sizes = {f"{name}_mb": sum(item.size for item in bucket.objects.filter(Prefix=f"backups/{name}/")) // 10**6 for name in ("copies", "data")}
+        read_mb = metric(cluster, "object_bytes_total").sum() // 10**6
+        report("backup", seconds=round(time_ms / 1e3, 1), **sizes, read_mb=read_mb, cpu_s=round((cluster.cpu_s() - before_s).sum(), 1))
+
+
 def measure_replacement(options):
     """The last node starts again without its data. It serves when it has all records."""
     with started(options) as (cluster, _, _):
@@ -227,6 +237,7 @@ def main():
         measure_warm(options, bucket, local_mb, nodes)
         measure_cold(options)
         measure_small_cache(options, local_mb)
+        measure_backup(options, bucket)
         measure_replacement(options)
         measure_trickle(options, bucket)
 
