@@ -118,11 +118,12 @@ class Handler(BaseHTTPRequestHandler):
         for name, value in response.headers.items():
             if name.lower() not in ("connection", "content-length", "transfer-encoding"):
                 self.send_header(name, value)
-        self.send_header("Content-Length", len(response.body))
+        lengths = [value for name, value in response.headers.items() if name.lower() == "content-length" and self.command == "HEAD"]
+        self.send_header("Content-Length", lengths[0] if lengths else len(response.body))
         self.end_headers()
         self.wfile.write(truncate(response.body) if response.is_interrupted else response.body)
 
-    do_GET = do_PUT = do_POST = do_DELETE = respond
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = respond
 
 
 def create_tls_context(ca_file):

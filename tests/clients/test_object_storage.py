@@ -152,6 +152,12 @@ def test_backup_into_the_same_bucket_copies_within_the_store(store):
         assert store.run("backup", "create", "--into", f"s3://{store.bucket.name}/denied").returncode == 0
         assert store.command("backup", "verify", "--deep", "--from", f"s3://{store.bucket.name}/denied").returncode == 0
 
+        # A damaged object must not replace its copy.
+        store.proxy.reset()
+        for item in store.bucket.objects.filter(Prefix=f"{FOLDER}/partitions/"):
+            item.put(Body=bytes(item.size))
+        assert "is damaged" in store.run("backup", "create", "--resend", "--into", repository).stdout
+
         client.delete_collection("docs")
         wait_until(lambda: not store.objects(), "the objects of the collection are deleted")
         assert store.run("backup", "create", "--into", repository).returncode == 0
@@ -202,6 +208,7 @@ def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):
         done = store.run("verify", "--deep")
         assert done.returncode != 0 and min(objects).removeprefix(f"{FOLDER}/") in done.stdout
         wait_until(lambda: re.search(r"object partitions/\S+ is missing", store.run("status").stdout), "the status names an object")
+        assert "is missing" in store.run("backup", "create", "--into", store.folder / "backups").stdout
 
 
 def test_path_that_has_lost_its_objects_receives_no_further_ones(store):

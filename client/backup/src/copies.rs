@@ -4,33 +4,15 @@
 //! object that contains exactly one blob. The copies keep their chunks and the checksums of their blocks.
 
 use anyhow::Context as _;
-use flotilla_env::objects::{BLOCK_BYTES, ObjectId, ObjectLayout};
 use flotilla_proto::v1;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 
 use crate::create::StoredObjects;
-use crate::manifest::{Chunk, DATA, chunks_of, place_of};
+use crate::manifest::{Chunk, CopiedChunk, chunks_of, place_of};
+use crate::repository::DATA;
+use crate::store_client::StoreClient;
 use crate::{Manifest, Repository, location};
-
-/// The folder of the copies. Versions that cannot read them never delete them, because they do not list it.
-pub(crate) const COPIES: &str = "copies";
-
-/// One chunk of an object of `storage.objects`.
-#[derive(Clone, Debug)]
-pub(crate) struct CopiedChunk {
-    pub layout: ObjectLayout,
-    pub number: u32,
-}
-
-/// Returns `None` if the blob has no object, or an invalid one.
-pub(crate) fn layout_of(blob: &v1::Blob) -> Option<ObjectLayout> {
-    let v1::BlobObject { partition, log_index, random, block_bytes, .. } = *blob.object.as_ref()?;
-    let blocks = (1..=BLOCK_BYTES).contains(&block_bytes).then(|| blob.bytes.div_ceil(block_bytes.into()))?;
-    let id = ObjectId { partition, log_index, random };
-    // Sums of block numbers must not overflow.
-    Some(ObjectLayout { id, blocks: i32::try_from(blocks).ok()? as u32, block_bytes, key: None })
-}
 
 /// Iterates over the blobs with an object, each with the place of its partition.
 fn blobs_with_objects(manifest: &mut Manifest) -> impl Iterator<Item = (String, &mut v1::Blob)> {
@@ -44,7 +26,7 @@ fn blobs_with_objects(manifest: &mut Manifest) -> impl Iterator<Item = (String, 
 }
 
 impl StoredObjects<'_> {
-    /// Removes the objects from a manifest that the store cannot copy, or whose blobs the repository has.
+    /// Keeps the object of a blob only if the store can copy it, and the repository lacks the blob.
     pub fn select_objects(&self, manifest: &mut Manifest) {
         for (place, blob) in blobs_with_objects(manifest) {
             let object = blob.object.take().filter(|object| self.repository.source_of(object).is_some());
@@ -72,9 +54,11 @@ impl StoredObjects<'_> {
         let repository = self.repository;
         let source = blob.object.as_ref().and_then(|object| repository.source_of(object));
         let source = source.context("the object is in another bucket")?;
+        let sends_all = self.sends_all;
         let mut chunks = chunks_of(repository, DATA, place, blob);
         chunks.retain(|chunk| !self.contains(chunk));
-        let copies = futures::stream::iter(chunks).map(|chunk| repository.copy_chunk(&source, chunk));
+        let copies =
+            futures::stream::iter(chunks).map(|chunk| repository.copy_chunk(&source, chunk, sends_all));
         let copied: Vec<Chunk> = copies.buffer_unordered(repository.parallelism).try_collect().await?;
         copied.iter().for_each(|chunk| self.insert(chunk));
         Ok(())
@@ -87,11 +71,17 @@ impl Repository {
         location::path_in_same_bucket(self.url(), &object.store).filter(|_| !self.envelope.is_encrypted())
     }
 
-    async fn copy_chunk(&self, source: &Path, chunk: Chunk) -> anyhow::Result<Chunk> {
+    /// With `may_replace`, verifies the source first, because other backups can depend on an existing copy.
+    async fn copy_chunk(&self, source: &Path, chunk: Chunk, may_replace: bool) -> anyhow::Result<Chunk> {
         let CopiedChunk { layout, number } = chunk.copy.as_ref().context("the object is invalid")?;
         let name = layout.id.chunk_name(*number);
-        let from = source.parts().chain(name.split('/').map(Into::into)).collect();
-        self.objects.copy(&from, &chunk.name, chunk.bytes).await?;
+        let objects =
+            StoreClient { prefix: source.clone(), url: source.as_ref().into(), ..self.objects.clone() };
+        let from = objects.path(&name);
+        if may_replace {
+            Repository { objects, ..self.clone() }.read_chunk(&Chunk { name, ..chunk.clone() }).await?;
+        }
+        self.objects.copy(&from, &chunk.name, chunk.stored_len(self)).await?;
         Ok(chunk)
     }
 }

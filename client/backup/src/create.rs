@@ -148,6 +148,8 @@ async fn add_further_pages(
 /// The objects that a backup need not send.
 pub(crate) struct StoredObjects<'a> {
     pub repository: &'a Repository,
+    /// See [`CreateOptions::sends_all`].
+    pub sends_all: bool,
     sizes: BTreeMap<String, u64>,
 }
 
@@ -158,7 +160,7 @@ impl<'a> StoredObjects<'a> {
     ) -> anyhow::Result<StoredObjects<'a>> {
         let listed = if options.sends_all { Vec::new() } else { repository.list_chunks().await? };
         let sizes = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
-        Ok(StoredObjects { repository, sizes })
+        Ok(StoredObjects { repository, sends_all: options.sends_all, sizes })
     }
 
     /// Returns the objects of a manifest that the repository needs.

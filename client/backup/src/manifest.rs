@@ -5,6 +5,7 @@ use std::io::Read as _;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use flotilla_env::objects::{BLOCK_BYTES, ObjectId, ObjectLayout};
 use flotilla_model::key_set::KeySet;
 use flotilla_proto::convert::schema_from_wire;
 use flotilla_proto::server_files::key_files;
@@ -13,14 +14,12 @@ use flotilla_storage::backup::ContentDigest;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 
-use crate::copies::{COPIES, CopiedChunk, layout_of};
+use crate::repository::{COPIES, DATA};
 use crate::store_client::OBJECT_BYTES_MAX;
 use crate::{Omissions, Repository};
 
 /// Maximum size of the part of a blob in one object, in bytes. It is part of the format.
 const CHUNK_BYTES: u64 = 8 << 20;
-/// The folder of the objects that all backups share.
-pub(crate) const DATA: &str = "data";
 
 /// Describes a backup or a marker.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -85,6 +84,22 @@ pub(crate) struct Chunk {
     pub copy: Option<CopiedChunk>,
 }
 
+/// One chunk of an object of `storage.objects`.
+#[derive(Clone, Debug)]
+pub(crate) struct CopiedChunk {
+    pub layout: ObjectLayout,
+    pub number: u32,
+}
+
+/// Returns `None` if the blob has no object, or an invalid one.
+fn layout_of(blob: &v1::Blob) -> Option<ObjectLayout> {
+    let v1::BlobObject { partition, log_index, random, block_bytes, .. } = *blob.object.as_ref()?;
+    let blocks = (1..=BLOCK_BYTES).contains(&block_bytes).then(|| blob.bytes.div_ceil(block_bytes.into()))?;
+    let id = ObjectId { partition, log_index, random };
+    // Sums of block numbers must not overflow.
+    Some(ObjectLayout { id, blocks: i32::try_from(blocks).ok()? as u32, block_bytes, key: None })
+}
+
 impl Chunk {
     /// Returns the size of the object, in bytes.
     pub fn stored_len(&self, repository: &Repository) -> u64 {
@@ -100,7 +115,7 @@ pub(crate) fn place_of(collection_id: &str, partition: u64) -> String {
     format!("{collection_id} {partition}")
 }
 
-/// Returns the objects of a blob, with the index 0.
+/// Returns the objects of a blob. The caller sets [`Chunk::blob`].
 pub(crate) fn chunks_of(repository: &Repository, folder: &str, place: &str, blob: &v1::Blob) -> Vec<Chunk> {
     let layout = layout_of(blob);
     let step =

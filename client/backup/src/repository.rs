@@ -21,15 +21,17 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use smart_default::SmartDefault;
 
-use crate::copies::COPIES;
 use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
-use crate::manifest::DATA;
 use crate::store_ca::StoreCa;
 use crate::store_client::{ListedObject, StoreClient};
 use crate::transfer::Throttle;
 
 pub(crate) const FORMAT: &str = "FORMAT";
+/// The folder of the objects that all backups share.
+pub(crate) const DATA: &str = "data";
+/// The folder of the copies. Versions that cannot read them never delete them, because they do not list it.
+pub(crate) const COPIES: &str = "copies";
 const FORMAT_PREFIX: &str = "flotilla backups ";
 const FORMAT_VERSION: u32 = 1;
 /// Number of reads of an object with a wrong checksum. The damage can also occur in transit.

@@ -104,7 +104,14 @@ impl StoreClient {
     /// Copies an object of this size within the store. `from` is relative to the bucket.
     pub async fn copy(&self, from: &Path, name: &str, bytes: u64) -> anyhow::Result<()> {
         let path = self.path(name);
-        self.retried("copy to", name, || self.timed(bytes, self.store.copy(from, &path))).await
+        self.retried("copy to", name, || async {
+            let size = self.timed(0, self.store.head(from)).await?.size;
+            if size != bytes {
+                return Err(failure(format!("{from} has {size} bytes instead of {bytes}")));
+            }
+            self.timed(bytes, self.store.copy(from, &path)).await
+        })
+        .await
     }
 
     /// Returns `None` if the object does not exist.

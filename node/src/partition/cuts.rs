@@ -323,7 +323,8 @@ impl Cuts {
         });
         done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
             Fault::Cancelled => ApiError::Aborted("the read of the cut was cancelled".to_owned()),
-            Fault::Unavailable(reason) => ApiError::Unavailable(reason),
+            // The caller would repeat the read for minutes, without a message.
+            Fault::Unavailable(reason) => ApiError::Aborted(reason),
             // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the
             // files shows the cause.
             fault => ApiError::DataLoss(fault.to_string()),

@@ -16,7 +16,7 @@ use super::{Digest, Fault, OwnershipDiff, SegmentView, StoredRow};
 /// Number of rows that [`with_requests`] fetches at once.
 const REQUESTED_ROWS_MAX: usize = 64;
 
-/// Returns the same rows, and [requests](SegmentView::request) each of them some time before.
+/// Returns the same rows, and [requests](SegmentView::request) up to 64 of them ahead.
 pub fn with_requests<'a>(
     rows: impl Iterator<Item = (&'a dyn SegmentView, u32)>,
 ) -> impl Iterator<Item = (&'a dyn SegmentView, u32)> {

@@ -6371,7 +6371,7 @@ pub struct Blob {
     /// with FILES: the blob is the concatenation of these files
     #[prost(message, repeated, tag = "4")]
     pub files: ::prost::alloc::vec::Vec<BlobFile>,
-    /// from a node: the store can copy the blob. In a backup: it is such a copy
+    /// an object with the same content; a backup with this field contains a copy of that object
     #[prost(message, optional, tag = "5")]
     pub object: ::core::option::Option<BlobObject>,
 }

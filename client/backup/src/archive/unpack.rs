@@ -116,6 +116,7 @@ fn decode_manifest(compressed: &[u8], archive_bytes: u64) -> anyhow::Result<Mani
             remaining_bytes = remaining_bytes
                 .checked_sub(blob.bytes)
                 .context("the manifest lists more data than the file contains")?;
+            ensure!(blob.object.is_none(), "the manifest refers to an object outside of the file");
             // A restore decodes a page as a whole.
             if blob.kind() != Kind::Files {
                 check_max("manifest", "bytes in a page", MESSAGE_BYTES_MAX, blob.bytes as usize)?;
@@ -193,6 +194,10 @@ mod tests {
             (manifest(v1::Blob { files, ..Default::default() }), "the manifest exceeds"),
             (manifest(v1::Blob { bytes: u64::MAX, ..Default::default() }), "more data than the file"),
             (manifest(page), "bytes in a page"),
+            (
+                manifest(v1::Blob { object: Some(Default::default()), ..Default::default() }),
+                "outside of the file",
+            ),
             (Vec::new(), "one collection, got 0"),
         ] {
             let error = decode_manifest(&zstd::encode_all(&encoded[..], 1).unwrap(), 1 << 30).unwrap_err();

@@ -482,7 +482,7 @@ export type Blob = {
    */
   fingerprint: string;
   kind: BlobKind;
-  /** from a node: the store can copy the blob. In a backup: it is such a copy */
+  /** an object with the same content; a backup with this field contains a copy of that object */
   object?: BlobObject;
 };
 
@@ -2078,6 +2078,8 @@ export type NodeResources = {
    * 0: unknown
    */
   memory_limit_bytes: Int64;
+  /** the last call has failed, or an object was missing or damaged in the last 10 minutes */
+  object_store_error: string;
   uptime_seconds: Int64;
   version: string;
 };
