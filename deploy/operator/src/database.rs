@@ -41,11 +41,13 @@ impl DatabaseState {
         nodes: &v1::NodesResponse,
         status: Option<&v1::StatusResponse>,
     ) -> Self {
+        let has_leader = status.is_some();
         let status = status.filter(|status| status.epoch <= map.epoch.0);
         let shard_nodes = map.nodes.iter().filter(|node| node.role == NodeKind::Shard);
         DatabaseState {
             members: shard_nodes.filter_map(|node| member(node, nodes, status)).collect(),
             replication_factor_max,
+            has_leader,
             status: status.map(scaling_status),
         }
     }

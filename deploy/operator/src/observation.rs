@@ -88,7 +88,9 @@ pub struct DatabaseState {
     pub members: Vec<Member>,
     /// Largest number of replicas that a collection requires.
     pub replication_factor_max: u32,
-    /// `None` if the leader of the meta group has not answered. `members` may then be stale.
+    /// Whether the leader of the meta group has answered.
+    pub has_leader: bool,
+    /// `None` without that answer, or if the map of the router is older. `members` may then be stale.
     pub status: Option<ScalingStatus>,
 }
 

@@ -1,7 +1,8 @@
 //! An object store that delays, reorders and fails calls, and the invariants of its objects.
 //!
 //! A write or a deletion takes effect at its own time, also if its caller has received an error or has died.
-//! A read can fail, be damaged, or be late. A computation of the simulator cannot wait, so a late read fails it.
+//! A read can fail, be damaged, or be late. A computation of the simulator cannot wait, so a late read fails
+//! it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

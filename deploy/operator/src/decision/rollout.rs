@@ -42,14 +42,13 @@ pub(super) fn outdated_pods(observation: &Observation) -> impl Iterator<Item = &
 
 /// Whether no quorum depends on a pod that is not ready. Such a pod may still vote.
 fn is_dispensable(observation: &Observation, pod: &ShardPod) -> bool {
-    // The database can return after an outage at any moment, and then needs the pods that still run.
-    if pod.is_started && observation.pods.iter().any(|other| other.is_terminating) {
-        return false;
-    }
     let has_status = observation.status().is_some();
-    let is_outage = !has_status && observation.pods.iter().all(|pod| !pod.is_ready);
+    let has_leader = observation.database.as_ref().is_some_and(|database| database.has_leader);
+    let is_outage = !has_leader && observation.pods.iter().all(|pod| !pod.is_ready);
     match observation.member(pod.ordinal) {
         _ if is_outage => true,
+        // The map of the router lags, so it can lack the votes of the pod.
+        _ if has_leader && !has_status => false,
         Some(member) if member.responds => member.stop_blocked_by.is_empty(),
         // Without a status, the silence may be a fault of the operator's own network.
         _ => has_status || !pod.is_started,

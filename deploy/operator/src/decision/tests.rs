@@ -36,6 +36,7 @@ fn healthy(nodes: u32) -> Observation {
         database: Some(DatabaseState {
             members: (0..nodes).map(member).collect(),
             replication_factor_max: 3,
+            has_leader: true,
             status: Some(ScalingStatus::default()),
         }),
         ..Observation::default()
@@ -234,9 +235,9 @@ fn dead_node_restarts_first_and_then_blocks_the_rollout() {
     assert_eq!(cluster.next(&fixed(3)), Err(Reason::RolloutWaiting), "an unready node still votes");
     cluster.pods[2].is_ready = false;
     cluster.database_mut().status = None;
+    assert_eq!(cluster.next(&fixed(3)), Err(Reason::RolloutWaiting), "only the map of the router lags");
+    cluster.database_mut().has_leader = false;
     assert_eq!(cluster.next(&fixed(3)), Ok(Step::RestartPod(1)), "only the new template can end an outage");
-    cluster.pods[1].is_terminating = true;
-    assert_eq!(cluster.next(&fixed(3)), Err(Reason::RolloutWaiting), "the outage may have ended meanwhile");
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub(super) async fn run(router: usize, set: Arc<Mutex<StatefulSet>>) -> turmoil:
         let (mut observation, spec, request) = set.lock().begin_round();
         observation.database = observe_database(&client, request).await;
         let decision = decide(&observation, &spec);
+        tracing::debug!(?observation, "the operator has observed");
         set.lock().submit(&decision);
         let result = match decision.step {
             Some(Step::Drain(nodes)) => client.scale(Some(nodes)).await.map(drop),

@@ -88,7 +88,8 @@ impl QuorumOracle {
         self.groups.values().flat_map(|group| &group.members.configurations)
     }
 
-    /// Whether all groups have committed their voters. Before that, a follower can still need the former ones.
+    /// Whether all groups have committed their voters. Before that, a follower can still need the former
+    /// ones.
     pub fn are_voters_committed(&self) -> bool {
         self.groups.values().all(|group| group.members.is_committed)
     }
