@@ -287,7 +287,8 @@ impl Offloader {
         let signals = &worker.offloading.signals;
         if !worker.group.is_leader() {
             self.waiting.clear();
-            return Ok(false);
+            // The election of a single replica does not change its role, so it would not wake this track.
+            return Ok(worker.group.replica_nodes() == [worker.group.node()]);
         }
         // A new leader first adopts the segments that its predecessor may have uploaded.
         if !worker.builds_itself() || worker.is_replaying() {
