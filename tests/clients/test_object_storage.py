@@ -172,6 +172,17 @@ def test_backup_into_the_same_bucket_copies_within_the_store(store):
     assert not stored("copies")
 
 
+def test_small_segments_arrive_together(store):
+    with store.server() as client:
+        docs = store.load(client)
+        before = store.metric("partition_object_bytes")
+        docs.upsert({"key": np.arange(600) + ROWS, "vector": -VECTORS[:600]})
+        wait_until(lambda: store.metric("partition_object_bytes") > before, "the second segment is in the store")
+    with store.server(FLOTILLA_STORAGE_CACHE_BYTES="0") as client:
+        hits = client["docs"].search(VECTORS[9], explain=True)
+        assert hits.plan["plans"][0]["segments"] == 2 and hits.cost["objects"]["round_trips"] == 1
+
+
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
     with store.server() as client:
         # The next start replays these patches.

@@ -111,6 +111,14 @@ pub struct MaskedSegment<'a> {
 }
 
 impl SegmentView for MaskedSegment<'_> {
+    fn request(&self, row: u32, has_payload: bool, has_vectors: bool) {
+        self.segment.request(row, has_payload, has_vectors);
+    }
+
+    fn request_if_small(&self) {
+        self.segment.request_if_small();
+    }
+
     fn rows(&self) -> u32 {
         self.segment.rows()
     }

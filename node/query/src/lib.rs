@@ -355,6 +355,8 @@ impl<'a> RunningRound<'a> {
         } else {
             search.query.clone()
         };
+        // Otherwise, the search would wait for the object store once for each small segment.
+        segments.iter().for_each(|segment| segment.request_if_small());
         let round = round.bind(segments, spec);
         let merge = merge::Merge::new(round.limit, search.max_distance);
         Some(RunningRound { round, query, merge, reports: vec![PlanReport::default(); segments.len()] })

@@ -235,6 +235,8 @@ pub trait SegmentView: Send + Sync {
     /// Starts to fetch these parts of a row if they are in the object store. Call it for all rows of a batch
     /// before the first one is read.
     fn request(&self, _row: u32, _has_payload: bool, _has_vectors: bool) {}
+    /// Starts to fetch all data of a small segment from the object store.
+    fn request_if_small(&self) {}
     /// Whether the segment evaluates the filter without reading many rows: with indexes, or because it has
     /// few rows.
     fn evaluates_cheaply(&self, _filter: &CompiledFilter) -> bool {

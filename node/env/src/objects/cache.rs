@@ -293,9 +293,7 @@ impl ObjectCache {
         if object.contains(&blocks) {
             return true;
         }
-        let all = object.layout.blocks;
-        let is_small = all <= WINDOW_BLOCKS.min(self.read_ahead_blocks_max(object));
-        let Range { mut start, end } = if is_small { 0..all } else { blocks };
+        let Range { mut start, end } = if self.is_small(object) { 0..object.layout.blocks } else { blocks };
         while start < end {
             let window = start..end.min((start + 1).next_multiple_of(WINDOW_BLOCKS));
             start = window.end;
@@ -307,6 +305,11 @@ impl ObjectCache {
             }
         }
         false
+    }
+
+    /// Whether one request fetches the whole object.
+    pub(super) fn is_small(&self, object: &CachedObject) -> bool {
+        object.layout.blocks <= WINDOW_BLOCKS.min(self.read_ahead_blocks_max(object))
     }
 
     fn read_ahead_blocks_max(&self, object: &CachedObject) -> u32 {

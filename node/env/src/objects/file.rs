@@ -178,6 +178,13 @@ impl ObjectFile {
         self.cache.request(&self.object, self.location.blocks_of(bytes))
     }
 
+    /// Starts to fetch the file if its object arrives in one request.
+    pub fn request_if_small(&self) {
+        if self.cache.is_small(&self.object) {
+            self.request(0..self.location.len);
+        }
+    }
+
     /// Makes a range of bytes readable until the end of the enclosing [scope](super::pinned), or until
     /// [`ObjectFile::release`]. Waits if it is not cached.
     ///

@@ -35,6 +35,8 @@ use crate::payload_index::VerifyMode;
 
 /// A file stays on the disk unless the store would take at least this many blocks of it.
 const REMOTE_BLOCKS_MIN: u64 = 2;
+/// A search requests a whole segment with up to this many bytes in the store.
+const SMALL_SEGMENT_BYTES_MAX: u64 = 16 << 20;
 
 /// The open stubs of a folder by the name of their file. They hold their objects while the folder exists.
 pub(super) type Stubs = Mutex<BTreeMap<String, Arc<ObjectFile>>>;
@@ -214,6 +216,14 @@ impl SealedSegment {
             }
         }
         Ok(has_remaining)
+    }
+
+    /// See [`SegmentView::request_if_small`](crate::SegmentView::request_if_small).
+    pub fn request_if_small(&self) {
+        if (1..=SMALL_SEGMENT_BYTES_MAX).contains(&self.remote_bytes()) {
+            let stubs: Vec<_> = self.stubs.lock().values().cloned().collect();
+            stubs.iter().for_each(|stub| stub.request_if_small());
+        }
     }
 
     /// Starts to fetch the payload and the vectors of a row, if they are remote.

@@ -309,6 +309,10 @@ impl SegmentView for SealedView {
         self.sealed.prefetch(row, part);
     }
 
+    fn request_if_small(&self) {
+        self.sealed.request_if_small();
+    }
+
     fn request(&self, row: u32, has_payload: bool, has_vectors: bool) {
         self.sealed.request_row(row, has_payload, has_vectors);
     }
