@@ -178,10 +178,7 @@ impl QuorumOracle {
         let before =
             former.filter(|former| former.term == group.term).map(|former| &former.members.configurations);
         if let Some(before) = before.filter(|before| *before != after) {
-            // As in `check_stop`, which accepts the same two decisions in the other order.
-            let restarts = |node| self.stopping.get(node).is_some_and(|until| *until < Duration::MAX);
-            let is_protected = after.iter().all(|voters| voters.len() >= 3 || !voters.iter().any(restarts));
-            if is_protected && self.had_quorum(before, self.now) && !self.keeps_quorum(after, self.now) {
+            if self.had_quorum(before, self.now) && !self.keeps_quorum(after, self.now) {
                 return Err(format!(
                     "invariant quorum-stays: group {} loses its quorum by the change of its voters from {before:?} to {after:?}",
                     group.id
