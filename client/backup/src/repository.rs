@@ -5,7 +5,7 @@
 //!                                 without an envelope
 //! backups/<id>                    manifest of a backup
 //! data/<hash>                     up to 8 MiB of a blob; all backups share these objects
-//! copies/<hash>                   the same for a blob that the store has copied: see `copies`
+//! copies/<hash>                   up to 16 MiB of a blob that the store has copied: see `copies`
 //! markers/<time>-<cut>-<parent>   manifest of the changes from the cut <parent> to <cut>
 //! pages/<cut>/<hash>              the changes of a marker
 //! locks/<kind>-<id>               see `lock`
