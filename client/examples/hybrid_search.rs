@@ -50,5 +50,6 @@ async fn main() -> Result<(), flotilla_client::Error> {
             println!("  {:.3} {} {}", hit.score, hit.record.key, hit.highlights.join(" "));
         }
     }
-    client.delete_collection(COLLECTION).await
+    client.delete_collection(COLLECTION).await?;
+    Ok(())
 }

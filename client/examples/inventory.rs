@@ -43,5 +43,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let totals =
         client.aggregate(COLLECTION, Aggregate::new().with("cpus", Aggregation::sum("cpus"))).await?;
     println!("{} machines with {:?} processors", totals.count, totals.results["cpus"]);
-    Ok(client.delete_collection(COLLECTION).await?)
+    client.delete_collection(COLLECTION).await?;
+    Ok(())
 }

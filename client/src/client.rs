@@ -59,6 +59,7 @@ pub struct Client {
     pipelines: Option<Arc<ReadPipelines>>,
     /// Parent trace set by [`Client::with_traceparent`].
     trace: Option<Hop>,
+    pub(crate) deletes_permanently: bool,
 }
 
 /// A server that runs in this process and is owned by its clients. It may stop when the last client is
@@ -149,6 +150,7 @@ impl Client {
             owned_server: None,
             pipelines: None,
             trace: None,
+            deletes_permanently: false,
         }
     }
 
@@ -171,6 +173,13 @@ impl Client {
     /// Replaces the options.
     pub fn with_options(mut self, options: Options) -> Client {
         self.options = options;
+        self
+    }
+
+    /// Selects whether deletes of records and of collections also erase the history, so that no undo can
+    /// restore them. That requires the admin role.
+    pub fn with_permanent_deletes(mut self, is_permanent: bool) -> Client {
+        self.deletes_permanently = is_permanent;
         self
     }
 

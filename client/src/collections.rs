@@ -27,6 +27,8 @@ pub struct Collection {
     /// Only from [`Client::create_collection`]: for example, that the collection has fewer replicas because a
     /// node is down.
     pub warnings: Vec<String>,
+    /// Only from a [`Client::update_collection`] that drops or replaces vectors: the moment before it.
+    pub undo: String,
 }
 
 pub(crate) const LIST_PAGE_SIZE: u32 = 1_000;
@@ -51,7 +53,7 @@ impl Collection {
         let collection = collection.ok_or_else(|| Error::invalid_response("the collection is missing"))?;
         let replicas = collection.replicas;
         let (spec, id, epoch) = collection_from_wire(collection).map_err(Error::invalid_response)?;
-        Ok(Collection { spec, id, epoch, replicas, warnings: Vec::new() })
+        Ok(Collection { spec, id, epoch, replicas, warnings: Vec::new(), undo: String::new() })
     }
 }
 
@@ -133,12 +135,13 @@ impl Client {
     pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
         let message = collection_change_to_wire(name, change);
         let response = self.call_once(message, rpc!(services::collections, update)).await?;
-        Collection::from_wire(response.collection)
+        Ok(Collection { undo: response.undo, ..Collection::from_wire(response.collection)? })
     }
 
     /// Starts to remove the deleted and replaced records of a collection from the disks of all nodes. `None`
     /// selects all collections, including deleted ones. Pass the previous response as `progress` until its
-    /// `pending` is empty; then the data that was deleted before the first call is gone.
+    /// `pending` is empty; then the data that was deleted before the first call is gone, except from the
+    /// branches and named moments in `holders`. Also ends the history.
     pub async fn compact_collection(
         &self,
         name: Option<&str>,
@@ -175,13 +178,16 @@ impl Client {
     /// Deletes all collections and stored keys of a tenant, and returns descriptions of the remaining work.
     /// Repeat the call until there are none: then no node has the tenant's records.
     pub async fn delete_tenant(&self, tenant: &str) -> Result<Vec<String>> {
-        let message = v1::DeleteCollectionRequest { name: String::new(), tenant: tenant.to_owned() };
+        let message =
+            v1::DeleteCollectionRequest { permanent: false, tenant: tenant.to_owned(), ..Default::default() };
         Ok(self.call_once(message, rpc!(services::collections, delete)).await?.pending)
     }
 
-    /// Deletes a collection and all its records.
-    pub async fn delete_collection(&self, name: &str) -> Result<()> {
-        let message = v1::DeleteCollectionRequest { name: name.to_owned(), ..Default::default() };
-        self.call_once(message, rpc!(services::collections, delete)).await.map(drop)
+    /// Deletes a collection and all its records, or a named moment. [`Client::undo`] restores a collection
+    /// until its history ends.
+    pub async fn delete_collection(&self, name: &str) -> Result<v1::DeleteCollectionResponse> {
+        let permanent = self.deletes_permanently;
+        let message = v1::DeleteCollectionRequest { name: name.to_owned(), permanent, ..Default::default() };
+        self.call_once(message, rpc!(services::collections, delete)).await
     }
 }

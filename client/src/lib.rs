@@ -51,6 +51,7 @@ mod cluster;
 mod collections;
 mod credentials;
 mod error;
+mod history;
 mod hosts;
 mod keys;
 mod pipeline;
@@ -80,11 +81,12 @@ pub use flotilla_model::schema::{
     StopWordChoice, Strategy, TargetRecall, TextSettings, VectorSpec, WordList,
 };
 pub use flotilla_proto::v1::{
-    AnalyzeResponse, ApiKey, ApiKeySpec, CollectionStatus, CompactCollectionResponse, Coverage, ModelInfo,
-    PartitionPlan, Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
+    AnalyzeResponse, ApiKey, ApiKeySpec, ChangeKind, CollectionStatus, CompactCollectionResponse, Coverage,
+    ModelInfo, PartitionPlan, Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
 pub use flotilla_security::derived_token::TokenScope;
+pub use history::{ChangePage, Changes, RecordChange, Undo};
 pub use hosts::Hosts;
 pub use query::{Query, Source, Stage};
 pub use read_options::{Consistency, ReadOptions, ReadPreference, Tokens};

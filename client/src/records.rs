@@ -224,10 +224,13 @@ pub struct UpsertResult {
 pub struct DeleteResult {
     /// Number of records deleted.
     pub deleted: u64,
-    /// Warnings about fields of the filter that neither the schema nor any record has.
+    /// Warnings about fields of the filter that neither the schema nor any record has, and about the
+    /// branches that keep permanently deleted records.
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
+    /// The moment before the call, for [`Client::undo`]; empty if there is none.
+    pub undo: String,
 }
 
 impl Client {
@@ -297,10 +300,11 @@ impl Client {
             collection: collection.to_owned(),
             target: Some(target),
             request: Some(reserved.id),
+            permanent: self.deletes_permanently,
         };
         let response = self.call(message, rpc!(services::records, delete)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
-        Ok(DeleteResult { deleted: response.deleted, warnings, tokens })
+        Ok(DeleteResult { deleted: response.deleted, warnings, tokens, undo: response.undo })
     }
 
     /// Returns one page. For the following page, pass [`ScanPage::next`] to [`Scan::after`].

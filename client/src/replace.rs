@@ -28,6 +28,8 @@ pub struct ReplaceResult {
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
+    /// The moment before the call, for [`Client::undo`]; empty if there is none.
+    pub undo: String,
 }
 
 impl Client {
@@ -64,7 +66,7 @@ impl Client {
         }));
         let response = self.call_with_stream(messages, rpc!(services::encoded_records, replace)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
-        let v1::ReplaceResponse { written, inserted, removed, unchanged, kept, .. } = response;
-        Ok(ReplaceResult { written, inserted, removed, unchanged, kept, warnings, tokens })
+        let v1::ReplaceResponse { written, inserted, removed, unchanged, kept, undo, .. } = response;
+        Ok(ReplaceResult { written, inserted, removed, unchanged, kept, warnings, tokens, undo })
     }
 }

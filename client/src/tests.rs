@@ -119,7 +119,13 @@ impl Records for FakeServer {
         });
         let conflicts: Vec<v1::Conflict> = conflicts.collect();
         let conflict_count = conflicts.len() as u64;
-        Ok(Response::new(v1::PatchResponse { patched: 1, conflicts, conflict_count, coverage: None }))
+        Ok(Response::new(v1::PatchResponse {
+            undo: String::new(),
+            patched: 1,
+            conflicts,
+            conflict_count,
+            coverage: None,
+        }))
     }
 
     async fn scan(&self, r: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {

@@ -42,6 +42,8 @@ pub struct PatchResult {
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
+    /// The moment before a patch by filter, for [`Client::undo`]; empty if there is none.
+    pub undo: String,
 }
 
 impl Client {
@@ -168,10 +170,10 @@ impl Client {
             request: Some(reserved.id),
         };
         let response = self.call_despite_overload(message, waits, rpc!(services::records, patch)).await?;
-        let v1::PatchResponse { patched, conflicts, conflict_count, coverage, .. } = response;
+        let v1::PatchResponse { patched, conflicts, conflict_count, coverage, undo } = response;
         let conflicts = conflicts_from_response(conflicts)?;
         let (warnings, tokens) = self.finish_write(collection, coverage);
-        Ok(PatchResult { patched, conflicts, conflict_count, warnings, tokens })
+        Ok(PatchResult { patched, conflicts, conflict_count, warnings, tokens, undo })
     }
 }
 

@@ -25,6 +25,7 @@ mod request_id;
 pub mod stored_objects;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 
 pub use dedup::rejection_bytes_max;
 pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};

@@ -7,6 +7,7 @@
 //! **Turning it off.** The catalogue keeps the URL. A node without the setting uses it to download its files,
 //! and uploads nothing.
 
+mod borrowed;
 mod claims;
 mod keys;
 
@@ -82,8 +83,8 @@ pub struct ObjectTier {
     connected: watch::Sender<Option<String>>,
     /// Whether this cluster may write and delete objects: see [`claims`].
     is_owner: AtomicBool,
-    /// The number of deleted partitions at the last removal of their objects, and its time.
-    swept: Mutex<Option<(u64, Instant)>>,
+    /// [`ObjectTier::deletions`] at the last removal of the objects of deleted partitions, and its time.
+    swept: Mutex<Option<((u64, usize), Instant)>>,
 }
 
 impl fmt::Debug for ObjectTier {
@@ -250,10 +251,20 @@ impl ObjectTier {
 
     /// Whether this node must still remove the objects of deleted partitions.
     pub(crate) fn has_deleted_partitions(&self) -> bool {
-        let deleted = self.meta.read_catalogue(|catalogue| catalogue.deleted_partitions());
         self.meta.group().is_leader()
             && Claim::of(&self.meta.map()).is_some_and(|claim| !claim.is_drained)
-            && deleted != self.swept.lock().map_or(0, |(count, _)| count)
+            && self.deletions() != self.swept.lock().map_or((0, 0), |(counts, _)| counts)
+    }
+
+    /// Returns the number of deleted partitions, and that of their objects which branches still read.
+    fn deletions(&self) -> (u64, usize) {
+        self.meta.read_catalogue(|catalogue| {
+            let borrowed = borrowed::borrowed_objects(&catalogue.map).into_iter();
+            (
+                catalogue.deleted_partitions(),
+                borrowed.filter(|id| catalogue.is_deleted(PartitionId(id.partition))).count(),
+            )
+        })
     }
 
     async fn remove_deleted_partitions(&self) -> Result<(), ObjectError> {
@@ -261,10 +272,12 @@ impl ObjectTier {
         let is_overdue = self.swept.lock().is_some_and(|(_, at)| at.elapsed() >= pause);
         let is_due = self.has_deleted_partitions() || is_overdue && self.meta.group().is_leader();
         let Some(client) = self.client().filter(|_| is_due && self.is_owner()) else { return Ok(()) };
-        let deleted = self.meta.read_catalogue(|catalogue| catalogue.deleted_partitions());
+        let deleted = self.deletions();
         for id in client.list(PARTITIONS_FOLDER).await?.iter().filter_map(|name| name.parse().ok()) {
             if self.meta.read_catalogue(|catalogue| catalogue.is_deleted(PartitionId(id))) {
-                delete_objects(client, id, |_| true).await?;
+                // No later branch can refer to an object that neither the partition nor these branches have.
+                let borrowed = self.borrowed();
+                delete_objects(client, id, |object| !borrowed.contains(&object)).await?;
             }
         }
         *self.swept.lock() = Some((deleted, clock::now()));

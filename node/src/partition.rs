@@ -24,6 +24,7 @@ mod fault_tests;
 pub mod freshness;
 mod generation;
 pub mod hibernation;
+pub mod history;
 pub mod lag;
 pub mod move_endpoints;
 mod ownership;
@@ -58,6 +59,7 @@ use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
+use flotilla_model::history::removed_at_ms;
 use flotilla_model::ids::{CollectionId, LogIndex, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::projection::Projection;
@@ -73,8 +75,8 @@ use parking_lot::Mutex;
 
 use self::closing::{ClosingState, OpenLimits};
 use self::lag::ReplicaLag;
-pub use self::ownership::Ownership;
 use self::ownership::OwnershipState;
+pub use self::ownership::{Ownership, PastRead};
 use self::pending::FillStates;
 pub use self::pending::PendingRecords;
 use self::query_cache::QueryCache;
@@ -380,7 +382,12 @@ impl Replica {
 
     /// Returns the store's status.
     pub fn status(&self) -> StoreStatus {
-        self.store.status()
+        let mut status = self.store.status();
+        // A deleted collection does not count against the quota of its tenant.
+        if removed_at_ms(&self.spec().name).is_some() {
+            status.stored_bytes = 0;
+        }
+        status
     }
 
     /// Returns the indexing rate in vectors per second, and the estimated time until all indexes are

@@ -9,6 +9,7 @@ mod disk;
 #[cfg(test)]
 mod divergence_tests;
 mod folder;
+mod history_upkeep;
 #[cfg(feature = "sim")]
 pub mod inspection;
 mod join;
@@ -237,6 +238,7 @@ impl Node {
         tasks.push(task::spawn(objects.run()));
         let pressure = PressureController::new(registry.clone(), threads);
         tasks.push(task::spawn(pressure.run()));
+        tasks.push(task::spawn(history_upkeep::run(registry.clone(), meta.clone())));
         let disk = DiskController::new(registry.clone(), folder.path(), reserve_file);
         tasks.push(task::spawn(disk.run(options.worker.reclaim_after)));
         tasks.push(task::spawn(registry.clone().follow_map(meta.watch())));

@@ -6,6 +6,7 @@ mod compaction;
 pub(crate) mod digests;
 pub mod former_process;
 mod fulltext;
+mod history;
 mod joining;
 mod meta;
 mod moves;

@@ -51,6 +51,7 @@ use std::time::Duration;
 
 use flotilla_env::{clock, objects, task};
 use flotilla_index::{Device, Progress};
+use flotilla_model::history::is_hidden;
 use flotilla_model::ids::CollectionId;
 use flotilla_model::tenant::split_qualified_name;
 use flotilla_port::schedule;
@@ -162,6 +163,9 @@ struct WorkerState {
     offloading: OffloadingState,
     /// Each job holds a clone while it runs.
     running: Arc<()>,
+    /// Held during [`Worker::change_store`].
+    changing: Arc<tokio::sync::Mutex<()>>,
+    is_unchanged_branch: Arc<AtomicBool>,
     is_stopping: AtomicBool,
 }
 
@@ -210,6 +214,8 @@ impl Worker {
             rest: Mutex::new(RestOutcome::NotNeeded),
             reclaim: ReclaimState::new(reclaiming),
             running: Arc::default(),
+            changing: Arc::default(),
+            is_unchanged_branch: signals.is_unchanged_branch.clone(),
             is_stopping: AtomicBool::new(false),
         });
         state.role();
@@ -257,6 +263,30 @@ impl Worker {
         }
     }
 
+    /// Commits a change of the store outside of the tracks. [`Worker::stop`] waits for it, because the folder
+    /// can be replaced afterwards.
+    pub async fn change_store(
+        &self,
+        change: impl FnOnce(&Store) -> Result<(), Fault> + Send + 'static,
+    ) -> Result<(), Fault> {
+        let state = self.state.clone();
+        let changing = state.changing.clone().lock_owned().await;
+        let changed = task::spawn_cpu(move || {
+            let _changing = changing;
+            if state.is_stopping.load(Ordering::SeqCst) {
+                return Err(Fault::Cancelled);
+            }
+            let result = change(&state.store);
+            match &result {
+                Ok(()) => state.notify_progress(),
+                Err(Fault::Io { is_full: true, .. }) => state.permits.resources.request_space(0),
+                Err(fault) => state.stop_for(fault, Track::Reclaiming),
+            }
+            result
+        });
+        changed.await.unwrap_or(Err(Fault::Cancelled))
+    }
+
     /// Wakes the worker, because new work may be due.
     pub fn wake_all(&self) {
         self.state.wake_all();
@@ -272,6 +302,7 @@ impl Worker {
             }
         }
         self.state.file_checks.wait_for_end().await;
+        drop(self.state.changing.lock().await);
     }
 }
 
@@ -365,6 +396,16 @@ impl WorkerState {
             result = work => Some(result),
             _ = done.wait_for(|_| self.is_stopping.load(Ordering::SeqCst)) => None,
         }
+    }
+
+    /// Whether the collection is a named moment, or deleted. It then builds no indexes.
+    fn is_hidden(&self) -> bool {
+        is_hidden(&self.store.spec().name)
+    }
+
+    /// Whether optional rewrites must wait, because they would copy the files of a branch's parent.
+    fn keeps_segments(&self) -> bool {
+        self.is_hidden() || self.is_unchanged_branch.load(Ordering::Relaxed)
     }
 
     fn is_searched(&self) -> bool {
@@ -473,6 +514,9 @@ impl WorkerState {
 
     fn build(&self) -> Result<bool, Fault> {
         self.drop_damaged_indexes()?;
+        if self.is_hidden() {
+            return Ok(false);
+        }
         if !self.builds_itself() {
             // The leader may have the indexes that this replica has just dropped.
             self.sharing.signals.wake.notify_one();
@@ -492,13 +536,20 @@ impl WorkerState {
     fn merge_next(&self) -> Result<bool, Fault> {
         // After the last merge, no other step removes its sources.
         self.store.remove_retired();
+        if self.store.pack_history(&self.merging)? {
+            return Ok(true);
+        }
         if !self.builds_itself() {
             *self.rest.lock() = RestOutcome::NotNeeded;
             let last = self.last_list();
             return last.map_or(Ok(false), |last| self.store.rewrite_unlisted(&last.list, &self.merging));
         }
-        if self.store.compact(&self.merging)? {
+        if (!self.is_hidden() || self.store.needs_rewrite()) && self.store.compact(&self.merging)? {
             return Ok(true);
+        }
+        if self.keeps_segments() {
+            *self.rest.lock() = RestOutcome::NotNeeded;
+            return Ok(false);
         }
         let pause = self.write_pause.elapsed(self.store.last_change());
         let budget = RestBudget {

@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "flotilla/v1/record.proto",
+    "flotilla/v1/history.proto",
     "flotilla/v1/collections.proto",
     "flotilla/v1/aggregate.proto",
     "flotilla/v1/records.proto",
@@ -69,6 +70,8 @@ fn generate(out: &Path) {
     std::fs::write(out.join("flotilla.bin"), descriptors.encode_to_vec()).unwrap();
     let mut messages = generator(out);
     messages.bytes(SHARED).service_generator(Box::new(services::Services));
+    // Each call contains a target, and few of them have this field.
+    messages.boxed(".flotilla.shard.v1.Target.past");
     messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
     messages.compile_fds(descriptors.clone()).unwrap();
     // Generate the services for records and searches a second time, with the messages that contain encoded

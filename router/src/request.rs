@@ -6,6 +6,7 @@ pub(crate) mod datetime_warning;
 pub(crate) mod embedding;
 mod first_write;
 pub(crate) mod model_budget;
+pub(crate) mod moment_queue;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
 pub(crate) mod record_request;

@@ -6,6 +6,7 @@ mod cluster;
 mod collections;
 pub(crate) mod decode;
 pub mod documents;
+mod history;
 mod pipeline;
 mod queries;
 mod records;

@@ -21,6 +21,7 @@ fn upsert(key: &str, n: i64, request: v1::RequestId) -> v1::UpsertRequest {
 fn delete(key: &str, request: v1::RequestId) -> v1::DeleteRequest {
     let keys = vec![api::key(key)];
     v1::DeleteRequest {
+        permanent: false,
         collection: COLLECTION.to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys })),
         request: Some(request),

@@ -287,7 +287,7 @@ impl ImportArgs {
         let records = match client.count(name, None).await {
             Ok(result) if result.count > 0 => format!("{} records", result.count),
             Ok(result) if result.coverage.missing.is_empty() => match client.delete_collection(name).await {
-                Ok(()) => return error,
+                Ok(_) => return error,
                 Err(_) => "no records".to_owned(),
             },
             Ok(_) | Err(_) => "an unknown number of records".to_owned(),
@@ -323,6 +323,7 @@ impl ImportArgs {
             let started = Instant::now();
             let progress = Progress::new("replace", total);
             let result = self.replacement.run(&client, spec, filter, batches, progress).await?;
+            self.target.print_undo(&self.collection, &result.undo);
             return replace::report(&result, without_vector(), started.elapsed().as_secs_f64());
         }
         resume.as_ref().map_or(Ok(()), ImportProgress::create_file)?;

@@ -100,6 +100,18 @@ impl Target {
         self.data.as_deref().map_or(Ok(()), folder_lease::check_database)
     }
 
+    /// Prints the command that returns a collection to `moment`, unless that is empty.
+    pub fn print_undo(&self, collection: &str, moment: &str) {
+        let option = match &self.data {
+            Some(folder) => format!(" --data {}", folder.display()),
+            None if self.has_explicit_url() => format!(" --to {}", self.to),
+            None => String::new(),
+        };
+        if !moment.is_empty() {
+            eprintln!("to undo: flotilla undo {collection}@{moment}{option}");
+        }
+    }
+
     /// Returns whether `--to` differs from the address that applies without it.
     pub fn has_explicit_url(&self) -> bool {
         self.to != std::env::var("FLOTILLA_URL").as_deref().unwrap_or(DEFAULT_URL)

@@ -16,6 +16,7 @@ pub(super) mod encoding;
 mod keys;
 pub mod lost_nodes;
 pub mod moves;
+pub mod names;
 mod nodes;
 pub mod objects;
 pub mod replacements;
@@ -229,6 +230,12 @@ pub enum Change {
         /// The new value.
         value: Bytes,
     },
+    /// Creates a collection from replicas that nodes have forked.
+    Branch(restore::RestoredCollection, names::BranchOrigin),
+    /// Renames a collection, promotes a branch, or deletes a collection so that it can be restored.
+    SetName(names::NameChange),
+    /// Gives a collection a new epoch, if it exists. This lifts a fence of its partitions.
+    RenewEpoch(CollectionId),
 }
 
 /// The tenant that owns a new collection.
@@ -399,6 +406,9 @@ impl Catalogue {
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
             Change::Restore(restored) => self.restore(restored),
             Change::RestoreOver(restored, replaced) => self.restore_over(restored, replaced),
+            Change::Branch(restored, origin) => self.branch(restored, origin),
+            Change::RenewEpoch(id) => Ok(self.renew_epoch(id)),
+            Change::SetName(change) => self.set_name(change),
             Change::Update { name, change } => self.update(&name, change),
             Change::CompleteFill(id, column) => Ok(self.complete_fill(id, &column)),
             Change::UpdateAliases(changes) => self.update_aliases(changes),

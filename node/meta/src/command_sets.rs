@@ -21,7 +21,7 @@ use crate::catalogue::encoding::Extended as _;
 use crate::catalogue::{Change, restore};
 
 /// The newest set of commands that this version can apply. Replicas report it to their leaders.
-pub const COMMAND_SET: u32 = 12;
+pub const COMMAND_SET: u32 = 13;
 /// The first command set that nodes lock.
 const LOCKED_COMMAND_SET_MIN: u32 = 9;
 /// The first command set with the current text rules, and with text settings.
@@ -36,10 +36,12 @@ pub(crate) const TENANTS_COMMAND_SET: u32 = 10;
 pub const SHARED_SEGMENTS_COMMAND_SET: u32 = 11;
 /// The first command set with segments in an object store.
 pub const OBJECTS_COMMAND_SET: u32 = 12;
+/// The first command set with the history, with branches and with renames.
+pub const HISTORY_COMMAND_SET: u32 = 13;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
-pub(crate) const FORMAT: u32 = 15;
+pub(crate) const FORMAT: u32 = 16;
 
 /// Protects the changes of a command set from older versions, which would skip them or apply only a part.
 pub(crate) struct SetGuard {
@@ -51,14 +53,15 @@ pub(crate) struct SetGuard {
     format: u32,
 }
 
-const GUARDS: [SetGuard; 7] = [
+const GUARDS: [SetGuard; 8] = [
     SetGuard { command_set: TEXT_COMMAND_SET, prefix: 0xff, format: 9 },
     SetGuard { command_set: ANNOTATIONS_COMMAND_SET, prefix: 0xfe, format: 10 },
     SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: 11 },
     SetGuard { command_set: LOCKED_COMMAND_SET_MIN, prefix: 0xfc, format: 12 },
     SetGuard { command_set: TENANTS_COMMAND_SET, prefix: 0xfb, format: 13 },
     SetGuard { command_set: SHARED_SEGMENTS_COMMAND_SET, prefix: 0xfa, format: 14 },
-    SetGuard { command_set: OBJECTS_COMMAND_SET, prefix: 0xf9, format: FORMAT },
+    SetGuard { command_set: OBJECTS_COMMAND_SET, prefix: 0xf9, format: 15 },
+    SetGuard { command_set: HISTORY_COMMAND_SET, prefix: 0xf8, format: FORMAT },
 ];
 
 /// Returns the format of the file `CATALOGUE` that only programs with this command set open; 0 for none.
@@ -80,6 +83,7 @@ impl Change {
         match self {
             Change::RaiseCommandSet { command_set, .. } => *command_set,
             Change::SwapEntry { .. } => OBJECTS_COMMAND_SET,
+            Change::Branch(..) | Change::SetName(_) | Change::RenewEpoch(_) => HISTORY_COMMAND_SET,
             _ if self.needs_tenants_set() => TENANTS_COMMAND_SET,
             Change::AddKey { .. } | Change::RevokeKey { .. } => TENANTS_COMMAND_SET,
             Change::Create { spec, .. }

@@ -65,7 +65,7 @@ pub use self::device_scan::prefers_device;
 pub use self::effort::RecallGoal;
 pub use self::execute::TIES_CHECKED;
 pub use self::group::{Group, Grouping};
-pub use self::key_mask::{KeyMask, MaskedSegment};
+pub use self::key_mask::KeyMask;
 pub use self::merge::PartialHit;
 pub use self::order::scan_ordered;
 pub use self::plan::SegmentPlan;

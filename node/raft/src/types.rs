@@ -51,12 +51,13 @@ pub struct Mark {
     pub membership: StoredMembership,
 }
 
-/// Returns the encoded mark of a restored state at `index`, with `node` as the only voter. The state looks
-/// like the result of a log that this node wrote in term 0 and has purged since.
-pub fn restored_mark(node: flotilla_model::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
+/// Returns the encoded mark of a restored state at `index`, with these voters. The state looks
+/// like the result of a log that the first one wrote in term 0, and that all have purged since.
+pub fn restored_mark(voters: &[flotilla_model::ids::NodeId], index: u64) -> Result<Vec<u8>, postcard::Error> {
     use openraft::vote::RaftLeaderId as _;
-    let leader = openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed();
-    let members = Membership::new_with_defaults(vec![[node.0].into()], []);
+    let leader =
+        openraft::alias::LeaderIdOf::<Types>::new(0, voters.first().map_or(0, |node| node.0)).to_committed();
+    let members = Membership::new_with_defaults(vec![voters.iter().map(|node| node.0).collect()], []);
     let membership = StoredMembership::new(Some(LogId::new(leader, 0)), members);
     postcard::to_stdvec(&Mark { applied: Some(LogId::new(leader, index)), membership })
 }

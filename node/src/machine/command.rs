@@ -18,6 +18,7 @@ use flotilla_storage::row::{StoredRow, StoredVector};
 use flotilla_storage::store::SegmentList;
 use serde::{Deserialize, Serialize};
 
+use super::timeline::{HistoryStep, Stamp};
 use crate::machine::derived_vectors::DerivedVectors;
 use crate::machine::evaluation::Evaluation;
 use crate::machine::moves::{ImportBatch, MoveStep};
@@ -41,6 +42,9 @@ pub struct Command {
     pub vectors: Vec<VectorSlot>,
     /// Lowers the bytes of rejected records that the partition keeps for retries. Older layouts omit it.
     pub rejection_bytes_max: Option<usize>,
+    /// For the history. The log stores it separately, at the end of the entry.
+    #[serde(skip)]
+    pub stamp: Option<Stamp>,
 }
 
 /// The operation of a command.
@@ -73,6 +77,8 @@ pub enum Operation {
     Segments(SegmentStep),
     /// Changes no records. Decides which objects exist, and which files the replicas read from them.
     Objects(ObjectStep),
+    /// Changes no records. Requires a stamp.
+    History(HistoryStep),
 }
 
 /// A step of building segments once for all replicas.
@@ -312,6 +318,7 @@ impl Command {
             body,
             vectors: Vec::new(),
             rejection_bytes_max: None,
+            stamp: None,
         }
     }
 }

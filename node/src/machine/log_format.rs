@@ -24,6 +24,7 @@
 //! | 10 | | templates, further tenant classes, stored keys |
 //! | 11 | steps of shared segments | templates complete their fills at once |
 //! | 12 | steps of objects | the claim and the keys of the object store |
+//! | 13 | stamps, steps of the history | branches, changes of names |
 
 mod long_words;
 
@@ -122,7 +123,7 @@ impl LogOperation {
             }
             Operation::Digest { deep } => Self::Digest(deep),
             // No older layout has these steps. They change no records either.
-            Operation::Segments(_) | Operation::Objects(_) => Self::Digest(false),
+            Operation::Segments(_) | Operation::Objects(_) | Operation::History(_) => Self::Digest(false),
             Operation::Move(step) => Self::Move(step),
             Operation::Expire { until_ms, keys } => Self::Expire(until_ms, keys),
             Operation::Replace(step) => Self::Replace(step),
@@ -208,7 +209,13 @@ impl Command {
     /// Encodes the command in the newest layout: see [`VersionGate::allows_newest`].
     pub fn encode_newest(&self) -> Result<Bytes, postcard::Error> {
         let derived = if let Operation::Patch(_, rules) = &self.body { Some(&rules.derived) } else { None };
-        encode_entry(&(NEWEST_VERSION, self), derived)
+        match &self.stamp {
+            Some(stamp) => match derived {
+                Some(derived) => encode_entry(&(NEWEST_VERSION, self, derived, stamp), None),
+                None => encode_entry(&(NEWEST_VERSION, self, stamp), None),
+            },
+            None => encode_entry(&(NEWEST_VERSION, self), derived),
+        }
     }
 
     /// Decodes an entry of this or any older version. All replicas reject an entry that they cannot decode.
@@ -264,7 +271,7 @@ pub(super) fn linear_work(entry: &[u8]) -> usize {
 }
 
 fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
-    let (mut command, rest) = if version == NEWEST_VERSION {
+    let (mut command, mut rest) = if version == NEWEST_VERSION {
         postcard::take_from_bytes::<Command>(entry)?
     } else {
         let ((collection, request, mut body, vectors), rest) = postcard::take_from_bytes(entry)?;
@@ -276,7 +283,10 @@ fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
     if let Operation::Patch(_, rules) = &mut command.body
         && !rest.is_empty()
     {
-        rules.derived = postcard::from_bytes(rest)?;
+        (rules.derived, rest) = postcard::take_from_bytes(rest)?;
+    }
+    if version == NEWEST_VERSION && !rest.is_empty() {
+        command.stamp = Some(postcard::from_bytes(rest)?);
     }
     Ok(command)
 }
@@ -348,7 +358,8 @@ impl VersionGate<'_> {
         self.is_active(SINGLE_LAYOUT_COMMAND_SET)
     }
 
-    fn is_active(&self, command_set: u32) -> bool {
+    /// Whether all present and future replicas have this command set.
+    pub fn is_active(&self, command_set: u32) -> bool {
         self.peers.version().active.load(Ordering::SeqCst) >= command_set
     }
 

@@ -431,6 +431,8 @@ pub struct PublishedState {
     pub replaces: watch::Sender<Arc<ReplacementSummary>>,
     /// Contains all writes that a view contains, and possibly newer ones.
     pub touched: Mutex<TouchedKeys>,
+    /// Contains all writes that a view contains, and possibly newer ones.
+    pub timeline: Mutex<super::timeline::Timeline>,
     /// Results of client requests, for deduplication.
     pub(super) dedup: Mutex<Dedup>,
     /// The filters of the open replacements.

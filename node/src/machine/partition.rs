@@ -17,6 +17,7 @@ mod move_steps;
 mod patch;
 mod record_condition;
 mod replace;
+mod stamps;
 mod verdicts;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,7 @@ use super::persisted_state::{self, PersistedState, SharedFiles};
 use super::replacements::PartitionReplacements;
 use super::request_id::RequestId;
 use super::stored_objects::ObjectSignals;
+use super::timeline::Timeline;
 
 /// Connects a state machine with the background work on its store.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +62,8 @@ pub struct WorkerSignals {
     pub freeze_wanted: Arc<AtomicBool>,
     /// Set while the node is nearly out of memory, and the owner of the store has many unsealed rows.
     pub is_short_of_memory: Arc<AtomicBool>,
+    /// Set while the partition is a branch without own writes.
+    pub is_unchanged_branch: Arc<AtomicBool>,
     /// The digests that `Digest` commands stored.
     pub digests: Arc<Digests>,
     /// Takes the replica out of service after a fault of the state machine or of the background work.
@@ -150,6 +154,11 @@ impl PartitionMachine {
         let published_state = PublishedState::default();
         *published_state.dedup.lock() = dedup;
         *published_state.touched.lock() = touched;
+        if shared.timeline != Timeline::default() {
+            store.allow_history();
+        }
+        signals.is_unchanged_branch.store(shared.timeline.is_unchanged_branch(), Ordering::Relaxed);
+        *published_state.timeline.lock() = shared.timeline;
         published_state.moves.send_replace(Arc::new(moves.clone()));
         published_state.replaces.send_replace(Arc::new(replaces.summary()));
         replaces.update_filters(&mut published_state.staged_filters.lock());
@@ -210,13 +219,20 @@ impl PartitionMachine {
         // During a replacement, any write can copy stored rows and write a segment.
         let is_long = self.replaces.has_staged() || self.may_wait_for_objects(entry);
         self.announce(if is_long { usize::MAX } else { log_format::linear_work(entry) })?;
-        let command = Command::decode(entry)?;
+        let mut command = Command::decode(entry)?;
         self.announce(command.body.rows().len() * KEY_WORK)?;
         if command.collection != self.collection {
             return Err(Rejection::OtherIncarnation.into());
         }
+        match command.stamp.take() {
+            Some(stamp) => self.apply_stamped(index, command, &stamp),
+            None => self.apply_command(index, command),
+        }
+    }
+
+    fn apply_command(&mut self, index: LogIndex, command: Command) -> ApplyResult {
         if !command.vectors.is_empty() {
-            self.store.declare_vectors(&command.vectors);
+            self.store.declare_vectors(index, &command.vectors);
         }
         if let Some(Evaluation { verdicts, .. }) = &command.evaluation {
             let lacks_row =
@@ -238,6 +254,7 @@ impl PartitionMachine {
             Operation::Move(step) => self.apply_move_step(index, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step, command.evaluation),
+            Operation::History(_) => Ok(Reply::Written { affected: 0, inserted: 0, log_index: index }),
             Operation::Objects(step) => {
                 self.signals.objects.apply(index, step);
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
@@ -314,6 +331,7 @@ impl PartitionMachine {
         let shared = SharedFiles {
             segments: self.signals.sharing.segments.lock().as_deref().cloned(),
             objects: (*self.signals.objects.state()).clone(),
+            timeline: self.published_state.timeline.lock().clone(),
         };
         let digest = self.store.digest();
         persisted_state::encode(&self.mark, dedup, digest, &self.moves, &touched, &self.replaces, &shared)

@@ -5,6 +5,7 @@ use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_storage::{Digest, Fault};
 use serde::{Deserialize, Serialize};
 
+use super::timeline::Timeline;
 use crate::machine::command::LeaderSegments;
 use crate::machine::dedup::Dedup;
 use crate::machine::moves::{SlotMoves, TouchedKeys};
@@ -27,13 +28,15 @@ pub struct PersistedState {
     pub shared: SharedFiles,
 }
 
-/// The state of the files that the replicas share.
+/// The state of the files that the replicas share, and of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SharedFiles {
     /// The last list of segments in the log.
     pub segments: Option<LeaderSegments>,
     /// It follows the list, which then has no leader if it is missing.
     pub objects: StoredObjects,
+    /// It follows the objects.
+    pub timeline: Timeline,
 }
 
 /// The values that version 0.1.0 lacks. They follow the state, so that its layout stays the same.
@@ -52,12 +55,15 @@ pub fn encode(
     moves: &SlotMoves,
     touched: &TouchedKeys,
     replaces: &PartitionReplacements,
-    SharedFiles { segments, objects }: &SharedFiles,
+    SharedFiles { segments, objects, timeline }: &SharedFiles,
 ) -> Result<Vec<u8>, postcard::Error> {
     let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
     let additions = Additions { version_offset: moves.version_offset, counts };
     let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
     match segments {
+        _ if *timeline != Timeline::default() => {
+            postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects, timeline), bytes)
+        }
         _ if *objects != StoredObjects::default() => {
             postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)
         }
@@ -67,11 +73,16 @@ pub fn encode(
     }
 }
 
-/// Encodes the state of a restored partition at `index`, with `node` as its only voter.
-pub fn restored_state(node: NodeId, index: LogIndex, digest: Digest) -> Result<Vec<u8>, Fault> {
-    let PersistedState { dedup, moves, touched, replaces, shared, .. } = PersistedState::default();
-    let mark = flotilla_raft::types::restored_mark(node, index);
-    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces, &shared));
+/// Encodes the state of a restored partition at `index`, with these voters.
+pub fn restored_state(
+    voters: &[NodeId],
+    index: LogIndex,
+    digest: Digest,
+    shared: &SharedFiles,
+) -> Result<Vec<u8>, Fault> {
+    let PersistedState { dedup, moves, touched, replaces, .. } = PersistedState::default();
+    let mark = flotilla_raft::types::restored_mark(voters, index);
+    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces, shared));
     state.map_err(|error| Fault::damaged("the restored state", 0, error.to_string()))
 }
 
@@ -83,8 +94,15 @@ impl PersistedState {
             if !rest.is_empty() {
                 let (segments, rest) = postcard::take_from_bytes::<LeaderSegments>(rest)?;
                 state.shared.segments = Some(segments).filter(|segments| segments.leader != NodeId(0));
-                state.shared.objects =
-                    if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest)? };
+                if !rest.is_empty() {
+                    let timeline;
+                    (state.shared.objects, timeline) = postcard::take_from_bytes(rest)?;
+                    state.shared.timeline = if timeline.is_empty() {
+                        Timeline::default()
+                    } else {
+                        postcard::from_bytes(timeline)?
+                    };
+                }
             }
             state.moves.version_offset = version_offset;
             for (applied, (unchanged, kept)) in state.replaces.applied.iter_mut().zip(counts) {
@@ -126,8 +144,8 @@ mod tests {
         let objects = StoredObjects { placed_at: 8, ..StoredObjects::default() };
         for shared in [
             SharedFiles { segments: segments.clone(), ..SharedFiles::default() },
-            SharedFiles { segments, objects: objects.clone() },
-            SharedFiles { segments: None, objects },
+            SharedFiles { segments, objects: objects.clone(), ..SharedFiles::default() },
+            SharedFiles { segments: None, objects, ..SharedFiles::default() },
         ] {
             let PersistedState { dedup, touched, replaces, .. } = PersistedState::default();
             let longer = encode(b"mark", &dedup, digest, &raised, &touched, &replaces, &shared).unwrap();

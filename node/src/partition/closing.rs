@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_log::Lanes;
+use flotilla_model::history::is_hidden;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::schema::CollectionSpec;
@@ -153,7 +154,11 @@ impl Replica {
             return None;
         }
         let status = self.status();
-        if status.waiting_vectors > 0 || status.stale_records > 0 || self.store.has_undeclared_drop() {
+        // A hidden collection builds no indexes.
+        let is_hidden = is_hidden(&collection.spec.name);
+        if !is_hidden && (status.waiting_vectors > 0 || status.stale_records > 0)
+            || self.store.has_undeclared_drop()
+        {
             return None;
         }
         // The search also raises the bound of the next expiry above the times of deleted records.
@@ -162,7 +167,11 @@ impl Replica {
             return None;
         }
         let offloading_ms = self.worker.offloading_pause().map(|pause| soon_ms + pause.as_millis() as u64);
-        let mut due_ms = self.store.next_expiry().into_iter().chain(offloading_ms).min();
+        if self.history_due_ms().is_some_and(|due_ms| due_ms <= soon_ms) {
+            return None;
+        }
+        let mut due_ms =
+            [self.store.next_expiry(), offloading_ms, self.history_due_ms()].into_iter().flatten().min();
         let mut lagging = Vec::new();
         if position.leader == self.group.node() {
             if members.len() > 1 {
@@ -170,7 +179,9 @@ impl Replica {
                 lagging = agreement.filter(|(log_index, _)| *log_index == position.log_index)?.1;
             }
             let fills = self.embedding_status().await.ok()?;
-            if fills.values().any(|fill| !fill.error.is_empty()) {
+            if is_hidden {
+                // No fill runs.
+            } else if fills.values().any(|fill| !fill.error.is_empty()) {
                 due_ms = Some(due_ms.unwrap_or(u64::MAX).min(soon_ms + FILL_RETRY_MS));
             } else if is_filling(collection) || fills.values().any(|fill| fill.pending > 0) {
                 return None;

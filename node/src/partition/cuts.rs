@@ -18,6 +18,7 @@ use std::time::Duration;
 use flotilla_env::{clock, task};
 use flotilla_model::Violation;
 use flotilla_model::backup::BaseState;
+use flotilla_model::history::BRIEF_CUT_BIT;
 use flotilla_model::ids::{Epoch, LogIndex, PartitionId};
 use flotilla_model::key_set::KeySet;
 use flotilla_proto::api_error::ApiError;
@@ -34,6 +35,8 @@ use super::{ReadTerms, Replica};
 
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const CUTS_MAX: usize = 16;
+/// The limit for the cuts of moments and branches.
+const BRIEF_CUTS_MAX: usize = 1_024;
 /// Replaces [`IDLE_MAX`] if a new cut finds no room. Callers renew their cuts every 2 s, so the others were
 /// abandoned.
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(10);
@@ -147,9 +150,12 @@ impl Cuts {
         let position = history.position_at(log_index);
         let fingerprint = replica.fingerprint(&read.view);
         let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
+        let hidden_keys = encode_keys(&hidden);
         let rows = OwnedRows { view: read.view, hidden };
         let pinned = PinnedPartition {
-            inherited: self.unchanged_description(replica.id(), &rows),
+            inherited: (cut & BRIEF_CUT_BIT == 0)
+                .then(|| self.unchanged_description(replica.id(), &rows))
+                .flatten(),
             rows,
             owned,
             history,
@@ -159,11 +165,16 @@ impl Cuts {
             changes: OnceCell::new(),
         };
         let mut cuts = self.cuts.lock();
-        if cuts.len() >= CUTS_MAX {
+        let is_brief = cut & BRIEF_CUT_BIT != 0;
+        let cuts_max = if is_brief { BRIEF_CUTS_MAX } else { CUTS_MAX };
+        let is_full = |cuts: &BTreeMap<u64, PinnedCut>| {
+            cuts.keys().filter(|id| (*id & BRIEF_CUT_BIT != 0) == is_brief).count() >= cuts_max
+        };
+        if is_full(&cuts) {
             cuts.retain(|id, other| *id == cut || other.renewed_at.elapsed() < CROWDED_IDLE_MAX);
         }
-        if cuts.len() >= CUTS_MAX && !cuts.contains_key(&cut) {
-            let what = format!("the node keeps {CUTS_MAX} cuts for other backups");
+        if is_full(&cuts) && !cuts.contains_key(&cut) {
+            let what = format!("the node keeps {cuts_max} cuts for other backups");
             return Err(ApiError::Exhausted { what, retry_after: CROWDED_IDLE_MAX });
         }
         let entry = cuts.entry(cut).or_insert_with(|| {
@@ -178,6 +189,8 @@ impl Cuts {
             columns: columns_to_wire(&replica.spec().vector_slots),
             history: Some(v1::HistoryPosition { id: position.id, log_index: position.index }),
             fingerprint,
+            hidden_keys,
+            last_write_ms: replica.timeline().last_write_ms,
         })
     }
 
@@ -351,6 +364,11 @@ impl PinnedPartition {
             .or(self.inherited.as_ref())
             .cloned()
     }
+}
+
+/// Encodes hidden keys for a router, which only returns them.
+pub fn encode_keys(keys: &KeySet) -> Vec<u8> {
+    if keys.is_empty() { Vec::new() } else { postcard::to_stdvec(keys).unwrap_or_default() }
 }
 
 fn missing_cut() -> ApiError {

@@ -31,6 +31,9 @@ impl Replica {
         if self.group.applied() < index {
             return Ok(Some(format!("has not applied log index {index} yet")));
         }
+        if let Err(fault) = self.worker.change_store(move |store| store.erase_history(index)).await {
+            return Ok(Some(format!("cannot end its history: {fault}")));
+        }
         if self.store.has_retired() {
             self.views.evict_finished(VIEW_AGE_MAX);
         }

@@ -15,6 +15,8 @@ use flotilla_model::placement::CommittedReplacement;
 use flotilla_proto::api_error::ApiError;
 
 use super::{Ownership, Replica};
+use crate::machine::RequestId;
+use crate::machine::command::Operation;
 use crate::machine::replacements::ReplacementStep;
 
 impl Replica {
@@ -54,7 +56,10 @@ impl Replica {
                 generation > state.generation && (is_staged || generation == required)
             };
             if is_due {
-                self.replace_step(ReplacementStep::Settle { id, generation }).await?;
+                self.check_serving()?;
+                let body = Operation::Replace(ReplacementStep::Settle { id, generation });
+                let stamp = self.stamp(&body, Some(RequestId::new(id.0, id.1)), ownership);
+                self.step_result(self.propose_stamped(None, body, stamp).await?)?;
             }
         }
         Ok(())

@@ -29,7 +29,7 @@ impl MoveSource for Replica {
     }
 
     async fn step(&self, step: MoveStep) -> StepResult<LogIndex> {
-        match self.propose(None, Operation::Move(step)).await? {
+        match self.propose(Operation::Move(step)).await? {
             Reply::Written { log_index, .. } => Ok(log_index),
             Reply::Rejected(Rejection::Step(rejection)) => Err(StepError::Rejected(rejection)),
             other => Err(self.reply_to_error(other).into()),
@@ -116,6 +116,7 @@ impl MoveTargetClient {
         }
         let mut client = self.peers.shard(node).map_err(|error| (error, None))?;
         let target = shard::Target {
+            past: None,
             collection_id: self.collection.to_string(),
             partition: self.id.0,
             epoch: self.epoch.0,

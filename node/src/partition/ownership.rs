@@ -12,21 +12,29 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
+use flotilla_model::ids::LogIndex;
 use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::key_set::KeySet;
+use flotilla_model::placement::ring_slots;
 use flotilla_model::placement::{CollectionPlacement, Replacements};
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_model::tenant::Tenancy;
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::schema_to_wire;
 use flotilla_query::KeyMask;
+use flotilla_storage::PastState;
 use flotilla_storage::View;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Ownership of a partition at an epoch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub struct Ownership {
     /// Epoch of the collection's placement.
     pub epoch: Epoch,
@@ -40,6 +48,35 @@ pub struct Ownership {
     pub records_max: Option<u64>,
     /// Number of vectors that were dropped up to this epoch; `None` without derived vectors.
     pub dropped_vectors: Option<usize>,
+    /// How long the collection keeps its past.
+    pub history: Duration,
+    /// Whether the collection has no other partition.
+    pub is_only_partition: bool,
+    /// Only in the first partition: see [`encode_schema`].
+    pub schema: Option<(u64, Bytes)>,
+    /// The name of a write's caller, for the history.
+    pub caller: String,
+    /// The earlier state that a read requests.
+    pub past: Option<Arc<PastRead>>,
+}
+
+/// Selects an earlier state for a read.
+pub struct PastRead {
+    /// The state to read.
+    pub state: PastState,
+    /// The read may omit the records that are equal in this state.
+    pub base: PastState,
+    /// The replica of `base` if it is another one, and the log index up to which both logs are equal.
+    pub other: Option<(Arc<super::Replica>, LogIndex)>,
+}
+
+/// Returns the hash and the encoding of a schema for the history. Omits the name, which can change.
+pub(super) fn encode_schema(spec: &CollectionSpec, slots: &[u16]) -> (u64, Bytes) {
+    let has_ring_slots = spec.strategy.is_hashed() && **ring_slots(spec.partitions) == *slots;
+    let mut schema = schema_to_wire(spec, if has_ring_slots { &[] } else { slots });
+    schema.spec.iter_mut().for_each(|spec| spec.name.clear());
+    let bytes = schema.encode_to_vec();
+    (xxh3_64(&bytes).max(1), bytes.into())
 }
 
 fn dropped_vectors(spec: &CollectionSpec) -> usize {
@@ -58,6 +95,15 @@ impl Ownership {
             records_max: placement.records_max(partition),
             dropped_vectors: (!placement.spec.embeddings.is_empty())
                 .then(|| dropped_vectors(&placement.spec)),
+            history: placement.spec.history(),
+            is_only_partition: placement.partitions.len() == 1,
+            schema: placement
+                .partitions
+                .first()
+                .filter(|first| first.id == partition)
+                .map(|_| encode_schema(&placement.spec, &placement.slots)),
+            caller: String::new(),
+            past: None,
         }
     }
 

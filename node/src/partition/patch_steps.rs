@@ -17,6 +17,7 @@ use flotilla_storage::SegmentView;
 
 use super::{Replica, admit};
 use crate::machine::command::{FilterPatch, Operation, PatchStep, PatchTarget, PayloadRules};
+use crate::machine::timeline::Stamp;
 use crate::machine::{Rejection, Reply, RequestId};
 
 impl Replica {
@@ -26,9 +27,10 @@ impl Replica {
         request: Option<RequestId>,
         patch: FilterPatch,
         rules: PayloadRules,
+        stamp: Option<Stamp>,
     ) -> Result<Reply, ApiError> {
         let operation = |step| Operation::Patch(PatchTarget::Matching(patch.clone(), step), rules.clone());
-        match self.propose(request, operation(None)).await? {
+        match self.propose_stamped(request, operation(None), stamp.clone()).await? {
             // The patch is too large for one command, which has changed nothing.
             Reply::Rejected(Rejection::LimitExceeded { .. }) => {}
             reply => return Ok(reply),
@@ -44,7 +46,7 @@ impl Replica {
             let (step_keys, rest) = remaining.split_at(step_keys_max.min(remaining.len()));
             let step = operation(Some(PatchStep::Change(step_keys.to_vec())));
             let step = admit::apply_tenant_limits(step, &self.ownership())?;
-            match self.propose(request, step).await? {
+            match self.propose_stamped(request, step, stamp.clone()).await? {
                 Reply::PerRecord { affected, rejected, unlisted, .. } => {
                     affected_total += affected;
                     rejected_total += rejected.len() as u64 + unlisted;
@@ -59,7 +61,7 @@ impl Replica {
             }
         }
         let finish = PatchStep::Finish { affected: affected_total, rejected: rejected_total };
-        let mut reply = self.propose(request, operation(Some(finish))).await?;
+        let mut reply = self.propose_stamped(request, operation(Some(finish)), stamp.clone()).await?;
         // The stored result contains only the number of the rejected records.
         if let Reply::PerRecord { rejected, unlisted, .. } = &mut reply {
             listed.truncate((CONFLICTS_MAX.saturating_sub(rejected.len()) as u64).min(*unlisted) as usize);

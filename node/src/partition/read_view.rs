@@ -16,7 +16,7 @@ use super::freshness::ReadFreshness;
 use super::{Ownership, Replica};
 
 /// Requirements for the state that a read uses.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct ReadTerms<'a> {
     /// Log index of the view that answered an earlier request, such as the search that returned the requested
     /// hits, or the first page of a scan; 0 for none. If this view is not stored any more, the read uses a
@@ -83,7 +83,10 @@ impl Replica {
     /// Returns the view for a read, without the rows that the caller must not see.
     pub(super) async fn read_view(&self, read_terms: ReadTerms<'_>) -> Result<ReadView, ApiError> {
         let view = self.view_for(read_terms).await?;
-        let ownership_filter = self.ownership.ownership_filter(&view, read_terms.ownership)?;
+        let ownership_filter = match read_terms.ownership.past {
+            None => self.ownership.ownership_filter(&view, read_terms.ownership)?,
+            Some(_) => None,
+        };
         Ok(ReadView { view, ownership_filter })
     }
 
@@ -107,6 +110,9 @@ impl Replica {
     /// which informs the caller.
     pub(super) async fn view_for(&self, read_terms: ReadTerms<'_>) -> Result<View, ApiError> {
         let ReadTerms { at: log_index, fresh, ownership } = read_terms;
+        if let Some(past) = &ownership.past {
+            return Box::pin(self.past_view(past, read_terms)).await;
+        }
         let mut view = self.view_at(log_index, fresh).await?;
         let is_requested = log_index != 0 && view.at == log_index;
         if !is_requested && view.presence().generation < ownership.replaces.generation {

@@ -60,7 +60,7 @@ const FIRST_USES_MAX: usize = 16;
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between the searches for the data of abandoned restores.
-const STAGING_CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
+const STAGING_CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
 enum ReplicaEntry {
@@ -190,7 +190,7 @@ impl Registry {
             collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
         let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
         let folder = self.folder_of(id);
-        let is_needed = self.start_mode(collection, id) == GroupStart::Create(vec![self.node])
+        let is_needed = matches!(self.start_mode(collection, id), GroupStart::Create(_))
             && self.staging.is_ready(staged)?
             && !fs::exists(&folder).map_err(|error| Fault::io(&folder, &error))?;
         Ok(is_needed.then_some(staged))
@@ -204,8 +204,8 @@ impl Registry {
         folder: &Path,
     ) -> Result<(), Fault> {
         let Some(staged) = self.staged_data(collection, id)? else { return Ok(()) };
-        // A damaged lane rejects all groups that it may have lost. This group is new, and has no other
-        // replica to rebuild from.
+        // A damaged lane rejects all groups that it may have lost. This replica is new, and can be the only
+        // one.
         self.lanes
             .remove_group(id.0)
             .await
@@ -353,6 +353,7 @@ impl Registry {
                 }
                 if let Some(ReplicaEntry::Serving(replica)) = self.replicas.read().get(&id) {
                     replica.apply_placement(collection);
+                    replica.elect_first_leader(collection);
                 }
             }
         }

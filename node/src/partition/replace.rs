@@ -107,7 +107,7 @@ impl Replica {
         self.check_serving()?;
         let body = Operation::Replace(ReplacementStep::Stage { id, sequence, rows });
         let _reserved = self.reserve_quota(&body).await?;
-        self.propose(None, body).await
+        self.propose(body).await
     }
 
     /// Returns the result of a replacement that the caller's map contains as committed, if it is still
@@ -143,10 +143,10 @@ impl Replica {
 
     pub(super) async fn replace_step(&self, step: ReplacementStep) -> Result<(u64, LogIndex), ApiError> {
         self.check_serving()?;
-        self.step_result(self.propose(None, Operation::Replace(step)).await?)
+        self.step_result(self.propose(Operation::Replace(step)).await?)
     }
 
-    fn step_result(&self, reply: Reply) -> Result<(u64, LogIndex), ApiError> {
+    pub(super) fn step_result(&self, reply: Reply) -> Result<(u64, LogIndex), ApiError> {
         match reply {
             Reply::Written { affected, log_index, .. } => Ok((affected, log_index)),
             Reply::Rejected(Rejection::Replace(rejection)) => Err(self.replacement_error(rejection)),

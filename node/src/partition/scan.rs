@@ -143,7 +143,7 @@ impl Replica {
     pub async fn scan(&self, scan: ScanQuery, read_terms: ReadTerms<'_>) -> Result<RecordPage, ApiError> {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
-        let kept_view = scan.keep_view.then(|| read.view.clone());
+        let kept_view = (scan.keep_view && read_terms.ownership.past.is_none()).then(|| read.view.clone());
         let page = PageReader { read, spec: self.store.spec(), scan };
         let found = page.runs_inline().then(|| try_read_inline(|| page.find())).flatten();
         let mut found = found.transpose().map_err(|fault| self.read_failed(&fault))?;

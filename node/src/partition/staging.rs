@@ -1,4 +1,4 @@
-//! The partitions that restores build on this node, before their collections exist.
+//! The partitions that restores and branches build on this node, before their collections exist.
 //!
 //! ```text
 //! <data>/restores/<collection id>-<ordinal>          receives files and pages
@@ -8,6 +8,8 @@
 //!
 //! When the placement map gets the collection, the registry renames the finished folder to that of the
 //! replica. So a restored collection appears whole or not at all.
+
+mod forks;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,14 +24,20 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::blob_file_to_wire;
 use flotilla_proto::v1;
+use flotilla_storage::ForkedFolder;
 use flotilla_storage::backup::{ChangePage, ContentDigest, KeptKeys, StagedFolder};
 use flotilla_storage::{Fault, Options, Store};
 use parking_lot::Mutex;
 
+use crate::machine::persisted_state::SharedFiles;
 use crate::machine::restored_state;
+
+pub use self::forks::BranchStart;
 
 /// Time after the last step, or after the start of the node, at which staged data is deleted.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The same for a branch. It exceeds the longest deadline of a request.
+const FORK_IDLE_MAX: Duration = Duration::from_secs(900);
 /// Maximum number of partitions that are staged at once.
 const PARTITIONS_MAX: usize = 1_024;
 const READY_SUFFIX: &str = ".ready";
@@ -70,6 +78,8 @@ struct StagedPartition {
     spec: Option<Arc<CollectionSpec>>,
     /// `None` before `Begin`, and when the folder is finished.
     folder: Option<StagedFolder>,
+    /// The files of a branch. They hold their objects until the map contains the branch.
+    fork: Option<ForkedFolder>,
 }
 
 /// The staged partitions of this node.
@@ -147,14 +157,16 @@ impl Staging {
     fn entry(&self, id: StagedId) -> Result<Arc<tokio::sync::Mutex<StagedPartition>>, ApiError> {
         let mut partitions = self.partitions.lock();
         if partitions.len() >= PARTITIONS_MAX {
-            partitions.retain(|_, staged| staged.try_lock().map_or(true, |staged| staged.spec.is_some()));
+            partitions.retain(|_, staged| {
+                staged.try_lock().map_or(true, |staged| staged.spec.is_some() || staged.fork.is_some())
+            });
         }
         if partitions.len() >= PARTITIONS_MAX && !partitions.contains_key(&id.name()) {
             let what = format!("the node already restores {PARTITIONS_MAX} partitions");
             return Err(ApiError::Exhausted { what, retry_after: IDLE_MAX });
         }
         let staged = partitions.entry(id.name()).or_insert_with(|| {
-            Arc::new(StagedPartition { used_at: clock::now(), spec: None, folder: None }.into())
+            Arc::new(StagedPartition { used_at: clock::now(), spec: None, folder: None, fork: None }.into())
         });
         Ok(staged.clone())
     }
@@ -209,7 +221,9 @@ impl Staging {
                     // No partition applies more than one command per microsecond. So new versions also differ
                     // from those that clients have read between the backup and the restore.
                     let index_min = clock::unix_millis().saturating_mul(1_000);
-                    folder.finish(index_min, |index, digest| restored_state(self.node, index, digest))?;
+                    folder.finish(index_min, |index, digest| {
+                        restored_state(&[self.node], index, digest, &SharedFiles::default())
+                    })?;
                     let renamed = fs::rename(&dir, &ready).and_then(|()| fs::sync_dir(&self.dir));
                     renamed.map_err(|error| Fault::io(&ready, &error))?;
                 }
@@ -229,6 +243,7 @@ impl Staging {
             StagingStep::Discard => {
                 staged.spec = None;
                 staged.folder = None;
+                staged.fork = None;
                 Store::destroy(&dir)?;
                 // A partial deletion must not look finished.
                 if self.is_ready(id)? {
@@ -250,13 +265,16 @@ impl Staging {
                 continue;
             };
             let staged = self.partitions.lock().get(name).cloned();
+            let is_fork = staged
+                .as_ref()
+                .is_some_and(|staged| staged.try_lock().is_ok_and(|staged| staged.fork.is_some()));
             let used_at = match staged {
                 Some(staged) => staged.try_lock().map_or_else(|_| clock::now(), |staged| staged.used_at),
                 None => self.started_at,
             };
             let partition = map.collection_by_id(collection).and_then(|c| c.partitions.get(ordinal as usize));
-            let is_needed = partition.is_some_and(|partition| partition.replicas == [self.node]);
-            if used_at.elapsed() >= IDLE_MAX
+            let is_needed = partition.is_some_and(|partition| partition.replicas.contains(&self.node));
+            if used_at.elapsed() >= if is_fork { FORK_IDLE_MAX } else { IDLE_MAX }
                 && !is_needed
                 && let Err(error) = self.step(StagedId { collection, ordinal }, StagingStep::Discard).await
             {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_model::ids::LogIndex;
+use flotilla_storage::PastState;
 use flotilla_storage::View;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,6 +27,9 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 const SCANS_MAX: usize = 32;
 /// Time that the view of a scan is stored after its last use.
 const SCAN_IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of stored views of earlier states.
+const PAST_VIEWS_MAX: usize = 8;
 
 /// A stored view.
 struct StoredView {
@@ -49,6 +53,8 @@ type TimedViews = VecDeque<StoredView>;
 pub struct ViewCache {
     recent: Mutex<TimedViews>,
     scans: Mutex<TimedViews>,
+    /// Views of earlier states, each without the rows of a second state.
+    past: Mutex<VecDeque<([PastState; 2], StoredView)>>,
     stored: Notify,
 }
 
@@ -90,6 +96,24 @@ impl ViewCache {
         self.stored.notify_one();
     }
 
+    /// Stores the view of an earlier state.
+    pub fn insert_past(&self, states: [PastState; 2], view: &View) {
+        let mut past = self.past.lock();
+        past.truncate(PAST_VIEWS_MAX - 1);
+        past.push_front((states, StoredView::new(view.clone(), false)));
+        self.stored.notify_one();
+    }
+
+    /// Returns the view of an earlier state, if it is still stored.
+    pub fn find_past(&self, states: &[PastState; 2]) -> Option<View> {
+        self.past.lock().iter().find(|(other, _)| other == states).map(|(_, stored)| stored.view.clone())
+    }
+
+    /// Drops the views of earlier states. They can be created again.
+    pub fn evict_past(&self) {
+        self.past.lock().clear();
+    }
+
     /// Waits until a view is stored.
     pub async fn wait_for_view(&self) {
         self.stored.notified().await;
@@ -98,11 +122,14 @@ impl ViewCache {
     /// Drops expired views. Returns whether other views remain.
     pub fn drop_expired(&self) -> bool {
         let has_recent = drop_expired(&mut self.recent.lock(), AGE_MAX);
-        drop_expired(&mut self.scans.lock(), SCAN_IDLE_MAX) || has_recent
+        let mut past = self.past.lock();
+        past.retain(|(_, stored)| stored.used.elapsed() <= AGE_MAX);
+        drop_expired(&mut self.scans.lock(), SCAN_IDLE_MAX) || has_recent || !past.is_empty()
     }
 
     /// Drops views of searches that are older than `age_max`. With `all`, also drops the views of scans.
     pub fn evict(&self, age_max: Duration, all: bool) {
+        self.evict_past();
         self.recent.lock().retain(|stored| stored.used.elapsed() < age_max);
         if all {
             self.scans.lock().clear();

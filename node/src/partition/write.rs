@@ -20,6 +20,7 @@ use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
 use crate::machine::log_format::{VersionGate, encoded_size};
+use crate::machine::timeline::Stamp;
 use crate::machine::{RejectedRecord, Rejection, Reply, RequestId, rejection_bytes_max};
 
 /// Maximum time that a delete waits until the log has disk space again.
@@ -39,6 +40,13 @@ pub enum WriteOperation {
     Delete(Vec<Key>),
     /// Deletes all records that match a filter.
     DeleteFilter(Filter),
+}
+
+impl WriteOperation {
+    /// Whether the history can have a moment right before it.
+    pub fn can_be_destructive(&self) -> bool {
+        !matches!(self, WriteOperation::Upsert(..) | WriteOperation::Patch(..))
+    }
 }
 
 /// Describes the vectors of patches that a router has computed.
@@ -104,7 +112,7 @@ impl Replica {
         // The caller's map can be ahead of the log. The steps that it implies must precede the write.
         if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
             // After a rejection, the state machine also rejects the write if it depends on the step.
-            self.propose(None, Operation::Move(step)).await?;
+            self.propose(Operation::Move(step)).await?;
         }
         if self.published_state.replaces.borrow().generation < ownership.replaces.generation {
             self.apply_committed_replacements(ownership).await?;
@@ -119,11 +127,12 @@ impl Replica {
         }
         // Held until the reply. By then the store contains the bytes, or never will.
         let _reservation = self.reserve_quota(&body).await?;
+        let stamp = self.stamp(&body, request, ownership);
         let proposed = match body {
             Operation::Patch(PatchTarget::Matching(patch, _), rules) => {
-                Box::pin(self.patch_by_filter(request, patch, rules)).await
+                Box::pin(self.patch_by_filter(request, patch, rules, stamp)).await
             }
-            body => self.propose(request, body).await,
+            body => self.propose_stamped(request, body, stamp).await,
         };
         match proposed.map_err(|error| self.check_serving().err().unwrap_or(error))? {
             Reply::Written { affected, inserted, log_index } => {
@@ -151,10 +160,16 @@ impl Replica {
     }
 
     /// Proposes a command for this collection, and waits until it is applied.
-    pub(super) async fn propose(
+    pub(super) async fn propose(&self, body: Operation) -> Result<Reply, ApiError> {
+        self.propose_stamped(None, body, None).await
+    }
+
+    /// Like [`Replica::propose`], for a command of a user.
+    pub(super) async fn propose_stamped(
         &self,
         request: Option<RequestId>,
         mut body: Operation,
+        stamp: Option<Stamp>,
     ) -> Result<Reply, ApiError> {
         let spec = self.store.spec();
         // A derived vector can have been added since the write was admitted.
@@ -167,7 +182,7 @@ impl Replica {
         let vectors = spec.vector_slots.clone();
         let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
         let command =
-            Command { vectors, rejection_bytes_max, ..Command::new(self.collection, request, body) };
+            Command { vectors, rejection_bytes_max, stamp, ..Command::new(self.collection, request, body) };
         let entry = if !self.version_gate().allows_newest() {
             command.encode()
         } else if command.body.needs_evaluation() {

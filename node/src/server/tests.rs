@@ -133,6 +133,7 @@ impl TestCluster {
         let map = maps.wait_for(has_one).await.unwrap().clone();
         let collection = map.collections.first().unwrap();
         let target = shard::Target {
+            past: None,
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,
             epoch: collection.epoch.0,
@@ -391,6 +392,7 @@ async fn replica_with_newer_placement_rejects_the_call() {
     let mut placement = node.meta.create(spec, None).await.unwrap();
     let partition = placement.partitions[0].id;
     let target = shard::Target {
+        past: None,
         collection_id: placement.id.to_string(),
         partition: partition.0,
         epoch: placement.epoch.0,

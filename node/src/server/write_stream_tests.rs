@@ -57,6 +57,7 @@ impl SingleNode {
             .unwrap()
             .clone();
         let target = shard::Target {
+            past: None,
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,
             epoch: collection.epoch.0,

@@ -29,7 +29,11 @@ pub async fn compact(
     let only = (!collection_id.is_empty()).then(|| parse_id("collection_id", &collection_id)).transpose()?;
     if registry.wait_for_epoch(Epoch(epoch), MAP_WAIT_MAX).await.is_err() {
         let pending = vec![format!("the placement map of epoch {epoch} is not applied yet")];
-        return Ok(v1::CompactCollectionResponse { log_indexes: Default::default(), pending });
+        return Ok(v1::CompactCollectionResponse {
+            log_indexes: Default::default(),
+            pending,
+            holders: Vec::new(),
+        });
     }
     let map = meta.map();
     // If the collection was deleted meanwhile, its files can only be found among those of all collections.
@@ -44,5 +48,5 @@ pub async fn compact(
         pending.extend(registry.compact_log().await?);
     }
     pending.truncate(PENDING_MAX);
-    Ok(v1::CompactCollectionResponse { log_indexes, pending })
+    Ok(v1::CompactCollectionResponse { log_indexes, pending, holders: Vec::new() })
 }

@@ -2,8 +2,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_meta::HISTORY_COMMAND_SET;
 use flotilla_meta::catalogue::lost_nodes::EPOCH_GAP;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
 use flotilla_model::Violation;
@@ -26,6 +28,7 @@ use smart_default::SmartDefault;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
+use super::history;
 use super::moves::MovePlanner;
 use super::node_handles::NodeHandles;
 use super::replace::{change_from_wire, outcome_to_wire};
@@ -145,6 +148,23 @@ fn replica_warning(placement: &CollectionPlacement, shard_nodes: usize) -> Optio
 }
 
 impl MetaService {
+    async fn change_names(&self, change: Change) -> Result<shard::SetNameResponse, ApiError> {
+        let NodeHandles { registry, meta, peers } = &self.node;
+        if meta.group().is_leader() && peers.version().active.load(Ordering::SeqCst) < HISTORY_COMMAND_SET {
+            return Err(ApiError::Unimplemented(
+                "the history requires that all nodes run this version".to_owned(),
+            ));
+        }
+        let limit = if meta.group().is_leader() { registry.resources().memory_fraction(1) } else { u64::MAX };
+        let _reserved = match &change {
+            Change::Branch(restored, origin) if origin.displaced.is_none() => {
+                Some(registry.capacity.reserve(&meta.map(), &restored.spec, limit)?)
+            }
+            _ => None,
+        };
+        Ok(shard::SetNameResponse { epoch: meta.change_map(change).await?.0 })
+    }
+
     /// The response contains only an epoch with the collection.
     async fn create_from_template(
         &self,
@@ -250,7 +270,10 @@ impl meta_server::Meta for MetaService {
         respond(timeout, async {
             let placement = self.node.meta.update(name, change).await?;
             self.node.registry.wait_for_epoch(placement.epoch, timeout).await?;
-            Ok(v1::UpdateCollectionResponse { collection: Some(collection_to_wire(&placement)) })
+            Ok(v1::UpdateCollectionResponse {
+                collection: Some(collection_to_wire(&placement)),
+                undo: String::new(),
+            })
         })
         .await
     }
@@ -298,7 +321,7 @@ impl meta_server::Meta for MetaService {
         request: Request<v1::DeleteCollectionRequest>,
     ) -> RpcResult<v1::DeleteCollectionResponse> {
         let timeout = time_left(&request);
-        let v1::DeleteCollectionRequest { name, tenant } = request.into_inner();
+        let v1::DeleteCollectionRequest { name, tenant, .. } = request.into_inner();
         with_timeout(timeout, async {
             if !tenant.is_empty() {
                 check_tenant("tenant", &tenant)?;
@@ -309,6 +332,23 @@ impl meta_server::Meta for MetaService {
         })
         .await?;
         Ok(Response::new(v1::DeleteCollectionResponse::default()))
+    }
+
+    async fn commit_branch(
+        &self,
+        request: Request<shard::CommitBranchRequest>,
+    ) -> RpcResult<shard::SetNameResponse> {
+        respond(time_left(&request), async {
+            self.change_names(history::branch_from_wire(request.into_inner())?).await
+        })
+        .await
+    }
+
+    async fn set_name(&self, request: Request<shard::SetNameRequest>) -> RpcResult<shard::SetNameResponse> {
+        respond(time_left(&request), async {
+            self.change_names(history::name_change_from_wire(request.into_inner())?).await
+        })
+        .await
     }
 
     async fn replace(&self, request: Request<shard::ReplaceRequest>) -> RpcResult<shard::ReplaceResponse> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::limits::{
@@ -27,11 +28,14 @@ use flotilla_trace::LatencyHistograms;
 use tonic::{Request, Response};
 
 use super::fulltext::term_stats;
+use super::history;
 use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
 use super::write::{write_from_wire, written_to_wire};
 use super::{RpcResult, parse_id, replace, respond, time_left, with_timeout};
 use crate::machine::RequestId;
+use crate::partition::PastRead;
 use crate::partition::freshness::{Consistency, ReadFreshness};
+use crate::partition::history::call_of;
 use crate::partition::registry::Registry;
 use crate::partition::{Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
 
@@ -39,6 +43,9 @@ use crate::partition::{Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum time for which one partition delays the others of a search, for example during an election.
 const JOINT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// Time for which an undo or a promotion can make writes wait, in milliseconds.
+const FENCE_MS_MAX: u64 = 5_000;
 
 /// The service: see the module.
 pub struct ShardService {
@@ -158,6 +165,10 @@ impl ShardService {
                 if ownership.epoch.0 > target.epoch {
                     return Err(self.stale_epoch(collection, target.epoch));
                 }
+                if let Some(past) = &target.past {
+                    let past = Some(Arc::new(Box::pin(self.past_from_wire(past, id, map_timeout)).await?));
+                    ownership = Arc::new(Ownership { past, ..Ownership::clone(&ownership) });
+                }
                 Ok((replica, ownership))
             }
             // The placement is current, but it refers to another node, which had this node's address before.
@@ -218,6 +229,42 @@ impl ShardService {
         Ok(responses)
     }
 
+    async fn past_from_wire(
+        &self,
+        past: &shard::PastState,
+        id: PartitionId,
+        timeout: Duration,
+    ) -> Result<PastRead, ApiError> {
+        let mut read = PastRead {
+            state: history::state_from_wire(past.state.as_ref())?,
+            base: history::state_from_wire(past.base.as_ref())?,
+            other: None,
+        };
+        if past.base.is_some() && past.base_partition != id.0 {
+            match self.registry.replica(PartitionId(past.base_partition), Epoch(0), timeout).await {
+                Ok(Some(other)) => read.other = Some((other, past.shared_until)),
+                _ => read.base = Default::default(),
+            }
+        }
+        Ok(read)
+    }
+
+    /// Gives the collection a new epoch if a router has fenced it, and has not replaced it in time. That
+    /// admits writes again, and makes the late replacement fail.
+    async fn lift_abandoned_fence(
+        &self,
+        replica: &Replica,
+        ownership: &Ownership,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        let fence = replica.timeline().fence.filter(|(epoch, _)| ownership.epoch <= *epoch);
+        if fence.is_none_or(|(_, time_ms)| clock::unix_millis().abs_diff(time_ms) < FENCE_MS_MAX) {
+            return Ok(());
+        }
+        let change = Change::RenewEpoch(replica.collection());
+        Box::pin(self.meta.submit(change, timeout.min(MAP_WAIT_MAX))).await.and(Err(ownership.stale()))
+    }
+
     /// Returns the error for a request with an outdated placement. Contains the newest one.
     fn stale_epoch(&self, collection: CollectionId, seen: u64) -> ApiError {
         let map = self.meta.map();
@@ -261,20 +308,36 @@ impl shard_server::Shard for ShardService {
     async fn write(&self, mut request: Request<shard::WriteRequest>) -> RpcResult<shard::WriteResponse> {
         let timeout = time_left(&request);
         let checked = request.extensions_mut().remove::<CheckedRecords>();
-        let shard::WriteRequest { target, request, content_hash, command } = request.into_inner();
+        let shard::WriteRequest { target, request, content_hash, command, caller } = request.into_inner();
         let request = request.filter(|r| r.client != 0);
         let request = request.map(|r| RequestId { content_hash, ..RequestId::new(r.client, r.serial) });
         let epoch = Epoch(target.as_ref().map_or(0, |target| target.epoch));
         let timer = self.start_timer("write", target.as_ref());
         let response = with_timeout(timeout, async {
-            let (replica, ownership) = self.target(target, timeout).await?;
-            flotilla_port::schedule::prepare(command.as_ref().map_or(0, super::write::work)).await;
-            if let Some(Command::Replace(step)) = command {
-                return replace::step(&replica, &ownership, epoch, request, step).await;
+            let (replica, mut ownership) = self.target(target, timeout).await?;
+            if !caller.is_empty() {
+                Arc::make_mut(&mut ownership).caller = caller;
             }
-            let converted = write_from_wire(command, checked)?;
+            self.lift_abandoned_fence(&replica, &ownership, timeout).await?;
+            flotilla_port::schedule::prepare(command.as_ref().map_or(0, super::write::work)).await;
+            let converted = match command {
+                Some(Command::Replace(step)) => {
+                    return replace::step(&replica, &ownership, epoch, request, step).await;
+                }
+                Some(Command::History(step)) => {
+                    return Box::pin(history::step(&replica, &ownership, step)).await;
+                }
+                command => write_from_wire(command, checked)?,
+            };
+            let is_destructive = ownership.is_only_partition && converted.write.can_be_destructive();
             let result = replica.write(request, converted.write, &ownership).await?;
-            Ok(written_to_wire(result, &converted.positions))
+            let undo_ms = request
+                .filter(|_| is_destructive)
+                .and_then(|request| replica.timeline().moment_before(call_of(request)));
+            Ok(shard::WriteResponse {
+                undo_ms: undo_ms.unwrap_or(0),
+                ..written_to_wire(result, &converted.positions)
+            })
         })
         .await?;
         timer.record();
@@ -453,6 +516,41 @@ impl shard_server::Shard for ShardService {
         Ok(Response::new(shard::AggregateResponse { counted, log_index }))
     }
 
+    async fn timeline(&self, request: Request<shard::TimelineRequest>) -> RpcResult<shard::TimelineResponse> {
+        let timeout = time_left(&request);
+        let mut request = request.into_inner();
+        let target = request.target.take();
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
+        respond(timeout, async {
+            let (replica, ownership) = self.target(target, timeout).await?;
+            history::timeline(&replica, ReadTerms { at: 0, fresh, ownership: &ownership }, request).await
+        })
+        .await
+    }
+
+    async fn fork(&self, request: Request<shard::ForkRequest>) -> RpcResult<shard::ForkResponse> {
+        let timeout = time_left(&request);
+        let mut request = request.into_inner();
+        let fresh = self.freshness_from_wire(None, timeout).map_err(invalid)?;
+        respond(timeout, async {
+            if request.node != self.registry.node().0 {
+                return Err(ApiError::Unavailable(format!(
+                    "its address now belongs to node {}",
+                    self.registry.node()
+                )));
+            }
+            let (replica, ownership) = self.target(request.target.take(), timeout).await?;
+            history::fork(
+                &self.registry,
+                &replica,
+                ReadTerms { at: 0, fresh, ownership: &ownership },
+                request,
+            )
+            .await
+        })
+        .await
+    }
+
     async fn import(&self, request: Request<shard::ImportRequest>) -> RpcResult<shard::ImportResponse> {
         let timeout = time_left(&request);
         let shard::ImportRequest { target, command } = request.into_inner();
@@ -491,36 +589,6 @@ impl shard_server::Shard for ShardService {
             replica.embedding_status().await
         })
         .await?;
-        let status = replica.status();
-        let log_index = replica.group().applied();
-        let (vectors_per_second, eta) = replica.indexing_progress(&status);
-        let eta_ms = eta.map(|eta| u64::try_from(eta.as_millis()).unwrap_or(u64::MAX));
-        let indexing = v1::PartitionIndexing {
-            partition: replica.id().0,
-            records: status.records,
-            unindexed_vectors: status.unindexed_vectors,
-            waiting_vectors: status.waiting_vectors,
-            progress: f64::from(status.index_progress),
-            vectors_per_second,
-            eta_ms,
-            stale_records: status.stale_records,
-        };
-        let status = v1::CollectionStatus {
-            records: status.records,
-            segments: status.segments,
-            growing_records: status.growing_rows,
-            unindexed_vectors: status.unindexed_vectors,
-            disk_bytes: status.disk_bytes,
-            index_progress: f64::from(status.index_progress),
-            coverage: None,
-            index_eta_ms: eta_ms,
-            indexing: vec![indexing],
-            stale_records: status.stale_records,
-            stored_bytes: status.stored_bytes,
-            vectors: super::vector_status::collect(&replica, &status),
-            replicas_unavailable: 0,
-            embeddings,
-        };
-        Ok(Response::new(shard::StatusResponse { status: Some(status), log_index }))
+        Ok(Response::new(super::vector_status::partition_status(&replica, embeddings)))
     }
 }

@@ -132,6 +132,7 @@ async fn sample_remote(
     let mut after = None;
     loop {
         let target = shard::Target {
+            past: None,
             collection_id: placement.id.to_string(),
             partition: partition.id.0,
             epoch: placement.epoch.0,

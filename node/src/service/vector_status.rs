@@ -33,3 +33,43 @@ fn index_sizes(replica: &Replica, vector: &str) -> BTreeMap<String, v1::IndexSiz
     }
     sums
 }
+
+/// Returns the status of a partition, with that of its derived vectors.
+pub(super) fn partition_status(
+    replica: &Replica,
+    embeddings: BTreeMap<String, v1::EmbeddingStatus>,
+) -> flotilla_proto::shard::StatusResponse {
+    let status = replica.status();
+    let log_index = replica.group().applied();
+    let (vectors_per_second, eta) = replica.indexing_progress(&status);
+    let eta_ms = eta.map(|eta| u64::try_from(eta.as_millis()).unwrap_or(u64::MAX));
+    let indexing = v1::PartitionIndexing {
+        partition: replica.id().0,
+        records: status.records,
+        unindexed_vectors: status.unindexed_vectors,
+        waiting_vectors: status.waiting_vectors,
+        progress: f64::from(status.index_progress),
+        vectors_per_second,
+        eta_ms,
+        stale_records: status.stale_records,
+    };
+    let status = v1::CollectionStatus {
+        records: status.records,
+        segments: status.segments,
+        growing_records: status.growing_rows,
+        unindexed_vectors: status.unindexed_vectors,
+        disk_bytes: status.disk_bytes,
+        index_progress: f64::from(status.index_progress),
+        coverage: None,
+        index_eta_ms: eta_ms,
+        indexing: vec![indexing],
+        stale_records: status.stale_records,
+        stored_bytes: status.stored_bytes,
+        vectors: collect(replica, &status),
+        replicas_unavailable: 0,
+        embeddings,
+        shared_bytes: replica.store.shared_bytes(),
+        history_bytes: replica.store.history_size().disk_bytes,
+    };
+    flotilla_proto::shard::StatusResponse { status: Some(status), log_index }
+}

@@ -126,7 +126,9 @@ pub(super) fn write_from_wire(
         }
         Some(Command::Patch(command) | Command::Change(command)) => return patch(command),
         Some(Command::PatchMatching(command)) => patch_matching(command)?,
-        Some(Command::Replace(_)) => return Err(Violation::new("command", "cannot be a replacement")),
+        Some(Command::Replace(_) | Command::History(_)) => {
+            return Err(Violation::new("command", "cannot be a step"));
+        }
         None => return Err(Violation::new("command", "is missing")),
     };
     Ok(ConvertedWrite { write, positions: Vec::new() })

@@ -243,7 +243,9 @@ impl WorkerState {
         // full disk, it can make room for the checkpoint.
         let can_rewrite = !plan.needs_checkpoint || durable >= applied || urgency == Urgency::LowDisk;
         let outcome = match plan.rewrite {
-            Some(_) if urgency == Urgency::AtRest && !self.builds_itself() => ReclaimOutcome::Reached,
+            Some(_) if urgency == Urgency::AtRest && (!self.builds_itself() || self.keeps_segments()) => {
+                ReclaimOutcome::Reached
+            }
             Some(goal) if can_rewrite => self.rewrite(goal).await?,
             _ => ReclaimOutcome::Reached,
         };
@@ -339,6 +341,7 @@ impl WorkerState {
             body: Operation::Digest { deep: false },
             vectors: self.store.spec().vector_slots.clone(),
             rejection_bytes_max: None,
+            stamp: None,
         };
         let Ok(command) = command.encode() else { return };
         // The next pass retries.

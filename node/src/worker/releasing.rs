@@ -91,8 +91,14 @@ impl WorkerState {
         let Some(tier) = self.tier().filter(|_| self.group.is_leader()) else { return false };
         let stored = self.offloading.signals.state();
         let placed = if self.remote_conditions().is_some() { &stored.files[..] } else { &[] };
+        let mut unused = stored.without(&self.store.stored_files(placed, tier.cache.block_bytes()));
+        if !unused.is_empty() {
+            // A parent or a branch on this node can hold these for any time.
+            let borrowed = tier.borrowed();
+            unused.retain(|id| !borrowed.contains(id) || !tier.cache.is_held(*id));
+        }
         self.offloading.sweep.lock().map_or(0, |sweep| sweep.released_at) != stored.released_at
-            || !stored.without(&self.store.stored_files(placed, tier.cache.block_bytes())).is_empty()
+            || !unused.is_empty()
     }
 
     /// See the module. Does nothing on a follower.
@@ -157,7 +163,13 @@ impl WorkerState {
             return Ok(());
         };
         let applied = applied.max(stored.released_at);
-        let deletion = delete_objects(client, self.group.id().0, |id| stored.is_released(id, applied));
+        let borrowed = async {
+            tier.return_objects(self.group.id(), &stored.live).await?;
+            tier.current_borrowed().await
+        };
+        let borrowed = self.unless_stopped(borrowed).await.ok_or(Fault::Cancelled)?.map_err(unavailable)?;
+        let is_garbage = |id| stored.is_released(id, applied) && !borrowed.contains(&id);
+        let deletion = delete_objects(client, self.group.id().0, is_garbage);
         self.unless_stopped(deletion).await.ok_or(Fault::Cancelled)?.map_err(unavailable)?;
         *self.offloading.sweep.lock() = Some(Sweep { released_at: stored.released_at, time: clock::now() });
         Ok(())

@@ -73,24 +73,32 @@ pub(super) fn fits(row: &StoredRow, shapes: &[VectorShape]) -> bool {
 }
 
 impl GrowingSegment {
-    /// Creates a segment with the rows of a manifest; `None` if one of them does not fit.
-    pub fn restore(rows: &InlineRows, shapes: &[VectorShape]) -> Option<GrowingSegment> {
+    /// Creates a segment with the rows of a manifest and their marks; `None` if one of them does not fit.
+    pub fn restore(rows: &InlineRows, marks: &[LogIndex], shapes: &[VectorShape]) -> Option<GrowingSegment> {
         let mut segment = GrowingSegment::default();
         for command in rows.chunk_by(|(a, _), (b, _)| a == b) {
             let rows = command.iter().map(|(_, row)| fits(row, shapes).then(|| row.clone()));
             segment.append(command[0].0, &rows.collect::<Option<Vec<_>>>()?, shapes);
         }
+        (0..).zip(marks).filter(|(_, mark)| **mark != 0).for_each(|(row, mark)| segment.mark(row, *mark));
         Some(segment)
     }
 
-    /// Copies the live rows for a manifest, without dropped vectors.
-    pub fn inline_rows(&self, shapes: &Shapes) -> Result<InlineRows, Fault> {
+    /// Copies the rows that are not deleted at or before `start` for a manifest, without dropped vectors.
+    /// Also returns their marks.
+    pub fn inline_rows(
+        &self,
+        start: LogIndex,
+        shapes: &Shapes,
+    ) -> Result<(InlineRows, Vec<LogIndex>), Fault> {
+        let chunks = self.chunks();
         let view = self.chunks().bind(LogIndex::MAX, self.live(), Arc::clone(shapes));
-        let rows = (0..self.rows).filter(|row| view.is_live(*row)).map(|row| {
-            let mut stored = StoredRow { version: view.version(row), ..view.stored(row)? };
-            remove_dropped(shapes, &mut stored);
-            Ok((view.write_index(row), stored))
-        });
+        let rows =
+            (0..).zip(chunks.marks()).filter(|(_, mark)| !(1..=start).contains(mark)).map(|(row, mark)| {
+                let mut stored = StoredRow { version: view.version(row), ..view.stored(row)? };
+                remove_dropped(shapes, &mut stored);
+                Ok(((view.write_index(row), stored), mark))
+            });
         rows.collect()
     }
 
@@ -222,6 +230,11 @@ impl ChunkList {
         locate(&self.list, row)
     }
 
+    /// Iterates over the deletion marks of all rows.
+    pub fn marks(&self) -> impl Iterator<Item = LogIndex> + '_ {
+        self.list.iter().flat_map(|chunk| chunk.deleted_at()).map(|mark| mark.load(Ordering::Relaxed))
+    }
+
     /// Iterates over all rows with this key, also the deleted ones.
     pub fn rows_of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
         self.list.iter().flat_map(move |chunk| chunk.rows_of(key).map(|row| chunk.base() + row))
@@ -270,6 +283,7 @@ impl GrowingView {
 
     fn is_live_in(&self, chunk: &Chunk, local: u32) -> bool {
         RowFilter::Live { deleted_at: chunk.deleted_at(), at: self.at }.contains(local)
+            && chunk.write_index(local) <= self.at
     }
 }
 

@@ -32,7 +32,9 @@ mod growing;
 mod io_context;
 mod lazy_codes;
 mod manifest;
+mod masked;
 mod ownership;
+mod past;
 mod payload_filter;
 pub mod payload_index;
 pub mod payload_reader;
@@ -63,6 +65,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 pub use manifest::read_machine_state;
+pub use masked::MaskedSegment;
 pub use ownership::{OwnedKeysMissing, OwnershipDiff};
 pub use payload_index::{
     ColumnBuffers, ColumnValue, FieldColumn, PatternReader, TermPrefixes, TextField, TextLengths, WordIndex,
@@ -74,7 +77,9 @@ use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
 pub use sealed::{FileRange, IndexSize, SegmentName, SegmentRead, SumKey};
 pub use sparse::{SparseIndex, SparseStats};
-pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
+pub use store::{
+    ForkedFolder, HistorySize, Options, PastState, RestoredState, Store, StoreStatus, WriteCount,
+};
 pub use view::{View, with_requests};
 
 /// The part of a row to prefetch.

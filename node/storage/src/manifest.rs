@@ -20,6 +20,7 @@ use super::sealed::{GraphEntry, SealedSegment};
 use super::stamped_file::FileFormat;
 use crate::StoredRow;
 use crate::io_context::IoContext;
+use crate::past::HistoryEntry;
 
 pub(super) const MANIFEST: &str = "MANIFEST";
 
@@ -30,8 +31,10 @@ pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version:
 const FORMAT_WITH_ORIGINS: FileFormat = FileFormat { version: 4, ..FORMAT };
 /// The format of a manifest with inline rows, which follow the origins.
 const FORMAT_WITH_ROWS: FileFormat = FileFormat { version: 5, ..FORMAT };
+/// The format of a manifest with a history, which follows the inline rows.
+const FORMAT_WITH_HISTORY: FileFormat = FileFormat { version: 6, ..FORMAT };
 
-/// Live rows that are in no sealed segment, each with its write index, in the order of their writes.
+/// Rows that are in no sealed segment, each with its write index, in the order of their writes.
 pub(super) type InlineRows = Vec<(LogIndex, StoredRow)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,6 +51,8 @@ pub(super) struct Manifest {
     pub shapes: Vec<crate::shape::VectorShape>,
     #[serde(skip)]
     pub rows: InlineRows,
+    #[serde(skip)]
+    pub history: Option<HistoryEntry>,
 }
 
 /// A sealed segment in the manifest.
@@ -90,7 +95,9 @@ impl Manifest {
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
-        let (format, body) = if !self.rows.is_empty() {
+        let (format, body) = if let Some(history) = &self.history {
+            (FORMAT_WITH_HISTORY, postcard::to_allocvec(&(self, origins, &self.rows, history)))
+        } else if !self.rows.is_empty() {
             (FORMAT_WITH_ROWS, postcard::to_allocvec(&(self, origins, &self.rows)))
         } else if origins.iter().all(|origin| *origin == SegmentOrigin::Background) {
             (FORMAT, postcard::to_allocvec(self))
@@ -107,7 +114,10 @@ impl Manifest {
             let (origins, rest) = postcard::take_from_bytes::<Vec<SegmentOrigin>>(rest)?;
             manifest.segments.iter_mut().zip(origins).for_each(|(segment, origin)| segment.origin = origin);
             if !rest.is_empty() {
-                manifest.rows = postcard::from_bytes(rest)?;
+                let history;
+                (manifest.rows, history) = postcard::take_from_bytes(rest)?;
+                manifest.history =
+                    (!history.is_empty()).then(|| postcard::from_bytes(history)).transpose()?;
             }
         }
         Ok(manifest)
@@ -115,10 +125,22 @@ impl Manifest {
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
-        let body = FORMAT_WITH_ROWS.read_since(&dir.join(MANIFEST), FORMAT.version)?;
+        let body = FORMAT_WITH_HISTORY.read_since(&dir.join(MANIFEST), FORMAT.version)?;
         let manifest = Manifest::decode(&body).map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
+    }
+
+    /// Iterates over the numbers of the present and the past segments.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        let past = self.history.iter().flat_map(|history| &history.segments).map(|past| past.number);
+        self.segments.iter().map(|segment| segment.number).chain(past)
+    }
+
+    /// Returns the deletion mark of each inline row.
+    pub fn inline_marks(&self) -> Vec<LogIndex> {
+        let marks = self.history.iter().flat_map(|history| history.inline_marks.iter().copied());
+        marks.chain(std::iter::repeat(0)).take(self.rows.len()).collect()
     }
 
     /// Checks that the segment numbers are unique and less than `next_number`, and that the inline rows
@@ -128,7 +150,7 @@ impl Manifest {
             return Err(format!("`next_number` is {}, so no number is left for a new segment", u64::MAX));
         }
         let mut numbers = BTreeSet::new();
-        for number in self.segments.iter().map(|segment| segment.number) {
+        for number in self.numbers() {
             if number >= self.next_number {
                 return Err(format!("segment {number} is not below `next_number` ({})", self.next_number));
             }
@@ -136,8 +158,12 @@ impl Manifest {
                 return Err(format!("segment {number} occurs twice"));
             }
         }
-        let keys: BTreeSet<&[u8]> = self.rows.iter().map(|(_, row)| row.key.as_slice()).collect();
-        if keys.len() < self.rows.len() || self.rows.iter().any(|(index, _)| *index > self.applied) {
+        let marks = self.inline_marks();
+        let mut live = self.rows.iter().zip(&marks).filter(|(_, mark)| **mark == 0);
+        let mut keys = BTreeSet::new();
+        if !live.all(|((_, row), _)| keys.insert(&row.key))
+            || self.rows.iter().any(|(index, _)| *index > self.applied)
+        {
             return Err("an inline row occurs twice, or is newer than the state".to_owned());
         }
         Ok(())

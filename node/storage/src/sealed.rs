@@ -51,6 +51,7 @@ mod header;
 mod index_pages;
 mod index_size;
 mod keys;
+mod links;
 mod parts;
 mod remote;
 mod row_matcher;
@@ -77,7 +78,6 @@ pub(super) use draft::{Draft, Source};
 pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
-use flotilla_env::fs;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
@@ -90,11 +90,10 @@ use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
-use remote::{Stubs, link_file};
+use remote::Stubs;
 pub(super) use row_matcher::RowMatcher;
 use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
-use stored_digest::digest_path;
 use versions::RowVersions;
 use view::SealedView;
 
@@ -105,7 +104,6 @@ use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
 use super::shape::{IndexScale, Shapes};
 use super::{Fault, PrefetchPart};
-use crate::io_context::IoContext;
 
 const PAYLOAD_DIR: &str = "payload";
 /// Size of the tables at the start of a cluster index of one million rows.
@@ -170,6 +168,8 @@ pub(super) struct SealedSegment {
     codes: Vec<LazyCodes>,
     /// See [`SealedSegment::find_damage_in_next`].
     checked: Mutex<CheckProgress>,
+    /// Whether a key can have several rows, of which each state sees at most one.
+    has_repeated_keys: bool,
 }
 
 impl SealedSegment {
@@ -266,6 +266,7 @@ impl SealedSegment {
             filters,
             codes,
             checked: Mutex::default(),
+            has_repeated_keys: false,
         }
     }
 
@@ -391,6 +392,16 @@ impl SealedSegment {
         &self.deleted_at
     }
 
+    /// The log index of the row's deletion; 0 if it is live.
+    pub fn mark_of(&self, row: u32) -> LogIndex {
+        self.deleted_at.get(row as usize).map_or(1, |mark| mark.load(Ordering::Relaxed))
+    }
+
+    /// The log index of the last deletion; 0 if there is none.
+    pub fn last_mark(&self) -> LogIndex {
+        self.dead.mark_max.load(Ordering::Relaxed)
+    }
+
     /// Iterates over the rows deleted at or before `at`.
     pub fn deleted_rows_at(&self, at: LogIndex) -> impl Iterator<Item = u32> + '_ {
         let marks = if self.live() == self.rows() { &[] } else { &self.deleted_at[..] };
@@ -492,23 +503,6 @@ impl SealedSegment {
         let columns = (0..self.files.columns.len()).filter_map(|ordinal| self.column(ordinal));
         let members_max = columns.map(|column| column.rows.len()).max().unwrap_or(0);
         members_max.div_ceil((self.rows() as usize).max(1)).max(1)
-    }
-
-    /// Creates hard links to all files in the folder `target`.
-    pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
-        let dir = &self.files.dir;
-        fs::create_dir_all(&payload_dir(target)).at_path(target)?;
-        for entry in self.entries() {
-            link_file(&entry.path(dir), &entry.path(target), self.stub(entry).is_some())?;
-        }
-        link_file(&dir.join(HEADER), &target.join(HEADER), false)?;
-        if self.has_stubs() && fs::exists(&digest_path(dir)).at_path(dir)? {
-            link_file(&digest_path(dir), &digest_path(target), false)?;
-        }
-        for folder in [&payload_dir(target), target] {
-            fs::sync_dir(folder).at_path(folder)?;
-        }
-        Ok(())
     }
 
     /// Size of the files, in bytes, including those in the object store.

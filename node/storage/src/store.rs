@@ -22,8 +22,10 @@
 mod adoption;
 mod apply;
 mod background;
+mod history;
 mod indexing;
 mod offloading;
+mod past_views;
 mod reclaim;
 mod repair;
 mod rest;
@@ -49,8 +51,10 @@ use smart_default::SmartDefault;
 
 pub use self::adoption::{Adoption, AdoptionError, SegmentList};
 pub use self::apply::WriteCount;
+pub use self::history::HistorySize;
 pub use self::indexing::{RemoteConditions, WorkConditions, Workload};
 pub use self::offloading::{StoredFile, Upload};
+pub use self::past_views::{ForkedFolder, PastState};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::{RestBudget, RestOutcome};
@@ -59,6 +63,7 @@ use self::staged::StagedSegment;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::{InlineRows, MANIFEST};
+use super::past::{PastSegment, VectorDrop};
 use super::sealed::{PART_BYTES_MIN, SealedSegment, SegmentName};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
@@ -203,6 +208,8 @@ struct DurableMachine {
     machine: Arc<Vec<u8>>,
     shapes: Shapes,
     inline_rows: Arc<InlineRows>,
+    /// The deletion mark of each inline row.
+    inline_marks: Arc<[LogIndex]>,
 }
 
 impl DurableMachine {
@@ -221,7 +228,7 @@ struct State {
     spec: Arc<CollectionSpec>,
     /// The vectors after the last command.
     shapes: Shapes,
-    /// The vectors at the durable index.
+    /// The vectors at the durable index, without the drops that the history precedes.
     durable_shapes: Shapes,
     sealed: Vec<Arc<SealedSegment>>,
     staged: Vec<StagedSegment>,
@@ -256,6 +263,14 @@ struct State {
     /// The ownership differences that the next published state contains.
     presence: Arc<OwnershipDiff>,
     conditions: WorkConditions,
+    allows_history: bool,
+    history_start: LogIndex,
+    /// The start of the history in the manifest; the highest log index if it has none.
+    durable_history_start: LogIndex,
+    /// The highest log index of an erasure since the store was opened.
+    erased_until: LogIndex,
+    past: Vec<Arc<PastSegment>>,
+    drops: Vec<VectorDrop>,
 }
 
 /// A merged segment that is no longer in the manifest, but still has its folder.
@@ -433,7 +448,9 @@ impl Store {
         fs::create_dir_all(target).at_path(target)?;
         let state = self.state.lock();
         let listed = state.segments_at(state.sealed.clone(), commit.applied);
+        let past = state.past.clone();
         drop(state);
+        past.iter().try_for_each(|past| past.link_into(&segment_dir(target, past.entry.number)))?;
         for (segment, _) in listed {
             segment.link_into(&segment_dir(target, segment.number()))?;
         }

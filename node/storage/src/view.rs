@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_index::Bitset;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 
 use super::shape::{Shapes, remove_dropped};
-use super::{Digest, Fault, OwnershipDiff, SegmentView, StoredRow};
+use super::{Digest, Fault, MaskedSegment, OwnershipDiff, SegmentView, StoredRow};
 
 /// Number of rows that [`with_requests`] fetches at once.
 const REQUESTED_ROWS_MAX: usize = 64;
@@ -90,6 +91,21 @@ impl std::fmt::Debug for View {
 impl View {
     pub(super) fn of(published: Arc<ViewState>) -> View {
         View { at: published.at, published }
+    }
+
+    /// Returns a view with only the selected rows of each segment, which must be live.
+    pub(super) fn masked(
+        &self,
+        select: impl Fn(&dyn SegmentView) -> Result<Bitset, Fault>,
+    ) -> Result<View, Fault> {
+        let mut segments = Vec::new();
+        for ViewSegment { number, segment } in &self.published.segments {
+            let masked = MaskedSegment::new(segment.clone(), select(&**segment)?);
+            segments.extend(
+                (masked.live() > 0).then(|| ViewSegment { number: *number, segment: Arc::new(masked) }),
+            );
+        }
+        Ok(View::of(Arc::new(ViewState { segments, ..self.published.with_replaced(&[], Vec::new()) })))
     }
 
     /// Returns a number that is unique among all states in this process. Two views with the same number have

@@ -16,6 +16,7 @@ pub mod formula;
 pub mod fulltext;
 pub mod geo;
 pub mod group;
+pub mod history;
 pub mod ids;
 pub mod json_path;
 pub mod key_set;

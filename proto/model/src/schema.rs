@@ -17,7 +17,7 @@ mod vector;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use annotations::{
-    AnnotationSubject, Annotations, STORAGE_ANNOTATION, StorageClass, annotation_bytes,
+    AnnotationSubject, Annotations, HISTORY_ANNOTATION, STORAGE_ANNOTATION, StorageClass, annotation_bytes,
     check_annotation_bytes,
 };
 pub use change::{CollectionChange, VectorSlot, next_name};
@@ -362,7 +362,8 @@ impl CollectionSpec {
 
     /// Rejects a description that breaks a limit or contradicts itself.
     pub fn check(&self) -> Result<(), Violation> {
-        check_name_or_pattern("spec.name", &self.name)?;
+        // The router creates hidden collections, and no request can name one here.
+        check_name_or_pattern("spec.name", self.name.split('@').next().unwrap_or_default())?;
         check_max("spec.vectors", "vectors", VECTORS_MAX, self.vectors.len())?;
         check_max("spec.fields", "fields", FIELDS_MAX, self.fields.len())?;
         check_range("spec.partitions", 1, PARTITIONS_MAX, self.partitions)?;

@@ -13,6 +13,32 @@ pub struct Target {
     /// only for reads; absent: linearizable
     #[prost(message, optional, tag = "4")]
     pub fresh: ::core::option::Option<Freshness>,
+    /// only for reads: instead of the present state
+    #[prost(message, optional, boxed, tag = "5")]
+    pub past: ::core::option::Option<::prost::alloc::boxed::Box<PastState>>,
+}
+/// The state of a partition at a log index.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionState {
+    /// 0: the partition is empty
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    /// the keys that it contained without owning them, encoded by the node
+    #[prost(bytes = "vec", tag = "2")]
+    pub hidden_keys: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PastState {
+    #[prost(message, optional, tag = "1")]
+    pub state: ::core::option::Option<PartitionState>,
+    /// The read may omit the records that are equal in this state of the partition `base_partition`.
+    #[prost(message, optional, tag = "2")]
+    pub base: ::core::option::Option<PartitionState>,
+    #[prost(uint64, tag = "3")]
+    pub base_partition: u64,
+    /// the logs of both partitions are equal up to this index
+    #[prost(uint64, tag = "4")]
+    pub shared_until: u64,
 }
 /// How fresh the data of a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -35,7 +61,10 @@ pub struct WriteRequest {
     /// Hash of the whole write, the same in each part and retry. The node rejects another write with the same id. 0: unknown
     #[prost(uint64, tag = "10")]
     pub content_hash: u64,
-    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
+    /// for the history
+    #[prost(string, tag = "13")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 14")]
     pub command: ::core::option::Option<write_request::Command>,
 }
 /// Nested message and enum types in `WriteRequest`.
@@ -64,6 +93,246 @@ pub mod write_request {
         /// with a condition or a change
         #[prost(message, tag = "12")]
         Change(super::Patches),
+        #[prost(message, tag = "14")]
+        History(super::HistoryStep),
+    }
+}
+/// Changes no records. `affected` in the response is the time of the resulting moment.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryStep {
+    #[prost(oneof = "history_step::Step", tags = "1, 2, 3")]
+    pub step: ::core::option::Option<history_step::Step>,
+}
+/// Nested message and enum types in `HistoryStep`.
+pub mod history_step {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        /// for the first partition: stores a cut, without its schema
+        #[prost(message, tag = "1")]
+        Moment(super::Moment),
+        #[prost(bool, tag = "2")]
+        SchemaChanged(bool),
+        /// Rejects the writes with the epoch of the target. Fails if a user has written after this log index.
+        #[prost(uint64, tag = "3")]
+        Fence(u64),
+    }
+}
+/// A consistent state of all partitions of a collection.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Moment {
+    /// of the last write in it
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// in the order of the placement
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionState>,
+    #[prost(message, optional, tag = "3")]
+    pub schema: ::core::option::Option<super::super::v1::CollectionSchema>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineRequest {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<Target>,
+    /// number of events to return
+    #[prost(uint32, tag = "2")]
+    pub events: u32,
+    /// limits the events and the moment
+    #[prost(uint64, tag = "3")]
+    pub before_ms: u64,
+    /// For the first partition: `history_start` of all partitions. The response then contains the last moment before `before_ms`.
+    #[prost(uint64, repeated, tag = "4")]
+    pub starts: ::prost::alloc::vec::Vec<u64>,
+    /// with wait_ms: first wait for a later log index
+    #[prost(uint64, tag = "5")]
+    pub wait_after: u64,
+    #[prost(uint32, tag = "6")]
+    pub wait_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TimelineResponse {
+    #[prost(message, optional, tag = "1")]
+    pub present: ::core::option::Option<PartitionState>,
+    /// log index of the last write of a user
+    #[prost(uint64, tag = "2")]
+    pub last_write: u64,
+    #[prost(uint64, tag = "3")]
+    pub last_write_ms: u64,
+    /// the oldest readable log index
+    #[prost(uint64, tag = "4")]
+    pub history_start: u64,
+    /// newest first
+    #[prost(message, repeated, tag = "5")]
+    pub events: ::prost::alloc::vec::Vec<TimelineEvent>,
+    #[prost(message, optional, tag = "6")]
+    pub moment: ::core::option::Option<Moment>,
+    /// further writes can still join the moment
+    #[prost(bool, tag = "7")]
+    pub is_open: bool,
+    /// with `starts`; 0: there is no moment
+    #[prost(uint64, tag = "8")]
+    pub oldest_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineEvent {
+    #[prost(message, optional, tag = "1")]
+    pub event: ::core::option::Option<super::super::v1::HistoryEvent>,
+    /// identifies a destructive call in all partitions; 0 for others
+    #[prost(uint64, tag = "2")]
+    pub call: u64,
+}
+/// Builds a replica of a branch from the replica in `target`, in the state `target.past`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForkRequest {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<Target>,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// of the branch
+    #[prost(string, tag = "3")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub ordinal: u32,
+    #[prost(message, optional, tag = "5")]
+    pub schema: ::core::option::Option<super::super::v1::CollectionSchema>,
+    /// Absent in the first call, which links the files.
+    #[prost(message, optional, tag = "6")]
+    pub start: ::core::option::Option<ForkStart>,
+}
+/// The replicated state of a new partition.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForkStart {
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub objects: ::prost::alloc::vec::Vec<StoredObject>,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    #[prost(string, tag = "5")]
+    pub caller: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForkResponse {
+    /// above all versions
+    #[prost(uint64, tag = "1")]
+    pub log_index_min: u64,
+    /// the objects that the linked files refer to
+    #[prost(message, repeated, tag = "2")]
+    pub objects: ::prost::alloc::vec::Vec<StoredObject>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredObject {
+    #[prost(uint64, tag = "1")]
+    pub partition: u64,
+    #[prost(uint64, tag = "2")]
+    pub log_index: u64,
+    #[prost(fixed64, tag = "3")]
+    pub random: u64,
+}
+/// The entry `origin` of a branch in the placement map.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Origin {
+    /// the parent first
+    #[prost(message, repeated, tag = "1")]
+    pub ancestors: ::prost::alloc::vec::Vec<origin::Ancestor>,
+    /// ids of the collections that had its name before, the last one first
+    #[prost(string, repeated, tag = "2")]
+    pub predecessors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// inherited records have lower versions
+    #[prost(uint64, tag = "3")]
+    pub first_index: u64,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+}
+/// Nested message and enum types in `Origin`.
+pub mod origin {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Ancestor {
+        #[prost(string, tag = "1")]
+        pub id: ::prost::alloc::string::String,
+        /// the last inherited entry of each partition
+        #[prost(uint64, repeated, tag = "2")]
+        pub log_indexes: ::prost::alloc::vec::Vec<u64>,
+    }
+}
+/// The entry `removal` of a collection that has lost its name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Removal {
+    #[prost(string, tag = "1")]
+    pub operation: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Removes a collection from its name, unless its epoch has changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Displacement {
+    #[prost(string, tag = "1")]
+    pub collection_id: ::prost::alloc::string::String,
+    /// 0: any
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "3")]
+    pub removal: ::core::option::Option<Removal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitBranchRequest {
+    #[prost(string, tag = "1")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub schema: ::core::option::Option<super::super::v1::CollectionSchema>,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<ForkStart>,
+    #[prost(message, optional, tag = "4")]
+    pub origin: ::core::option::Option<Origin>,
+    #[prost(message, optional, tag = "5")]
+    pub displaced: ::core::option::Option<Displacement>,
+}
+/// With a displacement alone, deletes a collection. With an id alone, gives it a new epoch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetNameRequest {
+    #[prost(string, tag = "1")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// replaces the entry
+    #[prost(message, optional, tag = "3")]
+    pub origin: ::core::option::Option<Origin>,
+    #[prost(message, optional, tag = "4")]
+    pub displaced: ::core::option::Option<Displacement>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetNameResponse {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
+/// The content of ChangesResponse.next: the position in the changes from one state to another.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeCursor {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<change_cursor::State>,
+    /// absent: the next call selects the present state
+    #[prost(message, optional, tag = "2")]
+    pub to: ::core::option::Option<change_cursor::State>,
+    #[prost(uint32, tag = "3")]
+    pub step: u32,
+    #[prost(message, optional, tag = "4")]
+    pub after: ::core::option::Option<super::super::v1::Key>,
+}
+/// Nested message and enum types in `ChangeCursor`.
+pub mod change_cursor {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct State {
+        /// empty: no records
+        #[prost(string, tag = "1")]
+        pub collection_id: ::prost::alloc::string::String,
+        #[prost(message, repeated, tag = "2")]
+        pub partitions: ::prost::alloc::vec::Vec<super::PartitionState>,
+        /// equal if the partitions own the same keys
+        #[prost(fixed64, tag = "3")]
+        pub layout: u64,
     }
 }
 /// One step of Records.Replace. WriteRequest.request contains the id of the replacement.
@@ -191,6 +460,9 @@ pub struct WriteResponse {
     /// replacement: see flotilla.v1.ReplaceResponse
     #[prost(uint64, tag = "9")]
     pub kept: u64,
+    /// of a destructive write to the only partition: the moment before it
+    #[prost(uint64, tag = "10")]
+    pub undo_ms: u64,
 }
 /// Writes of many clients from a router to a node. A message contains all writes that are ready.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1146,6 +1418,11 @@ pub struct PinResponse {
     /// as in CutPartition
     #[prost(fixed64, tag = "5")]
     pub fingerprint: u64,
+    /// as in PartitionState
+    #[prost(bytes = "vec", tag = "6")]
+    pub hidden_keys: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "7")]
+    pub last_write_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PinIdleRequest {
@@ -1273,6 +1550,22 @@ pub mod shard_client {
         pub fn max_encoding_message_size(self, limit: usize) -> Self {
             Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
+        ///Returns the present state of a partition, and parts of its history.
+        pub async fn timeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TimelineRequest>,
+        ) -> CallResult<super::TimelineResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/Timeline", request.into_request())
+                .await
+        }
+        ///Prepares a replica of a branch on this node, in two calls.
+        pub async fn fork(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForkRequest>,
+        ) -> CallResult<super::ForkResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Fork", request.into_request()).await
+        }
         pub async fn write(
             &mut self,
             request: impl tonic::IntoRequest<super::WriteRequest>,
@@ -1370,6 +1663,16 @@ pub mod shard_server {
     ///if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
     #[async_trait]
     pub trait Shard: Send + Sync + 'static {
+        ///Returns the present state of a partition, and parts of its history.
+        async fn timeline(
+            &self,
+            request: tonic::Request<super::TimelineRequest>,
+        ) -> CallResult<super::TimelineResponse>;
+        ///Prepares a replica of a branch on this node, in two calls.
+        async fn fork(
+            &self,
+            request: tonic::Request<super::ForkRequest>,
+        ) -> CallResult<super::ForkResponse>;
         async fn write(
             &self,
             request: tonic::Request<super::WriteRequest>,
@@ -1454,6 +1757,12 @@ pub mod shard_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
+                "/flotilla.shard.v1.Shard/Timeline" => {
+                    call.unary(service, |service, request| service.timeline(request))
+                }
+                "/flotilla.shard.v1.Shard/Fork" => {
+                    call.unary(service, |service, request| service.fork(request))
+                }
                 "/flotilla.shard.v1.Shard/Write" => {
                     call.unary(service, |service, request| service.write(request))
                 }
@@ -1690,6 +1999,22 @@ pub mod meta_client {
         pub fn max_encoding_message_size(self, limit: usize) -> Self {
             Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
+        ///Creates a collection from the replicas that Shard.Fork has prepared. Idempotent.
+        pub async fn commit_branch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitBranchRequest>,
+        ) -> CallResult<super::SetNameResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/CommitBranch", request.into_request())
+                .await
+        }
+        ///Renames, promotes or deletes a collection. Idempotent.
+        pub async fn set_name(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetNameRequest>,
+        ) -> CallResult<super::SetNameResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/SetName", request.into_request()).await
+        }
         pub async fn plan(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::PlanRequest>,
@@ -1855,6 +2180,16 @@ pub mod meta_server {
     ///Methods without a comment are described there.
     #[async_trait]
     pub trait Meta: Send + Sync + 'static {
+        ///Creates a collection from the replicas that Shard.Fork has prepared. Idempotent.
+        async fn commit_branch(
+            &self,
+            request: tonic::Request<super::CommitBranchRequest>,
+        ) -> CallResult<super::SetNameResponse>;
+        ///Renames, promotes or deletes a collection. Idempotent.
+        async fn set_name(
+            &self,
+            request: tonic::Request<super::SetNameRequest>,
+        ) -> CallResult<super::SetNameResponse>;
         async fn plan(
             &self,
             request: tonic::Request<super::super::super::v1::PlanRequest>,
@@ -1984,6 +2319,15 @@ pub mod meta_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
+                "/flotilla.shard.v1.Meta/CommitBranch" => {
+                    call.unary(
+                        service,
+                        |service, request| service.commit_branch(request),
+                    )
+                }
+                "/flotilla.shard.v1.Meta/SetName" => {
+                    call.unary(service, |service, request| service.set_name(request))
+                }
                 "/flotilla.shard.v1.Meta/Plan" => {
                     call.unary(service, |service, request| service.plan(request))
                 }

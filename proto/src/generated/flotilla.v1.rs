@@ -630,6 +630,232 @@ impl PartialResults {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BranchRequest {
+    /// a collection, an alias or NAME@MOMENT
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The new collection. NAME@LABEL instead keeps a moment of NAME, read-only, until Delete removes it. A label starts with a letter.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BranchResponse {
+    /// the time of the last write that the branch contains, in milliseconds since 1970; 0: unknown
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// the aliases and the history follow the collection
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {
+    /// a branch; it receives the name and the aliases of its parent
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// also if the parent has changed since the branch; its changes are then only in the history
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteResponse {
+    /// the new name
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// the moment before the call, for Undo; empty: the parent kept no history
+    #[prost(string, tag = "2")]
+    pub undo: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndoRequest {
+    /// a present or a deleted collection
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// a moment; empty: the one before the last destructive call
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// restore only the records that matched at the moment, or match now; keeps the schema
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// change nothing, and count the records that would change
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoResponse {
+    /// the moment, in a form that selects the same one again
+    #[prost(string, tag = "1")]
+    pub to: ::prost::alloc::string::String,
+    /// only with dry_run or a filter, like the next two
+    #[prost(uint64, tag = "2")]
+    pub added: u64,
+    #[prost(uint64, tag = "3")]
+    pub changed: u64,
+    #[prost(uint64, tag = "4")]
+    pub removed: u64,
+    /// the moment before this call; empty: there is none
+    #[prost(string, tag = "5")]
+    pub undo: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRequest {
+    /// empty: only the named moments and the deleted collections, of all visible names
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// maximum number of events: 1 to 1,000; 0: 100
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+    /// only events before this time; 0: all
+    #[prost(uint64, tag = "3")]
+    pub before_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryResponse {
+    /// newest first
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<HistoryEvent>,
+    /// at most 1,000
+    #[prost(message, repeated, tag = "2")]
+    pub moments: ::prost::alloc::vec::Vec<NamedMoment>,
+    /// the oldest available moment, in milliseconds since 1970; 0: there is none
+    #[prost(uint64, tag = "3")]
+    pub oldest_ms: u64,
+    /// the annotation flotilla.history_seconds, or 3,600
+    #[prost(uint64, tag = "4")]
+    pub keep_seconds: u64,
+    /// the collection that Promote would replace; empty: none
+    #[prost(string, tag = "5")]
+    pub parent: ::prost::alloc::string::String,
+    /// the visible collections that derive from this one
+    #[prost(string, repeated, tag = "6")]
+    pub branches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One destructive call, or the other calls of one caller and operation within 2 s.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryEvent {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// milliseconds since 1970
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// empty without authentication
+    #[prost(string, tag = "3")]
+    pub caller: ::prost::alloc::string::String,
+    /// upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote
+    #[prost(string, tag = "4")]
+    pub operation: ::prost::alloc::string::String,
+    /// written or deleted; 0 for operations on the whole collection
+    #[prost(uint64, tag = "5")]
+    pub records: u64,
+    /// the moment before the event
+    #[prost(string, tag = "6")]
+    pub undo: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedMoment {
+    /// NAME@LABEL
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// as in BranchResponse
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
+/// Requests a page of changes. With `from`, they lead from that state to the collection. With `follow`, they never end.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesRequest {
+    /// without follow, also NAME@MOMENT
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// a collection or NAME@MOMENT; empty: all records are added, as a first snapshot
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    /// watch the collection: each response has `next`
+    #[prost(bool, tag = "3")]
+    pub follow: bool,
+    /// from the previous response
+    #[prost(string, tag = "4")]
+    pub next: ::prost::alloc::string::String,
+    /// a record that starts to match is added, and one that ceases to match is removed
+    #[prost(message, optional, tag = "5")]
+    pub filter: ::core::option::Option<Filter>,
+    /// maximum number of changes: 1 to 1,000; 0: 1,000
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+    #[prost(bool, tag = "7")]
+    pub with_vectors: bool,
+    /// also return the former record
+    #[prost(bool, tag = "8")]
+    pub with_previous: bool,
+    /// with follow: wait this long for a change, at most 60,000 and half of the call's timeout
+    #[prost(uint32, tag = "9")]
+    pub wait_ms: u32,
+}
+/// The changes of a key arrive in order. Several of them between two responses arrive as one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesResponse {
+    /// can be empty although further pages follow
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<RecordChange>,
+    /// continues after this page, while the history contains it; empty: the end
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+    /// all pages so far lead to a state that each partition has had
+    #[prost(bool, tag = "3")]
+    pub is_complete: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordChange {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    /// of a removed record, only the key
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<Record>,
+    /// with with_previous, unless the record is added
+    #[prost(message, optional, tag = "3")]
+    pub previous: ::core::option::Option<Record>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChangeKind {
+    Unspecified = 0,
+    Added = 1,
+    /// the payload, a vector or the expiry time differs
+    Changed = 2,
+    Removed = 3,
+}
+impl ChangeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHANGE_KIND_UNSPECIFIED",
+            Self::Added => "CHANGE_KIND_ADDED",
+            Self::Changed => "CHANGE_KIND_CHANGED",
+            Self::Removed => "CHANGE_KIND_REMOVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHANGE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHANGE_KIND_ADDED" => Some(Self::Added),
+            "CHANGE_KIND_CHANGED" => Some(Self::Changed),
+            "CHANGE_KIND_REMOVED" => Some(Self::Removed),
+            _ => None,
+        }
+    }
+}
 /// Options for the words of a text field, in addition to its type and language. A change requires a new declaration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TextAnalyzer {
@@ -1038,6 +1264,9 @@ pub struct UpdateCollectionRequest {
 pub struct UpdateCollectionResponse {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
+    /// if vectors were dropped or replaced: the moment before the call, for Undo
+    #[prost(string, tag = "2")]
+    pub undo: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCollectionRequest {
@@ -1046,12 +1275,21 @@ pub struct DeleteCollectionRequest {
     /// instead of name: all collections and stored keys of this tenant; only for operators
     #[prost(string, tag = "2")]
     pub tenant: ::prost::alloc::string::String,
+    /// also delete the history, so that Undo cannot restore the collection
+    #[prost(bool, tag = "3")]
+    pub permanent: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCollectionResponse {
     /// with tenant: descriptions of the remaining work; empty: no node has its records
     #[prost(string, repeated, tag = "1")]
     pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the moment before the call, for Undo; empty: the deletion is permanent
+    #[prost(string, tag = "2")]
+    pub undo: ::prost::alloc::string::String,
+    /// the branches and the named moments, which keep their records
+    #[prost(string, repeated, tag = "3")]
+    pub holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An alias is another name of a collection, for all calls except Delete and moves. A collection has at most 64.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1134,6 +1372,12 @@ pub struct CollectionStatus {
         ::prost::alloc::string::String,
         EmbeddingStatus,
     >,
+    /// the part of disk_bytes in segments that a branch or a parent also uses
+    #[prost(uint64, tag = "15")]
+    pub shared_bytes: u64,
+    /// size of the segments that only the history keeps, in addition to disk_bytes
+    #[prost(uint64, tag = "16")]
+    pub history_bytes: u64,
 }
 /// The progress of a derived vector.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1228,6 +1472,9 @@ pub struct CompactCollectionResponse {
     /// descriptions of the remaining work, at most 10 per node; empty: complete
     #[prost(string, repeated, tag = "2")]
     pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If nothing is pending: the branches and the named moments that still contain a record which their parent has deleted or replaced.
+    #[prost(string, repeated, tag = "3")]
+    pub holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AnalyzeRequest {
@@ -1780,6 +2027,56 @@ pub mod collections_client {
         ) -> CallResult<super::DeleteCollectionResponse> {
             self.0.unary("/flotilla.v1.Collections/Delete", request.into_request()).await
         }
+        ///Creates an independent collection with the records, the schema and the indexes of one moment, without copying them. Without a
+        ///moment, it contains all writes that were acknowledged before the call. Requires the role reader for the source.
+        pub async fn branch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BranchRequest>,
+        ) -> CallResult<super::BranchResponse> {
+            self.0.unary("/flotilla.v1.Collections/Branch", request.into_request()).await
+        }
+        ///Gives a collection an unused name. Requires the admin role for both names.
+        pub async fn rename(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenameRequest>,
+        ) -> CallResult<super::RenameResponse> {
+            self.0.unary("/flotilla.v1.Collections/Rename", request.into_request()).await
+        }
+        ///Atomically replaces the parent of a branch by that branch. Returns FAILED_PRECONDITION if the parent has changed since.
+        pub async fn promote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteRequest>,
+        ) -> CallResult<super::PromoteResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/Promote", request.into_request())
+                .await
+        }
+        ///Atomically returns a collection to a moment, or restores a deleted one. Concurrent writes can return ABORTED.
+        pub async fn undo(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndoRequest>,
+        ) -> CallResult<super::UndoResponse> {
+            self.0.unary("/flotilla.v1.Collections/Undo", request.into_request()).await
+        }
+        ///Lists the recent writes of a collection, its named moments and its branches.
+        pub async fn history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HistoryRequest>,
+        ) -> CallResult<super::HistoryResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/History", request.into_request())
+                .await
+        }
+        ///Returns the added, changed and removed records between two states, or follows a collection. Returns FAILED_PRECONDITION if
+        ///the history does not contain the position `next` any more.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangesRequest>,
+        ) -> CallResult<super::ChangesResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/Changes", request.into_request())
+                .await
+        }
     }
 }
 /// The server of `flotilla.v1.Collections`.
@@ -1839,6 +2136,38 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::DeleteCollectionRequest>,
         ) -> CallResult<super::DeleteCollectionResponse>;
+        ///Creates an independent collection with the records, the schema and the indexes of one moment, without copying them. Without a
+        ///moment, it contains all writes that were acknowledged before the call. Requires the role reader for the source.
+        async fn branch(
+            &self,
+            request: tonic::Request<super::BranchRequest>,
+        ) -> CallResult<super::BranchResponse>;
+        ///Gives a collection an unused name. Requires the admin role for both names.
+        async fn rename(
+            &self,
+            request: tonic::Request<super::RenameRequest>,
+        ) -> CallResult<super::RenameResponse>;
+        ///Atomically replaces the parent of a branch by that branch. Returns FAILED_PRECONDITION if the parent has changed since.
+        async fn promote(
+            &self,
+            request: tonic::Request<super::PromoteRequest>,
+        ) -> CallResult<super::PromoteResponse>;
+        ///Atomically returns a collection to a moment, or restores a deleted one. Concurrent writes can return ABORTED.
+        async fn undo(
+            &self,
+            request: tonic::Request<super::UndoRequest>,
+        ) -> CallResult<super::UndoResponse>;
+        ///Lists the recent writes of a collection, its named moments and its branches.
+        async fn history(
+            &self,
+            request: tonic::Request<super::HistoryRequest>,
+        ) -> CallResult<super::HistoryResponse>;
+        ///Returns the added, changed and removed records between two states, or follows a collection. Returns FAILED_PRECONDITION if
+        ///the history does not contain the position `next` any more.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::ChangesRequest>,
+        ) -> CallResult<super::ChangesResponse>;
     }
     #[derive(Debug)]
     pub struct CollectionsServer<T> {
@@ -1900,6 +2229,24 @@ pub mod collections_server {
                 }
                 "/flotilla.v1.Collections/Delete" => {
                     call.unary(service, |service, request| service.delete(request))
+                }
+                "/flotilla.v1.Collections/Branch" => {
+                    call.unary(service, |service, request| service.branch(request))
+                }
+                "/flotilla.v1.Collections/Rename" => {
+                    call.unary(service, |service, request| service.rename(request))
+                }
+                "/flotilla.v1.Collections/Promote" => {
+                    call.unary(service, |service, request| service.promote(request))
+                }
+                "/flotilla.v1.Collections/Undo" => {
+                    call.unary(service, |service, request| service.undo(request))
+                }
+                "/flotilla.v1.Collections/History" => {
+                    call.unary(service, |service, request| service.history(request))
+                }
+                "/flotilla.v1.Collections/Changes" => {
+                    call.unary(service, |service, request| service.changes(request))
                 }
                 _ => call.reject(),
             }
@@ -3581,6 +3928,10 @@ pub struct DeleteRequest {
     /// optional; recognizes retries
     #[prost(message, optional, tag = "4")]
     pub request: ::core::option::Option<RequestId>,
+    /// Also end the history of the collection and of its branches, and start Collections.Compact. Requires the admin role. The
+    /// warnings name the branches and the named moments that still contain deleted records.
+    #[prost(bool, tag = "5")]
+    pub permanent: bool,
     #[prost(oneof = "delete_request::Target", tags = "2, 3")]
     pub target: ::core::option::Option<delete_request::Target>,
 }
@@ -3604,6 +3955,9 @@ pub struct DeleteResponse {
     /// its indexes serve as commit tokens
     #[prost(message, optional, tag = "2")]
     pub coverage: ::core::option::Option<Coverage>,
+    /// the moment before the call, for Collections.Undo; empty: none
+    #[prost(string, tag = "3")]
+    pub undo: ::prost::alloc::string::String,
 }
 /// Changes parts of one record. `set` and `unset` contain at most 256 dotted paths, which step through maps; no path may lie
 /// within another one. The record stays unchanged, and the response returns it as a conflict, if it does not exist, if a list or
@@ -3734,6 +4088,9 @@ pub struct PatchResponse {
     /// its indexes serve as commit tokens
     #[prost(message, optional, tag = "4")]
     pub coverage: ::core::option::Option<Coverage>,
+    /// only with a filter: the moment before the call, for Collections.Undo; empty: none
+    #[prost(string, tag = "5")]
+    pub undo: ::prost::alloc::string::String,
 }
 /// One message of a replacement: see Records.Replace.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3771,6 +4128,9 @@ pub struct ReplaceResponse {
     /// Number of records that the replacement has neither overwritten nor removed, because another call wrote them meanwhile.
     #[prost(uint64, tag = "6")]
     pub kept: u64,
+    /// the moment before the call, for Collections.Undo; empty: none
+    #[prost(string, tag = "7")]
+    pub undo: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanRequest {

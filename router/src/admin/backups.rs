@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_meter as meter;
+use flotilla_model::history::{BRIEF_CUT_BIT, is_hidden};
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::limits::{CUT_FINGERPRINTS_MAX, SMALL_MAP_COLLECTIONS_MAX};
 use flotilla_model::placement::PlacementMap;
@@ -61,7 +62,7 @@ fn members_of(placement: &PinnedPlacement) -> impl Iterator<Item = CutMember<'_>
 
 /// The result of one attempt to take a cut.
 enum CutOutcome {
-    Taken(v1::ConsistentCut),
+    Taken(idle::Pins),
     /// A partition has changed between the phases. The nodes have dropped the attempt.
     Changed,
     /// The next attempt must omit these collections.
@@ -116,19 +117,22 @@ pub(crate) async fn cut(
         let unchanged = idle::find_unchanged(router, &map, &request.fingerprints, deadline).await;
         let (names, next_page_after) =
             select_collections(&map, &request, &unchanged, cut_partitions_max as usize)?;
-        let is_page = request.collections.is_empty() && names.len() < map.collections.len();
+        let is_page = request.collections.is_empty()
+            && names.len() < map.collections.len() - map.collections.hidden().len();
         let (unchanged, mut placements): (Vec<_>, Vec<_>) =
             pin_placements(&map, names)?.into_iter().partition(|placement| unchanged.contains(&placement.id));
         let omitted_ids: BTreeSet<String> = omitted.iter().map(|collection| collection.id.clone()).collect();
         placements.retain(|placement| !omitted_ids.contains(&placement.id.to_string()));
-        let id = router.random.next_u64().max(1);
+        let id = (router.random.next_u64() & !BRIEF_CUT_BIT).max(1);
         let outcome = try_cut(router, &request, id, &placements, pause_ms, deadline).await;
         if matches!(outcome, Err(_) | Ok(CutOutcome::Unavailable(_))) {
             let partitions = placements.iter().flat_map(|placement| &placement.partitions);
             release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect()).await;
         }
         match outcome {
-            Ok(CutOutcome::Taken(cut)) => {
+            Ok(CutOutcome::Taken(pins)) => {
+                let cut =
+                    describe_cut(id, &placements, pins, map.collections.len() > SMALL_MAP_COLLECTIONS_MAX);
                 let unchanged =
                     unchanged.iter().map(|c| cut_collection(c, true, std::iter::empty())).collect();
                 return Ok(v1::ConsistentCut {
@@ -153,8 +157,7 @@ pub(crate) async fn cut(
             Err(CallError::Failed(status)) => return Err(status),
         }
     }
-    Err(ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned())
-        .into())
+    Err(changed_error())
 }
 
 /// Returns the names for a cut, and the last one if further pages follow. `partitions_max` is 0 for no limit.
@@ -181,7 +184,9 @@ fn select_collections(
     let end = end.filter(|_| request.fingerprints.len() == CUT_FINGERPRINTS_MAX);
     let mut names: Vec<String> = Vec::new();
     let mut partitions = 0;
-    for collection in map.collections.with_prefix("", request.page_after()) {
+    for collection in
+        map.collections.with_prefix("", request.page_after()).filter(|c| !is_hidden(&c.spec.name))
+    {
         if !unchanged.contains(&collection.id) {
             partitions += collection.partitions.len();
         }
@@ -254,14 +259,63 @@ async fn try_cut(
         release(router, cut, pins.values().map(|pinned| pinned.node).collect()).await;
         return Ok(CutOutcome::Changed);
     }
+    Ok(CutOutcome::Taken(pins))
+}
+
+fn describe_cut(
+    id: u64,
+    placements: &[PinnedPlacement],
+    mut pins: idle::Pins,
+    is_large: bool,
+) -> v1::ConsistentCut {
     let time_ms = pins.values().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
-    let mut pinned = members.iter().filter_map(|(_, partition)| pins.remove(partition));
-    let is_large =
-        router.placement.wait_for_map(deadline).await?.collections.len() > SMALL_MAP_COLLECTIONS_MAX;
+    let mut pinned =
+        placements.iter().flat_map(members_of).filter_map(|(_, partition)| pins.remove(&partition));
     let collections =
         placements.iter().map(|placement| cut_collection(placement, is_large, &mut pinned)).collect();
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    Ok(CutOutcome::Taken(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
+    v1::ConsistentCut { id, time_ms, collections, version, ..Default::default() }
+}
+
+/// Takes a cut of one collection, and releases it at once: the history keeps its state.
+pub(super) async fn brief_cut(
+    router: &Router,
+    placement: &PinnedPlacement,
+    deadline: Deadline,
+) -> Result<shard::Moment, CallError> {
+    for pause_ms in PAUSES_MS {
+        let id = router.random.next_u64() | BRIEF_CUT_BIT;
+        let pause_ms = pause_ms.min(deadline.remaining().as_millis() as u64);
+        let outcome = try_cut(
+            router,
+            &v1::CutRequest::default(),
+            id,
+            std::slice::from_ref(placement),
+            pause_ms,
+            deadline,
+        )
+        .await;
+        let nodes = match &outcome {
+            Ok(CutOutcome::Changed) => continue,
+            Ok(CutOutcome::Taken(pins)) => pins.values().map(|pinned| pinned.node).collect(),
+            _ => placement.partitions.iter().flat_map(|partition| partition.replica_nodes()).collect(),
+        };
+        release(router, id, nodes).await;
+        if let CutOutcome::Taken(mut pins) = outcome? {
+            let time_ms = pins.values().map(|pinned| pinned.value.last_write_ms).max().unwrap_or(0);
+            let pins = placement.partitions.iter().filter_map(|partition| pins.remove(&partition.id));
+            let states = pins.map(|pinned| shard::PartitionState {
+                log_index: pinned.value.log_index,
+                hidden_keys: pinned.value.hidden_keys,
+            });
+            return Ok(shard::Moment { time_ms, partitions: states.collect(), schema: None });
+        }
+    }
+    Err(CallError::Failed(changed_error()))
+}
+
+fn changed_error() -> Status {
+    ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned()).into()
 }
 
 /// Describes a collection of the cut. Consumes one item of `pinned` per partition.

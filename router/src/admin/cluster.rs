@@ -92,7 +92,7 @@ pub(crate) async fn nodes(router: &Router, deadline: Deadline) -> Result<v1::Nod
 }
 
 /// Returns a map that contains all acknowledged changes. The router's own map can be older.
-pub(super) async fn current_map(router: &Router, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
+pub(crate) async fn current_map(router: &Router, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
     let request = v1::DescribeRequest { without_collections: true, ..Default::default() };
     let described = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(describe)).await?;
     router.placement.wait_for(Epoch(described.placement.unwrap_or_default().epoch), deadline).await?;

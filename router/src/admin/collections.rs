@@ -2,10 +2,12 @@
 //! for the new placement map before it responds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Tokenizer;
+use flotilla_model::history::{is_hidden, removed_at_ms};
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{
@@ -23,13 +25,16 @@ use flotilla_proto::{shard, v1};
 use prost::Message as _;
 use tonic::{Code, Status};
 
+use super::{branches, lineage, moments};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
+use crate::nodes::placement::PinnedPlacement;
 use crate::request::embedding::record_models;
 use crate::request::restriction::hide_in_schema;
 use crate::request::scope::Scope;
+use crate::request::scope::check_writable;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
 pub(crate) async fn create(
@@ -39,6 +44,7 @@ pub(crate) async fn create(
     deadline: Deadline,
 ) -> Result<v1::CreateCollectionResponse, Status> {
     let mut spec = request.spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
+    check_writable("spec.name", &spec.name)?;
     if tenancy.is_none() && !is_template(&spec.name) {
         // Only the name of a tenant's collection contains the tenant as a prefix.
         check_name("spec.name", &spec.name).map_err(invalid)?;
@@ -135,7 +141,7 @@ pub(crate) async fn list(
         total += 1;
         has_more = page.len() == limit as usize;
         if has_more && (matches_all || request.page_size > 0) {
-            total = map.collections.len() as u32;
+            total = (map.collections.len() - map.collections.hidden().len()) as u32;
             break;
         }
         if !has_more && total > request.offset {
@@ -182,6 +188,7 @@ pub(crate) async fn update(
     mut request: v1::UpdateCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
+    check_writable("name", &request.name)?;
     request.add_fields.keys().try_for_each(|path| check_path("add_fields", path)).map_err(invalid)?;
     super::model_change::prepare_vectors(router, &mut request, deadline).await?;
     let change = collection_change_from_wire(request.clone()).map_err(invalid)?;
@@ -193,12 +200,30 @@ pub(crate) async fn update(
             return Err(invalid(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef)));
         }
     }
+    let name = request.name.clone();
+    let mut undo = String::new();
+    let is_destructive =
+        !change.drop_vectors.is_empty() || change.embeddings.values().any(|vector| vector.replaces.is_some());
+    if is_destructive && !is_template(&name) {
+        let placement = router.placement.pinned(&name, deadline).await?;
+        undo = moments::undo_text(
+            &placement,
+            moments::take_before(router, &placement, Duration::ZERO, deadline).await,
+        );
+    }
+    let is_recorded = is_destructive
+        || !change.add_vectors.is_empty()
+        || !change.add_fields.is_empty()
+        || !change.drop_fields.is_empty();
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
-    Ok(response)
+    if is_recorded && !is_template(&name) {
+        moments::record_schema(router, &name, deadline).await;
+    }
+    Ok(v1::UpdateCollectionResponse { undo, ..response })
 }
 
 /// Returns the tokens of a text, for a field or for a text type.
@@ -263,6 +288,7 @@ pub(crate) async fn update_aliases(
         };
         for name in other.into_iter().chain([alias]) {
             let mut named = v1::GetCollectionRequest { name: std::mem::take(name) };
+            check_writable("changes", &named.name)?;
             scope.authorize(&mut named)?;
             name.clone_from(&named.name);
             names.insert(named.name);
@@ -275,20 +301,56 @@ pub(crate) async fn update_aliases(
     Ok(response)
 }
 
-/// Deletes a collection with all its records.
+/// Deletes a collection. Its history keeps the records, unless the request is permanent.
 pub(crate) async fn delete(
     router: &Router,
     request: v1::DeleteCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::DeleteCollectionResponse, Status> {
-    let name = request.name.clone();
+    let map = super::cluster::current_map(router, deadline).await?;
+    let name = &request.name;
+    let present =
+        map.collection(name).and_then(|collection| PinnedPlacement::by_id(map.clone(), collection.id));
+    let removed = map
+        .collections
+        .hidden_of(name)
+        .filter(|other| request.permanent && removed_at_ms(&other.spec.name).is_some());
+    let removed: Vec<_> = removed.collect();
+    let ids = present.iter().map(|present| present.id).chain(removed.iter().map(|other| other.id));
+    let holders: BTreeSet<&String> =
+        ids.flat_map(|id| lineage::descendants(&map, id)).map(|branch| &branch.spec.name).collect();
+    let mut response = v1::DeleteCollectionResponse {
+        holders: holders.into_iter().cloned().collect(),
+        ..Default::default()
+    };
+    if let Some(present) = present.as_ref().filter(|_| !request.permanent)
+        && let Some(undo) = branches::hide(router, present, deadline).await?
+    {
+        response.undo = undo;
+        return Ok(response);
+    }
+    for other in &removed {
+        remove(router, &other.spec.name, deadline).await?;
+    }
+    if present.is_some() || removed.is_empty() {
+        remove(router, name, deadline).await?;
+    }
+    Ok(response)
+}
+
+/// Removes a collection from the map, so that the nodes delete its files.
+pub(crate) async fn remove(router: &Router, name: &str, deadline: Deadline) -> Result<(), Status> {
     let old_map = router.placement.wait_for_map(deadline).await?;
-    let deleted_id = old_map.collection(&name).map(|c| c.id);
-    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(delete)).await?;
+    let deleted_id = old_map.collection(name).map(|c| c.id);
+    let request = v1::DeleteCollectionRequest { name: name.to_owned(), ..Default::default() };
+    match router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(delete)).await {
+        // Its history has just ended.
+        Err(status) if status.code() == Code::NotFound && deleted_id.is_some() && is_hidden(name) => {}
+        result => drop(result?),
+    }
     let deletion = router.placement.wait_and_refresh(deadline, |map| match deleted_id {
         Some(id) => map.collection_by_id(id).is_none(),
-        None => map.epoch > old_map.epoch || map.collection(&name).is_none(),
+        None => map.epoch > old_map.epoch || map.collection(name).is_none(),
     });
-    deletion.await?;
-    Ok(response)
+    deletion.await
 }

@@ -21,26 +21,27 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 
+/// Number of descriptions of the remaining work for each node.
+const PENDING_MAX: usize = 10;
 /// Timeout of a node in the first round. It waits at most 7 s for its replicas.
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// See `Collections.Compact`.
+/// Continues the compaction of these collections, or of all if there are none. Also waits until the files of
+/// deleted collections are removed.
 pub(crate) async fn compact(
     router: &Router,
-    request: v1::CompactCollectionRequest,
+    map: &PlacementMap,
+    ids: &[CollectionId],
+    mut log_indexes: BTreeMap<u64, u64>,
     deadline: Deadline,
 ) -> Result<v1::CompactCollectionResponse, Status> {
-    let v1::CompactCollectionRequest { name, mut log_indexes } = request;
-    // The router's own map may lack an acknowledged deletion of a vector or a collection.
-    let map = super::cluster::current_map(router, deadline).await?;
     // Limits the copies for the nodes.
     log_indexes.retain(|partition, _| map.partition(PartitionId(*partition)).is_some());
-    let collection_id = match map.collection(map.aliases.get(&name).unwrap_or(&name)) {
-        Some(collection) => collection.id.to_string(),
-        None if name.is_empty() => String::new(),
-        None => return Err(ApiError::NotFound("collection", name).into()),
+    let targets = match ids {
+        [] => vec![String::new()],
+        ids => [CollectionId::nil()].iter().chain(ids).map(CollectionId::to_string).collect(),
     };
-    erase(router, &map, collection_id, log_indexes, deadline).await
+    erase(router, map, &targets, log_indexes, deadline).await
 }
 
 /// Deletes the collections of a tenant, and returns the work that remains until no node has their files.
@@ -58,29 +59,44 @@ pub(crate) async fn delete_tenant(
     let map = super::cluster::current_map(router, deadline).await?;
     router.placement.wait_for(map.epoch, deadline).await?;
     let only_deleted = CollectionId::nil().to_string();
-    let mut pending = erase(router, &map, only_deleted, BTreeMap::new(), deadline).await?.pending;
+    let mut pending = erase(router, &map, &[only_deleted], BTreeMap::new(), deadline).await?.pending;
     let map = super::cluster::current_map(router, deadline).await?;
     if map.collections.of_tenant(&tenant).next().is_some() {
         pending.push("the tenant has created a collection again: revoke its credentials".to_owned());
     }
-    Ok(v1::DeleteCollectionResponse { pending })
+    Ok(v1::DeleteCollectionResponse { pending, ..Default::default() })
 }
 
 async fn erase(
     router: &Router,
     map: &PlacementMap,
-    collection_id: String,
+    targets: &[String],
     log_indexes: BTreeMap<u64, u64>,
     deadline: Deadline,
 ) -> Result<v1::CompactCollectionResponse, Status> {
-    let request =
-        shard::CompactRequest { node: 0, epoch: map.epoch.0, collection_id, log_indexes, with_log: false };
-    let first = call_nodes(router, map, &request, deadline.capped(NODE_TIMEOUT)).await?;
-    if !first.pending.is_empty() {
-        return Ok(first);
+    let mut response = v1::CompactCollectionResponse { log_indexes, ..Default::default() };
+    for is_second in [false, true] {
+        for (position, collection_id) in targets.iter().cloned().enumerate() {
+            let with_log = is_second && position + 1 == targets.len() && response.pending.is_empty();
+            let log_indexes = std::mem::take(&mut response.log_indexes);
+            let request =
+                shard::CompactRequest { node: 0, epoch: map.epoch.0, collection_id, log_indexes, with_log };
+            let part = call_nodes(
+                router,
+                map,
+                &request,
+                if is_second { deadline } else { deadline.capped(NODE_TIMEOUT) },
+            )
+            .await?;
+            response.log_indexes = part.log_indexes;
+            response.pending.extend(part.pending);
+        }
+        if !response.pending.is_empty() {
+            break;
+        }
     }
-    let request = shard::CompactRequest { log_indexes: first.log_indexes, with_log: true, ..request };
-    call_nodes(router, map, &request, deadline).await
+    response.pending.truncate(PENDING_MAX * map.nodes.len());
+    Ok(response)
 }
 
 /// Calls all nodes, also if some fail, and merges their responses.
@@ -101,7 +117,7 @@ async fn call_nodes(
         }
         pending.extend(response.pending.iter().map(|work| format!("node {}: {work}", node.id)));
     }
-    Ok(v1::CompactCollectionResponse { log_indexes, pending })
+    Ok(v1::CompactCollectionResponse { log_indexes, pending, holders: Vec::new() })
 }
 
 async fn call_node(

@@ -128,6 +128,8 @@ fn sum_status(
         total.disk_bytes += part.disk_bytes;
         total.stale_records += part.stale_records;
         total.stored_bytes += part.stored_bytes;
+        total.shared_bytes += part.shared_bytes;
+        total.history_bytes += part.history_bytes;
         // The slowest partition determines the total. If one partition has no estimate, the total has
         // none.
         total.index_eta_ms =

@@ -159,7 +159,7 @@ impl VisibleCollections<'_> {
 
     fn totals(&self, findings: &Findings, moves: &[v1::Move]) -> v1::ClusterTotals {
         v1::ClusterTotals {
-            collections: self.map.collections.len() as u64,
+            collections: (self.map.collections.len() - self.map.collections.hidden().len()) as u64,
             partitions: self.map.collections.partition_count() as u64,
             partitions_without_leader: findings.without_quorum.count + findings.without_leader.count,
             size: Some(total_size(

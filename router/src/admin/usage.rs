@@ -2,6 +2,7 @@
 //! of the meta group.
 
 use flotilla_meter as meter;
+use flotilla_model::history::removed_at_ms;
 use flotilla_model::placement::{PlacementMap, SharedCollection};
 use flotilla_model::tenant::{Isolation, TenantLimit};
 use flotilla_proto::api_error::ApiError;
@@ -43,7 +44,11 @@ pub(crate) async fn usage(
         Either::Right(std::iter::once(wanted))
     };
     let mut owners = tenants.filter_map(|tenant| {
-        let owned = map.collections.of_tenant(tenant).inspect(|_| meter::charge(100));
+        let owned = map
+            .collections
+            .of_tenant(tenant)
+            .inspect(|_| meter::charge(100))
+            .filter(|c| removed_at_ms(&c.spec.name).is_none());
         let owned: Vec<_> =
             owned.filter(|c| scope.member().is_some() || scope.can_see(&c.spec.name)).collect();
         let class = match scope.member() {

@@ -163,6 +163,7 @@ calls!(
     },
     count: CountRequest -> CountResponse,
     digests: DigestsRequest -> DigestsResponse,
+    fork: ForkRequest -> ForkResponse,
     get: GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
     scan: ScanRequest -> ScanResponse => |response| reserve_records(&mut response.records),
     search: SearchRequest -> SearchResponse => |response| reserve_records(&mut response.records),
@@ -171,6 +172,7 @@ calls!(
     },
     status: StatusRequest -> StatusResponse,
     text_stats: TextStatsRequest -> TextStatsResponse,
+    timeline: TimelineRequest -> TimelineResponse,
     unknown_fields: UnknownFieldsRequest -> UnknownFieldsResponse,
     write: WriteRequest -> WriteResponse,
 );

@@ -11,22 +11,21 @@
 //! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`PinnedPlacement`] is
 //! immutable: it shows one collection at one epoch, whatever map arrives later.
 
+mod pinned;
+
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
-use flotilla_model::Violation;
-use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, PlacementMap, SharedCollection};
-use flotilla_model::record::{Key, Record};
+use flotilla_model::history::is_hidden;
+use flotilla_model::ids::{CollectionId, Epoch};
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{MapReceiver, placement_from_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::v1;
+use futures::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tonic::Status;
@@ -37,6 +36,8 @@ use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::node_channel::INPROC;
 use crate::nodes::pool::{Pool, is_simulated};
 use crate::nodes::random::RandomSource;
+
+pub use self::pinned::PinnedPlacement;
 
 const FOLLOW_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 const REFRESH_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
@@ -73,90 +74,16 @@ pub struct Placement {
     refresh_lock: Mutex<()>,
     /// Whether the router has followed the wrong cluster. It then has no map until it restarts.
     is_abandoned: AtomicBool,
+    pub(crate) moments: std::sync::OnceLock<Box<dyn MomentResolver>>,
 }
 
-/// One collection at one epoch.
-#[derive(Clone, Debug)]
-pub struct PinnedPlacement {
-    map: Arc<PlacementMap>,
-    collection: SharedCollection,
-}
-
-impl Deref for PinnedPlacement {
-    type Target = CollectionPlacement;
-    fn deref(&self) -> &CollectionPlacement {
-        &self.collection
-    }
-}
-
-impl PinnedPlacement {
-    /// Returns the placement of the collection with this name or alias, if the map contains it.
-    pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<PinnedPlacement> {
-        map.resolve(name).cloned().map(|collection| PinnedPlacement { map, collection })
-    }
-
-    /// Returns the aliases of the collection.
-    pub(crate) fn aliases(&self) -> Vec<String> {
-        self.map.aliases.of(&self.spec.name).cloned().collect()
-    }
-
-    /// Returns the target of a call to `partition`. The caller adds the required freshness.
-    pub fn target(&self, partition: PartitionId) -> shard::Target {
-        // Faster than `to_string`.
-        let mut id = CollectionId::encode_buffer();
-        let collection_id = String::from(self.id.hyphenated().encode_lower(&mut id));
-        shard::Target { collection_id, partition: partition.0, epoch: self.epoch.0, fresh: None }
-    }
-
-    /// Returns the partition that owns `key`.
-    pub(crate) fn owner(&self, key: &Key) -> Result<PartitionId, Status> {
-        let partition = self.partition_of(key).map(|partition| partition.id);
-        partition
-            .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
-    }
-
-    /// Returns a hash of the assignment of keys to partitions. Placements with the same assignment have the
-    /// same hash, even if one of them has further partitions without keys.
-    pub fn layout(&self) -> u64 {
-        let ids =
-            self.slots.iter().map(|owner| self.partitions.get(usize::from(*owner)).map_or(0, |p| p.id.0));
-        // FNV-1a, applied to whole numbers.
-        ids.fold(0xcbf2_9ce4_8422_2325, |hash, id| (hash ^ id).wrapping_mul(0x0100_0000_01b3))
-    }
-
-    /// Whether a node of the map runs in this process.
-    pub fn is_in_process(&self) -> bool {
-        self.map.nodes.iter().any(|node| node.address == INPROC)
-    }
-
-    /// Decodes and checks records of the collection.
-    ///
-    /// # Errors
-    /// Names the first invalid record by its position in the request.
-    pub fn check_records(
-        &self,
-        records: &[Bytes],
-        visit: impl FnMut(&Record),
-    ) -> Result<CheckedRecords, Violation> {
-        CheckedRecords::new(self.collection.clone(), records, visit)
-    }
-
-    /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.
-    pub fn address(&self, node: NodeId) -> Option<&str> {
-        self.map.node(node).map(|node| node.address.as_str())
-    }
-
-    /// Returns the zone of a node.
-    pub(crate) fn zone(&self, node: NodeId) -> Option<&String> {
-        self.map.node(node).map(|node| &node.zone)
-    }
-
-    /// Whether this placement assigns each key to the same partition as the older `other`. It can have new
-    /// partitions without slots.
-    pub fn has_layout_of(&self, other: &PinnedPlacement) -> bool {
-        let ids = self.partitions.iter().take(other.partitions.len()).map(|p| p.id);
-        self.id == other.id && self.slots == other.slots && ids.eq(other.partitions.iter().map(|p| p.id))
-    }
+/// Finds the placement for a name with a moment. It calls the nodes, so a higher layer implements it.
+pub(crate) trait MomentResolver: std::fmt::Debug + Send + Sync {
+    fn resolve<'a>(
+        &'a self,
+        name: &'a str,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<PinnedPlacement, Status>>;
 }
 
 impl Placement {
@@ -181,6 +108,7 @@ impl Placement {
             logged_reasons: parking_lot::Mutex::default(),
             refresh_lock: Mutex::new(()),
             is_abandoned: AtomicBool::new(false),
+            moments: std::sync::OnceLock::new(),
         }
     }
 
@@ -279,14 +207,27 @@ impl Placement {
             Some(map) => map,
             None => self.wait_for_map(deadline).await?,
         };
-        PinnedPlacement::new(map, name)
-            .ok_or_else(|| ApiError::NotFound("collection", name.to_owned()).into())
+        match (PinnedPlacement::new(map, name), self.moments.get()) {
+            (Some(placement), _) => Ok(placement),
+            (None, Some(moments)) if is_hidden(name) => moments.resolve(name, deadline).await,
+            (None, _) => Err(ApiError::NotFound("collection", name.to_owned()).into()),
+        }
+    }
+
+    /// Like [`Placement::sequence`], for the collection with this id under any name.
+    pub(crate) async fn sequence_of(
+        &self,
+        id: CollectionId,
+        deadline: Deadline,
+    ) -> Result<PlacementSequence<'_>, Status> {
+        let sequence = PlacementSequence { id: Some(id), ..self.sequence("", deadline) };
+        sequence.current().await.map(|_| sequence)
     }
 
     /// Returns the placements for a request that restarts whenever a node reports a stale placement.
     pub fn sequence<'a>(&'a self, name: &'a str, deadline: Deadline) -> PlacementSequence<'a> {
         let backoff = Backoff::new(REFRESH_PAUSE.0, REFRESH_PAUSE.1);
-        PlacementSequence { placement: self, name: name.into(), deadline, last: None, backoff }
+        PlacementSequence { placement: self, name: name.into(), id: None, deadline, last: None, backoff }
     }
 
     /// Returns the placements that follow `placement`, for a request that has started with it.
@@ -329,6 +270,10 @@ impl Placement {
         if let Some(mut map) = self.map.load_full()
             && map.collection(&newer.spec.name).is_none_or(|existing| existing.epoch < newer.epoch)
         {
+            // A renamed collection must not appear twice.
+            if map.collection_by_id(newer.id).is_some_and(|existing| existing.spec.name != newer.spec.name) {
+                return Ok(());
+            }
             Arc::make_mut(&mut map).collections.insert(newer);
             self.publish(map);
         }
@@ -524,12 +469,22 @@ pub struct PlacementSequence<'a> {
     /// The requested name. After the first placement, the name of its collection, so that a request does not
     /// follow a changed alias.
     name: std::borrow::Cow<'a, str>,
+    /// Selects the collection instead of the name.
+    id: Option<CollectionId>,
     deadline: Deadline,
     last: Option<(CollectionId, u64)>,
     backoff: Backoff,
 }
 
 impl PlacementSequence<'_> {
+    async fn current(&self) -> Result<PinnedPlacement, Status> {
+        let Some(id) = self.id else { return self.placement.pinned(&self.name, self.deadline).await };
+        let placement = self.placement.map().and_then(|map| PinnedPlacement::by_id(map, id));
+        placement.ok_or_else(|| {
+            ApiError::Aborted("the collection was deleted during the request".to_owned()).into()
+        })
+    }
+
     /// Lets the next call return the current placement without waiting for a newer one. It belongs to the
     /// same collection.
     pub fn restart(&mut self) {
@@ -539,17 +494,17 @@ impl PlacementSequence<'_> {
     /// Returns the next placement. If no newer one is available, requests the map; from the second time on,
     /// also pauses.
     pub async fn next(&mut self) -> Result<PinnedPlacement, Status> {
-        let mut placement = self.placement.pinned(&self.name, self.deadline).await?;
+        let mut placement = self.current().await?;
         if self.last == Some(placement_version(&placement)) {
             if let Err(status) = Box::pin(self.placement.refresh(self.deadline)).await {
                 tracing::debug!(error = %status.message(), "failed to request the placement map");
             }
-            placement = self.placement.pinned(&self.name, self.deadline).await?;
+            placement = self.current().await?;
         }
         if self.last == Some(placement_version(&placement)) {
             let pause = self.backoff.next_pause(&self.placement.random);
             tokio::time::sleep(pause.min(self.deadline.remaining())).await;
-            placement = self.placement.pinned(&self.name, self.deadline).await?;
+            placement = self.current().await?;
         }
         if self.deadline.remaining().is_zero() {
             return Err(deadline_exceeded("deadline exceeded while the placement was changing"));
@@ -563,5 +518,5 @@ impl PlacementSequence<'_> {
 }
 
 fn placement_version(placement: &PinnedPlacement) -> (CollectionId, u64) {
-    (placement.id, placement.map.epoch.max(placement.epoch).0)
+    (placement.id, placement.map().epoch.max(placement.epoch).0)
 }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::history::is_hidden;
 use flotilla_model::ids::CollectionId;
 use flotilla_model::placement::PlacementMap;
 use futures::StreamExt as _;
@@ -80,7 +81,12 @@ fn find_targets(host: &dyn FillHost, map: &PlacementMap) -> BTreeMap<FillTarget,
     }
     let mut targets = BTreeMap::new();
     let filling = map.collections.filling().take(CLOSED_FILLS_MAX);
-    for collection in led.keys().filter_map(|id| map.collections.by_id(*id)).chain(filling) {
+    for collection in led
+        .keys()
+        .filter_map(|id| map.collections.by_id(*id))
+        .filter(|c| !is_hidden(&c.spec.name))
+        .chain(filling)
+    {
         let replicas = led.get(&collection.id).map_or(&[][..], Vec::as_slice);
         for (vector, embedding) in &collection.spec.embeddings {
             // A node that runs alone keeps empty partitions closed, and must still end their fill.

@@ -48,6 +48,7 @@ use tonic_types::StatusExt as _;
 
 use self::registration::Registration;
 use crate::Router;
+use crate::admin::moments;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
@@ -60,6 +61,7 @@ use crate::records::write::filter_warnings;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyVisitor, RecordRequest};
+use crate::request::scope::{check_writable, current_caller};
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
@@ -143,6 +145,7 @@ pub async fn replace(
     let mut first = first
         .ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))
         .map_err(invalid)?;
+    check_writable("collection", &first.collection)?;
     let placement = router.run_part(|deadline| router.placement.pinned(&first.collection, deadline)).await?;
     let ReplaceBatch { id, hash, records } = std::mem::take(&mut first.action);
     let filter = with_stored_keys(router, &placement, first).await?.filter;
@@ -164,10 +167,18 @@ pub async fn replace(
         Replacement { registration, placement, filter, hash, epoch: 0, has_stalled, is_over: true };
     let committed_hash = replacement.open().await?;
     let mut record_warnings = Vec::new();
+    let mut undo_ms = None;
     let count = match committed_hash {
         None => {
             let settled = replacement.begin().await?;
             let received = replacement.stream(&condition, records, messages).await?;
+            undo_ms = moments::take_before(
+                router,
+                &replacement.placement,
+                Duration::ZERO,
+                router.admission.within(None),
+            )
+            .await;
             replacement.commit(settled, received.hash.value()).await?;
             record_warnings
                 .extend(received.warning.into_iter().chain(received.derivation_warnings.sentences()));
@@ -175,7 +186,10 @@ pub async fn replace(
         }
         Some(committed_hash) => replacement.check_retry(committed_hash, records, messages).await?,
     };
-    let mut response = replacement.settle(committed_hash.is_some(), count).await?;
+    let placement = replacement.placement.clone();
+    let settled = replacement.settle(committed_hash.is_some(), count).await;
+    moments::request(router, &placement);
+    let mut response = v1::ReplaceResponse { undo: moments::undo_text(&placement, undo_ms), ..settled? };
     let coverage = response.coverage.get_or_insert_default();
     // Otherwise, the replacement has only added the first records with these fields.
     if response.written + response.unchanged == 0 || response.removed > 0 {
@@ -516,8 +530,13 @@ impl Replacement {
             let sent = router.fanout.call(partition_call, |shard, mut call| {
                 call.target.epoch = call.target.epoch.max(self.epoch);
                 let command = Some(command.clone());
-                let message =
-                    shard::WriteRequest { target: None, request: Some(*id), content_hash: 0, command };
+                let message = shard::WriteRequest {
+                    target: None,
+                    request: Some(*id),
+                    content_hash: 0,
+                    command,
+                    caller: current_caller(),
+                };
                 shard.write(call, message)
             });
             match sent.await {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_model::history::removed_at_ms;
 use flotilla_proto::{shard, v1};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -21,7 +22,11 @@ pub(crate) async fn verify(
 ) -> Result<impl Stream<Item = Result<v1::VerifyResponse, Status>> + Send + 'static, Status> {
     let names: Vec<String> = if request.collection.is_empty() {
         let map = router.placement.wait_for_map(deadline).await?;
-        map.collections.iter().map(|c| c.spec.name.clone()).collect()
+        map.collections
+            .iter()
+            .map(|c| c.spec.name.clone())
+            .filter(|name| removed_at_ms(name).is_none())
+            .collect()
     } else {
         vec![request.collection]
     };

@@ -19,6 +19,7 @@ mod restricted;
 mod turns;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_model::action::Change;
@@ -42,6 +43,7 @@ use self::check::CheckedWrite;
 use self::pending::{PendingWrite, WritePart};
 use self::restricted::ConflictRules;
 use crate::Router;
+use crate::admin::moments;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
@@ -53,8 +55,11 @@ use crate::records::read::keys;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyRole, KeyVisitor, RecordRequest};
 use crate::request::scope::{Outcome, ScopedResponse};
+use crate::request::scope::{check_writable, current_caller};
 use crate::request::unknown_fields::RequestFields;
 
+/// Deletes by key get a moment before them at most once in this time, because they can be very frequent.
+const DELETE_MOMENT_PAUSE: Duration = Duration::from_secs(1);
 /// The memory of a filter or a change in a message, relative to its encoded size.
 const MESSAGE_MEMORY_FACTOR: usize = 8;
 
@@ -130,6 +135,8 @@ pub struct WriteOutcome {
     pub conflict_count: u64,
     /// Always present. Contains the warnings.
     pub coverage: Option<v1::Coverage>,
+    /// The moment before a destructive write; empty if there is none.
+    pub undo: String,
 }
 
 impl ScopedResponse for WriteOutcome {
@@ -159,8 +166,17 @@ impl Acknowledgements {
         self.responses.iter().map(|(_, response)| number(response)).sum()
     }
 
-    fn finish(mut self, warnings: Vec<String>) -> Result<WriteOutcome, Status> {
+    /// `undo_ms` is the time of the moment that the router has taken before the write.
+    fn finish(
+        mut self,
+        warnings: Vec<String>,
+        placement: &PinnedPlacement,
+        undo_ms: Option<u64>,
+    ) -> Result<WriteOutcome, Status> {
         let affected = self.sum(|response| response.affected);
+        let reported =
+            self.responses.iter().map(|(_, response)| response.undo_ms).find(|time_ms| *time_ms > 0);
+        let undo = moments::undo_text(placement, undo_ms.or(reported).filter(|_| affected > 0));
         let inserted = self.sum(|response| response.inserted).min(affected);
         let conflict_count =
             self.sum(|response| response.conflicts.len() as u64 + response.conflicts_omitted);
@@ -169,7 +185,7 @@ impl Acknowledgements {
         conflicts.sort_by_key(|conflict| conflict.index);
         conflicts.truncate(CONFLICTS_MAX);
         let coverage = Some(v1::Coverage { warnings, ..self.coverage.finish()? });
-        Ok(WriteOutcome { affected, inserted, conflicts, conflict_count, coverage })
+        Ok(WriteOutcome { affected, inserted, conflicts, conflict_count, coverage, undo })
     }
 }
 
@@ -179,6 +195,7 @@ pub(crate) async fn write(
     request: RecordRequest<Write>,
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
+    check_writable("collection", &request.collection)?;
     let placement = router.placement.pinned(&request.collection, deadline).await?;
     schedule::prepare(check::work(&request)).await;
     let mut checked = check::check(&placement, &request).map_err(invalid)?;
@@ -249,22 +266,36 @@ pub(super) async fn apply(
         derivation.has_computed_vectors = true;
         derivation.embed_until.get_or_insert(deadline.at());
     }
+    let undo_ms = match pending.change {
+        // A single partition has this moment anyway.
+        _ if placement.partitions.len() == 1 => None,
+        Change::Upsert { .. } | Change::Patch(_) => None,
+        Change::Delete(_) => {
+            Box::pin(moments::take_before(router, placement, DELETE_MOMENT_PAUSE, deadline)).await
+        }
+        Change::DeleteMatching | Change::PatchMatching(_) => {
+            Box::pin(moments::take_before(router, placement, Duration::ZERO, deadline)).await
+        }
+    };
     let mut acknowledged = Acknowledgements::default();
     let mut placements = router.placement.sequence_after(placement, deadline);
     let mut placement = placement.clone();
     let mut parts = pending.split(&placement)?;
     loop {
-        let stale = context.send(&placement, &pending, parts, &mut acknowledged).await?;
+        let sent = context.send(&placement, &pending, parts, &mut acknowledged).await;
+        // A failed write can be applied too.
+        moments::request(router, &placement);
+        let stale = sent?;
         if stale.is_empty() {
             warnings
                 .extend(derivation.iter().flat_map(|derivation| derivation.visible_warnings(read_context)));
-            return acknowledged.finish(warnings);
+            return acknowledged.finish(warnings, &placement, undo_ms);
         }
         pending.retain(&stale);
         let newer = placements.next().await?;
         if newer.id != placement.id {
             let reason = format!(
-                "collection `{}` was deleted and recreated during the write; {} records were acknowledged",
+                "collection `{}` was deleted and recreated, or replaced, during the write; {} records were acknowledged",
                 placement.spec.name,
                 acknowledged.sum(|response| response.affected)
             );
@@ -331,11 +362,18 @@ impl WriteContext<'_> {
             schedule::process(bytes, || ()).await;
         }
         let _calls = if parts.len() > 1 { Some(reserve_calls(parts.len())?) } else { None };
+        let caller = &current_caller();
         let calls = parts.iter().map(|&(partition, ref items)| -> BoxFuture<'_, _> {
             let partition_call = PartitionCall::leader("write", placement, partition, deadline);
             Box::pin(router.fanout.call(partition_call, move |shard, call| {
                 let command = Some(pending.command(items));
-                let write = shard::WriteRequest { target: None, request: Some(id), content_hash, command };
+                let write = shard::WriteRequest {
+                    target: None,
+                    request: Some(id),
+                    content_hash,
+                    command,
+                    caller: caller.clone(),
+                };
                 shard.write_batched(call, write, self.records.as_ref())
             }))
         });

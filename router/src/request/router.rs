@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::history::split_moment;
 use flotilla_model::ids::CollectionId;
 use flotilla_model::restriction::Restriction;
 use flotilla_models::Models;
@@ -144,6 +145,7 @@ pub struct Router {
     pub(crate) server_files: ServerFiles,
     pub(crate) models: Models,
     pub(crate) fields: FieldChecker,
+    pub(crate) moments: super::moment_queue::MomentQueue,
     /// The collections with duplicate keys that the log already mentions.
     pub(crate) logged_duplicates: parking_lot::Mutex<BTreeSet<CollectionId>>,
     pub(crate) slow_queries: SlowQueries,
@@ -206,6 +208,7 @@ impl Router {
             server_files: options.server_files,
             models: options.models,
             fields: FieldChecker::default(),
+            moments: Default::default(),
             logged_duplicates: parking_lot::Mutex::default(),
             slow_queries: SlowQueries::new(options.slow_query, traffic.clone()),
             traffic,
@@ -470,7 +473,7 @@ impl Router {
         scope: &Scope,
         started: Instant,
     ) -> Result<(), Status> {
-        self.metrics.record_collection(&collection, class.name(), started.elapsed());
+        self.metrics.record_collection(split_moment(&collection).0, class.name(), started.elapsed());
         // A read restarts by name, so it may have read a new collection with the same name.
         if class == Class::Read
             && let Some(steps) = scope.steps()

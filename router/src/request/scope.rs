@@ -9,288 +9,30 @@
 //! these names. [`Scope::authorize`] converts them to the names of the cluster, and responses contain the
 //! caller's names again.
 
+mod messages;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::filter::Filter;
+use flotilla_model::history::{is_hidden, split_moment};
 use flotilla_model::placement::{PlacementMap, SharedCollection};
 use flotilla_model::restriction::Restriction;
 use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
 use flotilla_port::budget::{RequestAccount, RequestLabel};
-use flotilla_port::schedule;
 use flotilla_proto::access::{AuthorizedCall, Caller, Right};
 use flotilla_proto::api_error::{self, ApiError, invalid};
-use flotilla_proto::{passed, v1};
+use flotilla_proto::v1;
 use itertools::Itertools as _;
 use tonic::{Code, Extensions, Status};
 
 use crate::request::steps::RequestSteps;
 use crate::request::tenant::{TenantIdentity, TenantSettings};
 
+pub(crate) use self::messages::{Outcome, RequestTarget, ScopedRequest, ScopedResponse, impl_scoped_request};
+
 /// A label omits longer collection names, which are invalid.
 const LABEL_BYTES_MAX: usize = 500;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestTarget<'a> {
-    Collection(&'a str),
-    /// The whole cluster, with every collection.
-    Cluster,
-    /// All collections of a tenant. Requires the same rights as the cluster.
-    Tenant(&'a str),
-    /// Everything that the caller may see. The response contains nothing else.
-    Visible,
-}
-
-/// A request with a target.
-pub(crate) trait ScopedRequest: Send + Sync {
-    /// Whether an alias stands for its collection.
-    fn resolves_alias(&self) -> bool {
-        true
-    }
-
-    fn target(&self) -> RequestTarget<'_>;
-
-    /// Whether the request creates a missing collection from its template.
-    fn adds_records(&self) -> bool {
-        false
-    }
-
-    /// The name of the collection, if the request contains one.
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        None
-    }
-
-    /// The filter of a decoded request, if it has one.
-    fn filter(&self) -> Option<&Arc<Filter>> {
-        None
-    }
-
-    /// The flag that requests the execution plan, in a search.
-    fn explain_mut(&mut self) -> Option<&mut bool> {
-        None
-    }
-}
-
-/// A response that may contain collection names.
-pub(crate) trait ScopedResponse: Send {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        Vec::new()
-    }
-
-    /// The size and the origin of the result, in responses to reads and writes.
-    fn outcome(&self) -> Outcome<'_> {
-        Outcome::default()
-    }
-
-    /// Removes the execution plan.
-    fn remove_plan(&mut self) {}
-
-    /// Adds the cost of the current request to the execution plan.
-    fn add_cost(&mut self) {}
-}
-
-/// The size and the origin of the result of a read or a write.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Outcome<'a> {
-    /// Number of returned, counted or changed records.
-    pub(crate) records: u64,
-    pub(crate) coverage: Option<&'a v1::Coverage>,
-    /// The execution plan of a search.
-    pub(crate) plans: &'a [v1::PartitionPlan],
-    pub(crate) stages: &'a [v1::StagePlan],
-}
-
-fn name_of(collection: &mut Option<v1::Collection>) -> Option<&mut String> {
-    Some(&mut collection.as_mut()?.spec.as_mut()?.name)
-}
-
-macro_rules! impl_scoped_response {
-    ($($message:ident),* ; $($one:ident),*) => {
-        $(impl ScopedResponse for v1::$message {})*
-        $(impl ScopedResponse for v1::$one {
-            fn collection_names_mut(&mut self) -> Vec<&mut String> {
-                name_of(&mut self.collection).into_iter().collect()
-            }
-        })*
-    };
-}
-
-impl_scoped_response!(
-    BackupJobsResponse, ListBackupsResponse, StartBackupJobResponse,
-    CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
-    AnalyzeResponse, ListModelsResponse, CompactCollectionResponse,
-    ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
-    CreateKeyResponse, ListKeysResponse, RevokeKeyResponse,
-    StatusResponse, SummaryResponse, UpdateAliasesResponse, UsageResponse;
-    CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
-);
-
-/// Implements the trait for responses with a coverage and a number of records.
-macro_rules! impl_record_response {
-    ($($messages:ident :: $message:ident . $records:ident $(. $len:ident ())?),* $(,)?) => {
-        $(impl ScopedResponse for $messages::$message {
-            fn outcome(&self) -> Outcome<'_> {
-                let records = self.$records $(.$len() as u64)?;
-                Outcome { records, coverage: self.coverage.as_ref(), plans: &[], stages: &[] }
-            }
-        })*
-    };
-}
-
-impl_record_response!(
-    v1::AggregateResponse.count,
-    v1::CountResponse.count,
-    passed::GetResponse.records.len(),
-    passed::ScanResponse.records.len(),
-);
-
-impl ScopedResponse for passed::SearchResponse {
-    fn outcome(&self) -> Outcome<'_> {
-        let grouped = self.groups.iter().map(|group| group.hits.len()).sum::<usize>();
-        let records = (self.hits.len() + grouped) as u64;
-        Outcome { records, coverage: self.coverage.as_ref(), plans: &self.plans, stages: &self.stages }
-    }
-
-    fn remove_plan(&mut self) {
-        self.plans.clear();
-        self.stages.clear();
-        self.text_plan = None;
-    }
-
-    fn add_cost(&mut self) {
-        self.cost = Some(schedule::current_cost().into());
-    }
-}
-
-impl ScopedResponse for v1::ListCollectionsResponse {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        let specs = self.collections.iter_mut().filter_map(|collection| collection.spec.as_mut());
-        specs.map(|spec| &mut spec.name).collect()
-    }
-}
-
-impl ScopedResponse for v1::PlacementMap {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        self.collections.iter_mut().filter_map(|placement| name_of(&mut placement.collection)).collect()
-    }
-}
-
-impl ScopedResponse for v1::DescribeResponse {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        self.placement.as_mut().map_or_else(Vec::new, ScopedResponse::collection_names_mut)
-    }
-}
-
-impl ScopedResponse for v1::PartitionsResponse {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        self.placement.iter_mut().filter_map(|placement| name_of(&mut placement.collection)).collect()
-    }
-}
-
-impl ScopedResponse for v1::MovesResponse {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        self.moves.iter_mut().map(|moved| &mut moved.collection).collect()
-    }
-}
-
-impl ScopedResponse for v1::VerifyResponse {
-    fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        vec![&mut self.collection]
-    }
-}
-
-/// Implements the trait for requests: with the field that names their collection, with a field that selects
-/// another target if it is empty, or with a fixed target.
-macro_rules! impl_scoped_request {
-    (in $messages:ident: $($message:ident $(. $field:ident)+ $({ $($methods:tt)* })?),* $(,)?) => {
-        $(impl ScopedRequest for $messages::$message {
-            fn target(&self) -> RequestTarget<'_> {
-                RequestTarget::Collection(&self$(.$field)+)
-            }
-
-            fn collection_name_mut(&mut self) -> Option<&mut String> {
-                Some(&mut self$(.$field)+)
-            }
-
-            $($($methods)*)?
-        })*
-    };
-    ($about:ident unless $($message:ident . $field:ident),*) => {
-        $(impl ScopedRequest for v1::$message {
-            fn target(&self) -> RequestTarget<'_> {
-                let name = &self.$field;
-                if name.is_empty() { RequestTarget::$about } else { RequestTarget::Collection(name) }
-            }
-
-            fn collection_name_mut(&mut self) -> Option<&mut String> {
-                Some(&mut self.$field).filter(|name| !name.is_empty())
-            }
-        })*
-    };
-    ($about:ident: $($message:ident),* $(,)?) => {
-        $(impl ScopedRequest for v1::$message {
-            fn target(&self) -> RequestTarget<'_> {
-                RequestTarget::$about
-            }
-        })*
-    };
-}
-pub(crate) use impl_scoped_request;
-
-impl_scoped_request!(
-    in v1:
-    AggregateRequest.collection,
-    CountRequest.collection,
-    DeleteRequest.collection,
-    GetCollectionRequest.name,
-    GetRequest.collection,
-    PatchRequest.collection,
-    ScanRequest.collection,
-    UpdateCollectionRequest.name,
-);
-impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
-impl_scoped_request!(Cluster unless CompactCollectionRequest.name, VerifyRequest.collection);
-impl_scoped_request!(Visible unless AnalyzeRequest.collection, PartitionsRequest.collection);
-impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
-impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
-impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
-impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, ListModelsRequest, MovesRequest);
-impl_scoped_request!(Visible: CreateKeyRequest, ListKeysRequest, RevokeKeyRequest);
-impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest);
-impl_scoped_request!(Visible: UpdateAliasesRequest, UsageRequest, WatchRequest);
-
-impl ScopedRequest for v1::DeleteCollectionRequest {
-    fn resolves_alias(&self) -> bool {
-        false
-    }
-
-    fn target(&self) -> RequestTarget<'_> {
-        if self.tenant.is_empty() {
-            RequestTarget::Collection(&self.name)
-        } else {
-            RequestTarget::Tenant(&self.tenant)
-        }
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.name)
-    }
-}
-
-impl ScopedRequest for v1::CreateCollectionRequest {
-    fn resolves_alias(&self) -> bool {
-        false
-    }
-
-    fn target(&self) -> RequestTarget<'_> {
-        RequestTarget::Collection(self.spec.as_ref().map_or("", |spec| &spec.name))
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        self.spec.as_mut().map(|spec| &mut spec.name)
-    }
-}
 
 /// The identity of a caller, if it is authenticated, and its tenant.
 #[derive(Clone, Debug)]
@@ -359,11 +101,33 @@ impl Scope {
     /// that already contains a tenant.
     pub(crate) fn authorize(&self, message: &mut dyn ScopedRequest) -> Result<(), Status> {
         self.check(message)?;
-        if self.member.is_none() || !matches!(message.target(), RequestTarget::Collection(_)) {
+        if !matches!(message.target(), RequestTarget::Collection(_)) {
             return Ok(());
         }
-        let Some(name) = message.collection_name_mut() else { return Ok(()) };
-        if name.contains(SEPARATOR) {
+        message.collection_name_mut().map_or(Ok(()), |name| self.qualify(name))
+    }
+
+    /// Like [`Scope::authorize`], for a further name in a request, which requires this right.
+    pub(crate) fn authorize_name(&self, right: Right, name: &mut String) -> Result<(), Status> {
+        self.call.iter().try_for_each(|call| call.caller.check(right, Some(split_moment(name).0)))?;
+        self.qualify(name)
+    }
+
+    /// Converts the names of branches to the caller's, and conceals those that it may not see.
+    pub(crate) fn localize_holders(&self, holders: &mut [String]) {
+        for name in holders {
+            *name = if self.can_see(name) { self.local_name(name) } else { "a branch that you may not read" }
+                .to_owned();
+        }
+    }
+
+    fn qualify(&self, name: &mut String) -> Result<(), Status> {
+        // A record can have matched the row filter in the past, although it belongs to another user now.
+        if self.restriction().is_some() && is_hidden(name) {
+            let reason = "moments are not available with a row filter or hidden fields".to_owned();
+            return Err(ApiError::PermissionDenied(reason).into());
+        }
+        if self.member.is_some() && name.contains(SEPARATOR) {
             let reason =
                 format!("character {SEPARATOR:?} is not allowed in a name; allowed are A-Z a-z 0-9 _ - .");
             return Err(invalid(Violation::new("collection", reason)));
@@ -437,7 +201,7 @@ impl Scope {
                 let reason = format!("{name}: belongs to a tenant and has no access to the whole cluster");
                 return Err(ApiError::PermissionDenied(reason).into());
             }
-            RequestTarget::Collection(name) => call.check(Some(name))?,
+            RequestTarget::Collection(name) => call.check(Some(split_moment(name).0))?,
             RequestTarget::Cluster | RequestTarget::Tenant(_) => call.check(None)?,
             RequestTarget::Visible => {}
         }
@@ -457,6 +221,7 @@ impl Scope {
 
     /// Like [`Scope::can_see`], for any right.
     pub(crate) fn has_right_on(&self, right: Right, collection: &str) -> bool {
+        let collection = split_moment(collection).0;
         let (tenant, name) = split_qualified_name(collection);
         let is_own = self.member.is_none() || tenant == self.namespace();
         let name = if self.member.is_some() { name } else { collection };
@@ -480,17 +245,17 @@ impl Scope {
                 .then(|| map.collections.with_prefix(&self.cluster_name(longer), &after).take(count))
         });
         let merged = ranges.kmerge_by(|a, b| a.spec.name < b.spec.name);
-        merged.dedup_by(|a, b| a.spec.name == b.spec.name).filter(|c| self.can_see(&c.spec.name))
+        merged
+            .dedup_by(|a, b| a.spec.name == b.spec.name)
+            .filter(|c| !is_hidden(&c.spec.name) && self.can_see(&c.spec.name))
     }
 
     /// Returns the nodes and the visible collections with their aliases. Never returns the entries.
     pub(crate) fn visible_map(&self, map: &PlacementMap) -> PlacementMap {
         if self.can_see_all() {
-            return PlacementMap {
-                collections: map.collections.clone(),
-                aliases: map.aliases.clone(),
-                ..map.members()
-            };
+            let mut collections = map.collections.clone();
+            map.collections.hidden().for_each(|hidden| _ = collections.remove(&hidden.spec.name));
+            return PlacementMap { collections, aliases: map.aliases.clone(), ..map.members() };
         }
         with_collections(map, self.visible_collections(map, "", ""))
     }
@@ -545,6 +310,23 @@ impl Scope {
             call.record_outcome(collection, outcome);
         }
     }
+}
+
+/// Returns the name of the current request's caller; empty without authentication.
+pub(crate) fn current_caller() -> String {
+    let progress = RequestAccount::current().and_then(|account| account.progress());
+    progress.and_then(|progress| Some(progress.label.caller.as_ref()?.name.clone())).unwrap_or_default()
+}
+
+/// Rejects a change of a moment.
+pub(crate) fn check_writable(field: &str, name: &str) -> Result<(), Status> {
+    if is_hidden(name) {
+        return Err(invalid(Violation::new(
+            field,
+            "a name with `@` is a moment, which cannot be changed: branch it",
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the nodes of a map, and some of its collections with their aliases.

@@ -66,7 +66,31 @@ impl Collections for PublicApi {
         &self,
         request: Request<v1::CompactCollectionRequest>,
     ) -> Reply<v1::CompactCollectionResponse> {
-        self.0.run(Operation::background("compact_collection"), request, compaction::compact).await
+        self.run_compact(request).await
+    }
+
+    async fn branch(&self, request: Request<v1::BranchRequest>) -> Reply<v1::BranchResponse> {
+        self.run_branch(request).await
+    }
+
+    async fn rename(&self, request: Request<v1::RenameRequest>) -> Reply<v1::RenameResponse> {
+        self.run_rename(request).await
+    }
+
+    async fn promote(&self, request: Request<v1::PromoteRequest>) -> Reply<v1::PromoteResponse> {
+        self.run_promote(request).await
+    }
+
+    async fn undo(&self, request: Request<v1::UndoRequest>) -> Reply<v1::UndoResponse> {
+        self.run_undo(request).await
+    }
+
+    async fn history(&self, request: Request<v1::HistoryRequest>) -> Reply<v1::HistoryResponse> {
+        self.run_history(request).await
+    }
+
+    async fn changes(&self, request: Request<v1::ChangesRequest>) -> Reply<v1::ChangesResponse> {
+        self.run_changes(request).await
     }
 
     async fn analyze(&self, request: Request<v1::AnalyzeRequest>) -> Reply<v1::AnalyzeResponse> {
@@ -95,6 +119,10 @@ impl Collections for PublicApi {
                 .run(Operation::background("delete_tenant"), request, compaction::delete_tenant)
                 .await;
         }
-        self.0.run(Operation::change("delete_collection"), request, collections::delete).await
+        let scope = self.0.scope(&request)?;
+        let mut response =
+            self.0.run(Operation::change("delete_collection"), request, collections::delete).await?;
+        scope.localize_holders(&mut response.get_mut().holders);
+        Ok(response)
     }
 }

@@ -52,6 +52,14 @@ pub(super) fn accept<T: Action>(
     Ok((request, filters.memory))
 }
 
+/// Decodes the filter of a call without a restricted caller.
+pub(super) fn decode_filter(
+    filter: Option<v1::Filter>,
+) -> Decoded<Option<Arc<flotilla_model::filter::Filter>>> {
+    let mut filters = FilterDecoder::default();
+    Ok((filters.decode(filter)?, filters.memory))
+}
+
 /// Another API has decoded the request.
 impl<T: Action> Decode<T> for RecordRequest<T> {
     fn decode(self, _: &mut FilterDecoder) -> Result<RecordRequest<T>, ApiError> {

@@ -1,6 +1,8 @@
 //! `flotilla.v1.Records`, and the reads and writes of other APIs.
 
+use flotilla_model::Violation;
 use flotilla_model::action::{Change, Count, Scan};
+use flotilla_proto::access::Right;
 use flotilla_proto::passed::records_server::Records;
 use flotilla_proto::{passed, v1};
 use futures::StreamExt as _;
@@ -18,6 +20,7 @@ use crate::records::{read, replace, write};
 use crate::request::admission::Arrival;
 use crate::request::model_budget::{Payer, paid_by};
 use crate::request::record_request::{Action, RecordRequest};
+use crate::request::restriction::denied;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 use crate::service::pipeline;
@@ -86,15 +89,36 @@ impl Records for PublicApi {
     }
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Reply<v1::DeleteResponse> {
+        let mut erased = None;
+        if request.get_ref().permanent {
+            let scope = self.0.scope(&request)?;
+            let mut name = request.get_ref().collection.clone();
+            // An erasure ends the history, so it must not be open to each writer.
+            scope.authorize_name(Right::Admin, &mut name)?;
+            if scope.restriction().is_some() {
+                return Err(denied(Violation::new(
+                    "permanent",
+                    "is not available with a row filter or hidden fields",
+                )));
+            }
+            erased = Some((scope, name));
+        }
         let response = self.serve(Operation::write("delete"), request, write::write).await?;
-        let WriteOutcome { affected, coverage, .. } = response.into_inner();
-        Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage }))
+        let WriteOutcome { affected, mut coverage, mut undo, .. } = response.into_inner();
+        if let Some((scope, name)) = erased {
+            coverage
+                .get_or_insert_default()
+                .warnings
+                .extend(Box::pin(self.erase_deleted(&scope, name)).await?);
+            undo.clear();
+        }
+        Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage, undo }))
     }
 
     async fn patch(&self, request: Request<v1::PatchRequest>) -> Reply<v1::PatchResponse> {
         let response = self.serve(Operation::write("patch"), request, write::write).await?;
-        let WriteOutcome { affected, conflicts, conflict_count, coverage, .. } = response.into_inner();
-        Ok(Response::new(v1::PatchResponse { patched: affected, conflicts, conflict_count, coverage }))
+        let WriteOutcome { affected, conflicts, conflict_count, coverage, undo, .. } = response.into_inner();
+        Ok(Response::new(v1::PatchResponse { patched: affected, conflicts, conflict_count, coverage, undo }))
     }
 
     async fn replace(

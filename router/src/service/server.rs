@@ -43,6 +43,7 @@ use tower::layer::layer_fn;
 use tower::util::MapRequest;
 
 use crate::Router;
+use crate::admin::moments::{self, RouterMoments};
 use crate::admin::requests::separate_owner;
 use crate::nodes::node_monitor::{ANY_READS, Outage};
 use crate::service::PublicApi;
@@ -179,6 +180,8 @@ fn serve_and_drain(
         let health = HealthReporter::new();
         set_health(&health, ServingStatus::NotServing).await;
         let routes = routes(&router, &health, &options)?;
+        router.placement.moments.get_or_init(|| Box::new(RouterMoments(Arc::downgrade(&router))));
+        let moment_taker = router.clone();
         let (closing, closed) = watch::channel(false);
         let readiness = router.placement.readiness();
         let outage = router.monitor.outage();
@@ -192,10 +195,12 @@ fn serve_and_drain(
         };
         tokio::select! {
             () = serving(routes, Box::pin(stop)) => {}
+            () = moments::take_requested(&moment_taker) => {}
             () = drain_timeout(closed, options.drain_max) => {
                 tracing::warn!("shutdown cancelled running calls: the drain timed out");
             }
         }
+        moments::take_remaining(&moment_taker).await;
         Ok(())
     })
 }

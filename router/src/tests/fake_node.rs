@@ -10,13 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use self::hits::{hit_records, wire};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::group::GroupBy;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_model::projection::Projection;
-use flotilla_model::record::{Key, Payload, Record};
+use flotilla_model::record::{Key, Record};
 use flotilla_model::similar_names::most_similar;
 use flotilla_model::tenant::{Limits, TenantClass, TokenBucket};
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -27,7 +26,6 @@ use flotilla_proto::shard::writes_server::WritesServer;
 use flotilla_proto::{shard, v1};
 use futures::Stream;
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
@@ -330,31 +328,6 @@ impl FakeNode {
     }
 }
 
-fn wire(mut record: Record, with_payload: bool, with_vectors: bool, fields: &[String]) -> Bytes {
-    record.payload = match Projection::new(fields).unwrap() {
-        Some(fields) => fields.apply(record.payload),
-        None if with_payload => record.payload,
-        None => Payload::new(),
-    };
-    if !with_vectors {
-        record.vectors.clear();
-    }
-    record_to_wire(record).encode_to_vec().into()
-}
-
-/// Returns the records of the first hits from the offset on, if the search requests them.
-fn hit_records(search: &v1::SearchRequest, hits: &[shard::PartialHit], records: &[Record]) -> Vec<Bytes> {
-    let v1::SearchRequest { with_payload, with_vectors, fields, .. } = search;
-    if !with_payload && !with_vectors && fields.is_empty() {
-        return Vec::new();
-    }
-    let record_of = |hit: &shard::PartialHit| {
-        records.iter().find(|record| hit.key == Some(key_to_wire(&record.key))).unwrap().clone()
-    };
-    let hits = hits.iter().skip(search.offset as usize).take(HIT_RECORDS_MAX);
-    hits.map(|hit| wire(record_of(hit), *with_payload, *with_vectors, fields)).collect()
-}
-
 #[tonic::async_trait]
 impl Shard for FakeNode {
     async fn digests(
@@ -394,6 +367,17 @@ impl Shard for FakeNode {
         _: Request<shard::ImportRequest>,
     ) -> Result<Response<shard::ImportResponse>, Status> {
         Err(Status::unimplemented("the fake node does not move slots"))
+    }
+
+    async fn timeline(
+        &self,
+        _: Request<shard::TimelineRequest>,
+    ) -> Result<Response<shard::TimelineResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no history"))
+    }
+
+    async fn fork(&self, _: Request<shard::ForkRequest>) -> Result<Response<shard::ForkResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no history"))
     }
 
     async fn search_batch(

@@ -58,7 +58,12 @@ async fn record_lifecycle() {
     assert_eq!(harness.records.count(count(None)).await.unwrap().into_inner().count, 100);
     assert_eq!(harness.records.count(count(cpu(1))).await.unwrap().into_inner().count, 25);
 
-    let delete = |target| v1::DeleteRequest { collection: "vms".into(), target: Some(target), request: None };
+    let delete = |target| v1::DeleteRequest {
+        permanent: false,
+        collection: "vms".into(),
+        target: Some(target),
+        request: None,
+    };
     let keys = v1::delete_request::Target::Keys(v1::KeyList { keys: vec![key(1), key(2), key(500)] });
     assert_eq!(harness.records.delete(delete(keys)).await.unwrap().into_inner().deleted, 2);
     let filter = v1::delete_request::Target::Filter(cpu(1).unwrap());

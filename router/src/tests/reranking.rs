@@ -129,7 +129,12 @@ async fn search_succeeds_if_its_best_hit_changes_during_each_call_of_the_model()
             let target = Some(v1::delete_request::Target::Keys(v1::KeyList { keys }));
             harness
                 .records
-                .delete(v1::DeleteRequest { collection: "vms".into(), target, request: None })
+                .delete(v1::DeleteRequest {
+                    permanent: false,
+                    collection: "vms".into(),
+                    target,
+                    request: None,
+                })
                 .await
                 .unwrap();
             let changed = Record::new(49).field("body", text).vector("default", vec![49.0, height]);

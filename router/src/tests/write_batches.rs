@@ -46,6 +46,7 @@ impl TestQueue {
     ) -> Result<shard::WriteResponse, tonic::Status> {
         let collection = self.fake.map().collections.first().unwrap().clone();
         let target = shard::Target {
+            past: None,
             collection_id: collection.id.to_string(),
             partition: collection.partitions[0].id.0,
             epoch: collection.epoch.0,

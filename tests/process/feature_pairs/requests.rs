@@ -100,7 +100,8 @@ impl WriteRequest {
 
     async fn delete(&self, client: &Api, target: v1::delete_request::Target) -> Result<Counts, Status> {
         let collection = self.collection.clone();
-        let delete = v1::DeleteRequest { collection, target: Some(target), request: Some(self.id) };
+        let delete =
+            v1::DeleteRequest { permanent: false, collection, target: Some(target), request: Some(self.id) };
         Ok(counts(&[("removed", client.delete(delete).await?.deleted)], &[]))
     }
 
@@ -151,7 +152,7 @@ pub async fn replace(
     messages: impl Stream<Item = v1::ReplaceRequest> + Send + 'static,
 ) -> Result<Counts, Status> {
     let response = client.replace(messages).await?;
-    let v1::ReplaceResponse { written, inserted, removed, unchanged, kept, coverage } = response;
+    let v1::ReplaceResponse { written, inserted, removed, unchanged, kept, coverage, .. } = response;
     let warnings = coverage.unwrap().warnings;
     assert_eq!(kept > 0, warnings.iter().any(|warning| warning.contains("kept")), "{warnings:?}");
     Ok(counts(

@@ -102,7 +102,12 @@ fn upsert_key(key: v1::Key) -> Request {
 }
 
 fn delete(target: Option<v1::delete_request::Target>) -> Request {
-    Request::Delete(v1::DeleteRequest { collection: OPEN.to_owned(), target, request: None })
+    Request::Delete(v1::DeleteRequest {
+        permanent: false,
+        collection: OPEN.to_owned(),
+        target,
+        request: None,
+    })
 }
 
 fn delete_keys(keys: Vec<v1::Key>) -> Request {
@@ -292,6 +297,7 @@ fn deletes() -> Vec<InvalidCase> {
     let by_filter = |filter| delete(Some(v1::delete_request::Target::Filter(filter)));
     let many = (0..1_001).map(api::number_key).collect();
     let unknown_collection = Request::Delete(v1::DeleteRequest {
+        permanent: false,
         collection: "nope".to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys: vec![api::key("a")] })),
         request: None,

@@ -211,6 +211,7 @@ impl Catalogue {
         self.map.collections.remove(name);
         self.map.aliases.remove_collection(name);
         self.moves.abort_collection(id);
+        self.remove_entries(id);
         Ok(Outcome::Epoch(self.next_epoch()))
     }
 

@@ -58,7 +58,8 @@ impl Extended for Change {
         match self {
             Change::Create { spec, .. }
             | Change::Restore(RestoredCollection { spec, .. })
-            | Change::RestoreOver(RestoredCollection { spec, .. }, _) => {
+            | Change::RestoreOver(RestoredCollection { spec, .. }, _)
+            | Change::Branch(RestoredCollection { spec, .. }, _) => {
                 let targets =
                     spec.target_recalls.iter().map(|(vector, target)| (vector.clone(), Some(*target)));
                 (
@@ -82,7 +83,8 @@ impl Extended for Change {
         match self {
             Change::Create { spec, .. }
             | Change::Restore(RestoredCollection { spec, .. })
-            | Change::RestoreOver(RestoredCollection { spec, .. }, _) => {
+            | Change::RestoreOver(RestoredCollection { spec, .. }, _)
+            | Change::Branch(RestoredCollection { spec, .. }, _) => {
                 spec.target_recalls =
                     targets.into_iter().filter_map(|(vector, target)| Some((vector, target?))).collect();
                 spec.text_settings = text_settings;

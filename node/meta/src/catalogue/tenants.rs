@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::history::removed_at_ms;
 use flotilla_model::ids::Epoch;
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::tenant::{
@@ -31,7 +32,10 @@ impl Catalogue {
         let tenancy = Tenancy { tenant, class, isolation, limits, is_full };
         tenancy.check(name)?;
         let count: u64 = self.map.collections.tenancies(&tenancy.tenant).map(|(_, count)| count as u64).sum();
-        if count >= limits.max_collections {
+        // Deleted collections give way to new ones.
+        let removed =
+            self.map.collections.of_tenant(&tenancy.tenant).filter(|c| removed_at_ms(&c.spec.name).is_some());
+        if count >= limits.max_collections && count - removed.count() as u64 >= limits.max_collections {
             let max = limits.max_collections;
             return Err(ChangeError::Limited {
                 tenant: tenancy.tenant,

@@ -73,7 +73,7 @@ fn patches_keep_only_vectors_of_the_present_text() {
         assert_eq!(operation.command_set(), 7);
         let dir = tempfile::tempdir().unwrap();
         let mut replica = open(dir.path());
-        replica.store.declare_vectors(&leader_spec().stored_vectors());
+        replica.store.declare_vectors(1, &leader_spec().stored_vectors());
         let record = Record::new(1).field("t", "old").vector("v", vec![1.0]);
         replica.apply(
             1,
@@ -94,7 +94,7 @@ fn patch_of_a_leader_that_lacks_a_vector_is_rejected() {
     let mut replica = open(dir.path());
     let mut slots = leader_spec().stored_vectors();
     slots.push(VectorSlot { column: "w#1".into(), ..slots[0].clone() });
-    replica.store.declare_vectors(&slots);
+    replica.store.declare_vectors(1, &slots);
     let patch = || by_key(Patch::new(1).set("t", "new"), None);
     assert_eq!(replica.apply(1, patch()), Reply::Rejected(Rejection::Moved));
     // This leader knows no derived vector at all.

@@ -115,7 +115,7 @@ impl StagedFolder {
 
     fn open_store(&mut self) -> Result<(), Fault> {
         let (store, restored) = Store::open(&self.dir, self.spec.clone(), self.options)?;
-        store.declare_vectors(&self.spec.vector_slots);
+        store.declare_vectors(restored.applied, &self.spec.vector_slots);
         store.publish(restored.applied);
         // Any other state is that of `finish`, after which no page follows.
         let finished = if restored.machine.is_empty() { 0 } else { u64::MAX };

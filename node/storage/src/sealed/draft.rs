@@ -8,6 +8,7 @@
 //! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer)
 //! instead of copied. Only a few integers per row stay in memory.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,8 +28,8 @@ use super::{SealedSegment, keys};
 use crate::column::VectorColumn;
 use crate::growing::ChunkList;
 use crate::io_context::{IoContext, remove_folder};
-use crate::shape::VectorShape;
-use crate::{Fault, payload_index};
+use crate::shape::{Shapes, VectorShape};
+use crate::{Fault, SegmentView, payload_index};
 
 /// Number of rows between two checks for cancellation.
 pub(super) const CANCEL_CHECK_ROWS: u32 = 1_024;
@@ -41,7 +42,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub(super) fn rows(&self) -> u32 {
+    pub fn rows(&self) -> u32 {
         match self {
             Source::Frozen(chunks) => chunks.rows(),
             Source::Sealed(sealed) => sealed.rows(),
@@ -50,7 +51,7 @@ impl Source {
 
     /// The log index at which the row was deleted; 0 if it is live. A row that does not exist counts as
     /// deleted.
-    fn mark(&self, row: u32) -> LogIndex {
+    pub fn mark(&self, row: u32) -> LogIndex {
         let mark = match self {
             Source::Frozen(chunks) => {
                 chunks.place(row).and_then(|(chunk, local)| chunk.deleted_at().get(local as usize))
@@ -60,8 +61,35 @@ impl Source {
         mark.map_or(1, |mark| mark.load(Ordering::Relaxed))
     }
 
+    /// The log index of the last deletion; 0 if there is none.
+    pub fn last_mark(&self) -> LogIndex {
+        match self {
+            Source::Frozen(chunks) => chunks.marks().max().unwrap_or(0),
+            Source::Sealed(sealed) => sealed.last_mark(),
+        }
+    }
+
+    /// Returns the range of the write indexes.
+    pub fn write_indexes(&self) -> RangeInclusive<LogIndex> {
+        match self {
+            Source::Frozen(_) => self.write_index(0)..=self.write_index(self.rows().saturating_sub(1)),
+            Source::Sealed(sealed) => sealed.versions().write_indexes(sealed.rows()),
+        }
+    }
+
+    /// Returns a view of the rows that are not deleted at or before `at`.
+    pub fn bind(&self, at: LogIndex, shapes: &Shapes) -> Arc<dyn SegmentView> {
+        match self {
+            Source::Frozen(chunks) => {
+                let live = chunks.marks().filter(|mark| !(1..=at).contains(mark)).count();
+                Arc::new(chunks.clone().bind(at, live as u32, shapes.clone()))
+            }
+            Source::Sealed(sealed) => Arc::new(sealed.clone().bind(at, sealed.kept_at(at))),
+        }
+    }
+
     /// Whether the row is not deleted at or before `floor`.
-    pub(super) fn is_kept(&self, row: u32, floor: LogIndex) -> bool {
+    pub fn is_kept(&self, row: u32, floor: LogIndex) -> bool {
         !(1..=floor).contains(&self.mark(row))
     }
 
@@ -71,7 +99,7 @@ impl Source {
     }
 
     /// Returns the row with this key and write index, also if it is deleted.
-    pub(super) fn find(&self, key: &[u8], write_index: LogIndex) -> Result<Option<u32>, Fault> {
+    pub fn find(&self, key: &[u8], write_index: LogIndex) -> Result<Option<u32>, Fault> {
         let is_wanted = |row: &u32| self.write_index(*row) == write_index;
         match self {
             Source::Frozen(chunks) => Ok(chunks.rows_of(key).find(is_wanted)),
@@ -79,7 +107,7 @@ impl Source {
         }
     }
 
-    pub(super) fn key(&self, row: u32) -> Result<&[u8], Fault> {
+    pub fn key(&self, row: u32) -> Result<&[u8], Fault> {
         match self {
             Source::Frozen(chunks) => Ok(chunks.place(row).map_or(&[], |(chunk, local)| chunk.key(local))),
             Source::Sealed(sealed) => sealed.key_bytes(row),
@@ -93,7 +121,7 @@ impl Source {
         }
     }
 
-    pub(super) fn write_index(&self, row: u32) -> LogIndex {
+    pub fn write_index(&self, row: u32) -> LogIndex {
         match self {
             Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.write_index(local)),
             Source::Sealed(sealed) => sealed.versions().write_index(row),
@@ -149,7 +177,7 @@ impl Draft {
     }
 
     /// Appends these rows of a source.
-    pub(super) fn push(&mut self, source: Source, rows: Vec<u32>) {
+    pub fn push(&mut self, source: Source, rows: Vec<u32>) {
         self.starts.push(self.rows);
         self.rows = self.rows.saturating_add(u32::try_from(rows.len()).unwrap_or(u32::MAX));
         self.sources.push(source);
@@ -182,6 +210,16 @@ impl Draft {
             }
         }
         Some((clusters, positions))
+    }
+
+    /// Returns all sources, also those without kept rows.
+    pub fn sources(&self) -> &[Source] {
+        &self.sources
+    }
+
+    /// Iterates over the sources, each with its kept rows.
+    pub fn parts(&self) -> impl Iterator<Item = (&Source, &Vec<u32>)> {
+        self.sources.iter().zip(&self.kept)
     }
 
     /// Number of rows kept.

@@ -1,7 +1,8 @@
 //! The keys of a sealed segment, by row and in key order.
 //!
 //! The file `keys` contains the end of each row's key (u64 each), the rows in key order (u32 each), and the
-//! keys' bytes. For the file `bloom`, see [`bloom`](super::bloom). Each key occurs only once in a segment.
+//! keys' bytes. For the file `bloom`, see [`bloom`](super::bloom). Each key occurs only once in a present
+//! segment.
 
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
@@ -160,12 +161,24 @@ impl Keys {
 
     /// Returns the row of a key.
     pub fn find(&self, key: &[u8]) -> Result<Option<u32>, Fault> {
+        self.find_where(key, |_| true)
+    }
+
+    /// Returns the first wanted row of a key. Only a packed past segment has several.
+    pub fn find_where(&self, key: &[u8], is_wanted: impl Fn(u32) -> bool) -> Result<Option<u32>, Fault> {
         if *key > *self.last || !cast(&self.bloom).is_some_and(|filter| bloom::may_contain(filter, key)) {
             return Ok(None);
         }
         let position = self.first_position(|found| found < key)?;
-        let Some(row) = self.by_key(position) else { return Ok(None) };
-        Ok((self.get(row)? == key).then_some(row))
+        for row in (position..).map_while(|position| self.by_key(position)) {
+            if self.get(row)? != key {
+                break;
+            }
+            if is_wanted(row) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the first position in key order with a key greater than `after`.

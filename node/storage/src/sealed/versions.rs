@@ -4,7 +4,9 @@
 //! before its rows become visible. Its rows count as written by the command that commits it, which only the
 //! manifest records.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_index::distance::prefetch::prefetch;
@@ -24,6 +26,8 @@ pub(crate) struct RowVersions {
     versions: Option<RowNumbers>,
     /// The log index at which the staged segment was committed; 0 for other segments.
     committed_at: AtomicU64,
+    /// The lowest and the highest number in `write_indexes`.
+    bounds: OnceLock<(LogIndex, LogIndex)>,
 }
 
 impl RowVersions {
@@ -33,11 +37,21 @@ impl RowVersions {
             write_indexes: RowNumbers::open(dir, header, WRITE_INDEXES)?,
             versions: RowNumbers::open_optional(dir, header, VERSIONS)?,
             committed_at: AtomicU64::new(0),
+            bounds: OnceLock::new(),
         })
     }
 
     pub fn write_index(&self, row: u32) -> LogIndex {
         self.write_indexes.get(row).max(self.committed_at())
+    }
+
+    /// Returns the range of the write indexes of the segment's `rows` rows.
+    pub fn write_indexes(&self, rows: u32) -> RangeInclusive<LogIndex> {
+        let (first, last) = *self.bounds.get_or_init(|| {
+            let indexes = (0..rows).map(|row| self.write_indexes.get(row));
+            indexes.fold((LogIndex::MAX, 0), |(first, last), index| (first.min(index), last.max(index)))
+        });
+        first.max(self.committed_at())..=last.max(self.committed_at())
     }
 
     /// A commit increases the version by as much as the write index.

@@ -20,6 +20,7 @@ use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
 use crate::column::{AcceptedVectors, RowVisibility, VectorColumn, stored_vectors};
 use crate::evaluate::RowLookup;
+use crate::filter_cache::FilterCache;
 use crate::shape::ordinal;
 use crate::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
@@ -288,8 +289,8 @@ impl SegmentView for SealedView {
 
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {
         meter::charge(100);
-        let row = self.sealed.files.keys.find(&key.to_bytes())?;
-        Ok(row.filter(|row| self.is_live(*row)))
+        let is_written = |row| !self.sealed.has_repeated_keys || self.write_index(row) <= self.at;
+        self.sealed.files.keys.find_where(&key.to_bytes(), |row| self.is_live(row) && is_written(row))
     }
 
     fn payload(&self, row: u32) -> Result<Payload, Fault> {
@@ -364,11 +365,20 @@ impl SegmentView for SealedView {
         let lookup = RowLookup {
             rows: self.rows(),
             key_of: &|row| self.key(row),
-            row_of: &|key| keys.find(&key.to_bytes()),
+            row_of: &|key| {
+                if self.sealed.has_repeated_keys { self.find(key) } else { keys.find(&key.to_bytes()) }
+            },
             rows_with_vector: &|name| {
                 Some(self.sealed.column(ordinal(&header.shapes, name)?)?.row_set(self.rows() as usize))
             },
         };
+        if self.sealed.has_repeated_keys {
+            // The row of a key depends on the view, so the cache must not keep the result.
+            return Ok(FilterMatches::live(
+                FilterCache::new(0, 0).get(filter, || payloads.matching_rows(filter, lookup))?,
+                self.dead(),
+            ));
+        }
         let matches = self.sealed.filters.get(filter, || payloads.matching_rows(filter, lookup))?;
         meter::charge(self.rows() as usize / 64);
         Ok(FilterMatches::live(matches, self.dead()))

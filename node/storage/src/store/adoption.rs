@@ -307,9 +307,9 @@ impl Store {
         if !missing.iter().map(|listed| listed.name).eq(adoption.copies.iter().map(|copy| copy.name())) {
             return Err(AdoptionError::Unsuitable("a listed segment has changed during the copy"));
         }
-        let durable_shapes = Arc::clone(&self.state.lock().durable_shapes);
+        let durable_shapes = Arc::clone(&self.commit.lock().shapes);
         let shapes = next.as_ref().map_or(durable_shapes, |next| next.shapes.clone());
-        let mut matcher = RowMatcher::new(sources, shapes.clone());
+        let mut matcher = RowMatcher::new(sources.clone(), shapes.clone());
         let mut added = Vec::new();
         for copy in &adoption.copies {
             added.push((copy.clone(), Some(matcher.compare(copy, progress)?)));
@@ -328,9 +328,11 @@ impl Store {
         if has_erased && (matcher.unknown_rows > 0 || adoption.copies.iter().any(has_erasable)) {
             return Err(AdoptionError::Unsuitable("the listed segments contain erased data"));
         }
+        let past = self.keep_dead_rows(&sources, &adoption.copies, floor, &shapes);
+        drop(sources);
         let mut commit = self.commit.lock();
         let next = next.unwrap_or_else(|| commit.clone());
-        let change = SegmentChange { removed: [sealed, frozen].concat(), added };
+        let change = SegmentChange { removed: [sealed, frozen].concat(), added, past };
         let result = self.commit_and_swap(&mut commit, next, change);
         // After other errors, the manifest on disk may already contain the copies.
         if !matches!(result, Err(Fault::Io { is_full: true, .. })) {

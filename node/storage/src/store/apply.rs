@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DurableMachine, Fault, FrozenState, Options, State, Store};
 use crate::growing::{GrowingSegment, fits};
+use crate::past::VectorDrop;
 use crate::row::StoredRow;
 use crate::shape::remove_dropped;
 use crate::{OwnershipDiff, SegmentView, digest};
@@ -18,7 +19,7 @@ use crate::{OwnershipDiff, SegmentView, digest};
 /// keeps growing, and [`Store::needs_seal`] makes the caller slow the writers down.
 pub(super) const FROZEN_MAX: usize = 3;
 /// Maximum size of the inline rows of a manifest, in bytes. Each later manifest copies them.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+pub(super) const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Number of records that a write changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,11 +92,23 @@ impl Store {
         Ok(WriteCount { affected: rows.len() as u64, inserted })
     }
 
-    /// Adds and drops vectors, as part of the next command. Ignores changes that the store already contains.
-    pub fn declare_vectors(&self, slots: &[VectorSlot]) {
+    /// Adds and drops vectors, as part of the command at `index`. Ignores changes that the store contains.
+    pub fn declare_vectors(&self, index: LogIndex, slots: &[VectorSlot]) {
         let mut state = self.state.lock();
         if let Some(shapes) = crate::shape::extended(&state.shapes, slots) {
             assert!(shapes.len() >= state.shapes.len(), "a dropped vector keeps its ordinal");
+            for (ordinal, shape) in shapes.iter().enumerate() {
+                let was_present = state.shapes.get(ordinal).is_some_and(|former| !former.is_dropped);
+                if shape.is_dropped && was_present && state.keeps_history() {
+                    state.drops.push(VectorDrop {
+                        ordinal,
+                        index,
+                        time_ms: flotilla_env::clock::unix_millis(),
+                    });
+                } else if shape.is_dropped && was_present {
+                    state.history_start = state.history_start.max(index);
+                }
+            }
             state.shapes = shapes;
         }
     }
@@ -271,7 +284,9 @@ impl Store {
         let state = self.state.lock();
         let is_inline = state.conditions.is_closing
             && !state.is_worth_sealing(&self.options)
-            && state.growing.live_bytes() <= INLINE_BYTES_MAX;
+            && state.drops.is_empty()
+            && if state.keeps_history() { state.growing.bytes() } else { state.growing.live_bytes() }
+                <= INLINE_BYTES_MAX;
         let has_room = !state.is_full() || state.is_seal_blocked;
         drop(state);
         has_room && self.freeze_state(applied, machine, is_inline)
@@ -296,7 +311,8 @@ impl Store {
         }
         state.last_applied = applied;
         state.has_staged_changes = false;
-        let inline_rows = is_inline.then(|| state.growing.inline_rows(&state.shapes).ok()).flatten();
+        let start = if state.keeps_history() { state.history_start } else { LogIndex::MAX };
+        let inline_rows = is_inline.then(|| state.growing.inline_rows(start, &state.shapes).ok()).flatten();
         let mut number = state.take_number();
         let mut rows = GrowingSegment::default();
         if inline_rows.is_none() {
@@ -304,11 +320,13 @@ impl Store {
             std::mem::swap(&mut number, &mut state.growing_number);
         }
         assert!(!state.has_sealed(number), "a frozen state has an unused number");
+        let (inline_rows, inline_marks) = inline_rows.unwrap_or_default();
         let next = DurableMachine {
             applied,
             machine: Arc::new(machine),
             shapes: Arc::clone(&state.shapes),
-            inline_rows: Arc::new(inline_rows.unwrap_or_default()),
+            inline_rows: Arc::new(inline_rows),
+            inline_marks: inline_marks.into(),
         };
         state.frozen.push_back(FrozenState { state: next, number, rows });
         self.publish_locked(&state);

@@ -8,6 +8,7 @@ use flotilla_env::{fs, task};
 use flotilla_index::{Clusters, Progress};
 use flotilla_model::ids::LogIndex;
 
+use super::history::{NextHistory, PastChange};
 use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
 use crate::io_context::{IoContext, remove_folder};
@@ -43,6 +44,7 @@ pub(super) struct SegmentChange {
     pub removed: Vec<u64>,
     /// The added segments, each with its draft; no draft if rows and deletion marks stay the same.
     pub added: Vec<(Arc<SealedSegment>, Option<Draft>)>,
+    pub past: PastChange,
 }
 
 impl SegmentChange {
@@ -75,17 +77,22 @@ impl Store {
         let Some((next, removed, draft)) = self.next_seal()? else { return Ok(None) };
         let Some(&number) = removed.last() else { return Ok(None) };
         self.create_manifest()?;
+        let state = self.state.lock();
+        let shapes = state.with_kept_vectors(&next.shapes, state.history_start);
+        drop(state);
+        let sources = draft.sources().to_vec();
         let added = match draft.rows() {
             0 => Vec::new(),
             _ => {
-                let sealed = self
-                    .clean_up_if_failed(number, self.write(number, &draft, &next.shapes, &Progress::new()))?;
+                let sealed =
+                    self.clean_up_if_failed(number, self.write(number, &draft, &shapes, &Progress::new()))?;
                 vec![(Arc::new(sealed), Some(draft))]
             }
         };
         let applied = next.applied;
+        let past = self.keep_dead_rows(&sources, &[], applied, &next.shapes);
         let mut commit = self.commit.lock();
-        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed, added });
+        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed, added, past });
         self.clean_up_if_failed(number, result)?;
         drop(commit);
         self.remove_retired();
@@ -139,7 +146,11 @@ impl Store {
         let _build_guard = self.graph_builds.begin(segment.build_bytes(build.scale));
         let graphs = segment.build_graphs(build)?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
-        let change = SegmentChange { removed: vec![segment.number()], added: vec![(indexed, None)] };
+        let change = SegmentChange {
+            removed: vec![segment.number()],
+            added: vec![(indexed, None)],
+            ..Default::default()
+        };
         self.commit_change(change)?;
         Ok(true)
     }
@@ -202,7 +213,10 @@ impl Store {
             }
         };
         let removed = claim.segments.iter().map(|segment| segment.number()).collect();
-        self.clean_up_if_failed(number, self.commit_change(SegmentChange { removed, added }))?;
+        let sources: Vec<Source> = claim.segments.iter().cloned().map(Source::Sealed).collect();
+        let past = self.keep_dead_rows(&sources, &[], floor, &Shapes::default());
+        drop(sources);
+        self.clean_up_if_failed(number, self.commit_change(SegmentChange { removed, added, past }))?;
         // The claim refers to the sources, and would keep their folders.
         drop(claim);
         self.remove_retired();
@@ -260,7 +274,8 @@ impl Store {
     pub(super) fn drop_graphs(&self, number: u64) -> Result<bool, Fault> {
         let Some(claim) = self.claim_one(number) else { return Ok(false) };
         let added = claim.segments.iter().map(|segment| (Arc::new(segment.without_graphs()), None)).collect();
-        self.commit_change(SegmentChange { removed: vec![number], added }).map(|()| true)
+        self.commit_change(SegmentChange { removed: vec![number], added, ..Default::default() })
+            .map(|()| true)
     }
 
     /// Writes the manifest again, with the same content.
@@ -375,6 +390,8 @@ impl Store {
         assert_eq!(state.durable, commit.applied, "each committed manifest is followed by its swap");
         let listed = state.segments_at(change.applied_to(&state.sealed), next.applied);
         let next_number = state.next_number;
+        let next_history = state.next_history(&change);
+        let history = state.history_entry(&next_history, next.applied);
         drop(state);
         // `Manifest::read` rejects both as damage, so the store would not open again.
         let numbers: BTreeSet<u64> = listed.iter().map(|(segment, _)| segment.number()).collect();
@@ -383,23 +400,31 @@ impl Store {
         let segments =
             listed.iter().map(|(segment, origin)| SegmentEntry::of(segment, *origin, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
-        let manifest = Manifest {
+        let mut manifest = Manifest {
             applied: next.applied,
             machine: next.machine.to_vec(),
             next_number,
             segments,
             shapes: next.shapes.to_vec(),
-            rows: next.inline_rows.to_vec(),
+            rows: Vec::new(),
+            history,
         };
-        manifest.write(&self.dir)?;
+        manifest.add_rows(&next, listed.iter().map(|(segment, _)| segment));
+        let written = manifest.write(&self.dir);
+        if matches!(written, Err(Fault::Io { is_full: true, .. })) {
+            change.past.discard();
+        }
+        written?;
         // Only now is the change durable. After an earlier error, the state in memory is unchanged.
         *commit = next;
-        self.swap(commit, &change);
+        self.swap(commit, &change, next_history);
+        self.state.lock().durable_history_start =
+            manifest.history.map_or(LogIndex::MAX, |history| history.start);
         Ok(())
     }
 
     /// Replaces the set of segments for the writer, and for new views at the published index.
-    fn swap(&self, durable: &DurableMachine, change: &SegmentChange) {
+    fn swap(&self, durable: &DurableMachine, change: &SegmentChange, history: NextHistory) {
         debug_assert!(self.commit.is_locked(), "the segments of the manifest change only under `commit`");
         let mut state = self.state.lock();
         for (segment, draft) in &change.added {
@@ -411,11 +436,22 @@ impl Store {
         let mut old = std::mem::replace(&mut state.sealed, sealed);
         old.extend(state.release_staged(durable.applied));
         let marked_until = state.last_applied;
-        let retired: Vec<RetiredSegment> = old
+        let mut former_past = std::mem::replace(&mut state.past, history.segments);
+        former_past.extend(change.past.added.iter().filter(|past| past.entry.is_packed).cloned());
+        let former_past =
+            former_past.iter().map(|past| RetiredSegment { segment: past.segment.clone(), marked_until: 0 });
+        let mut retired: Vec<_> = old
             .into_iter()
-            .filter(|segment| !state.has_sealed(segment.number()))
             .map(|segment| RetiredSegment { segment, marked_until })
+            .chain(former_past)
             .collect();
+        retired.retain(|RetiredSegment { segment, .. }| {
+            !state.has_sealed(segment.number())
+                && state.past.iter().all(|past| past.entry.number != segment.number())
+        });
+        change.past.added.iter().for_each(|past| past.segment.drop_caches());
+        state.history_start = state.history_start.max(history.start);
+        state.drops.retain(|drop| drop.index > history.start);
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
         assert!(
@@ -427,7 +463,7 @@ impl Store {
         state.durable = durable.applied;
         state.inline_bytes = durable.inline_bytes();
         state.sealed_until = durable.sealed_until();
-        state.durable_shapes = Arc::clone(&durable.shapes);
+        state.durable_shapes = state.with_kept_vectors(&durable.shapes, history.start);
         // The writer may be within a batch, so the new view derives from the published one, not from `state`.
         let published = self.published.load();
         let at = published.at;

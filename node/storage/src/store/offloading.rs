@@ -240,7 +240,7 @@ impl Store {
     fn reopen(&self, claim: &mut SegmentClaim<'_>, position: usize) -> Result<(), Fault> {
         let reopened = Arc::new(claim.segments[position].reopened()?);
         let added = vec![(reopened.clone(), None)];
-        self.commit_change(SegmentChange { removed: vec![reopened.number()], added })?;
+        self.commit_change(SegmentChange { removed: vec![reopened.number()], added, ..Default::default() })?;
         claim.segments[position] = reopened;
         Ok(())
     }

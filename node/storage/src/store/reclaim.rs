@@ -205,8 +205,9 @@ impl Store {
     /// deleted up to `index`, or values of vectors that the collection's spec drops.
     pub fn is_erased(&self, index: LogIndex) -> bool {
         let state = self.state.lock();
-        let is_durable =
-            state.durable >= index && !lacks_drop(&state.durable_shapes, &state.spec.vector_slots);
+        let is_durable = state.durable >= index
+            && state.erased_history_start(index).is_none()
+            && !lacks_drop(&state.durable_shapes, &state.spec.vector_slots);
         let sealed = state.sealed.clone();
         let shapes = Arc::clone(&state.durable_shapes);
         drop(state);

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
 use flotilla_env::objects::stub_path;
+use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
@@ -16,6 +17,7 @@ use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir, s
 use crate::growing::GrowingSegment;
 use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry, SegmentOrigin};
+use crate::past::{HistoryEntry, PastSegment};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{SealedSegment, is_graph_file};
 use crate::shape::{Shapes, VectorShape};
@@ -34,7 +36,7 @@ impl Store {
         spec: Arc<CollectionSpec>,
         options: Options,
     ) -> Result<(Store, RestoredState), Fault> {
-        let (manifest, has_manifest) = find_manifest(dir)?;
+        let (mut manifest, has_manifest) = find_manifest(dir)?;
         let initial: Shapes = spec.initial_vectors().iter().map(VectorShape::of).collect();
         let shapes =
             if manifest.shapes.is_empty() { initial.clone() } else { manifest.shapes.as_slice().into() };
@@ -43,8 +45,15 @@ impl Store {
         }
         let mut sealed = Vec::new();
         let mut staged = Vec::new();
-        for entry in &manifest.segments {
-            let segment = open_segment(dir, entry, &shapes)?;
+        let history = manifest
+            .history
+            .clone()
+            .unwrap_or(HistoryEntry { start: manifest.applied, ..Default::default() });
+        for (position, entry) in manifest.segments.iter().enumerate() {
+            let marks = history.marks.get(position).into_iter().flatten();
+            let marks =
+                marks.map(|entries| if *entries == 0 { 1 } else { history.start.saturating_add(*entries) });
+            let segment = open_segment(dir, entry, &shapes, marks)?;
             match entry.origin {
                 SegmentOrigin::Background => sealed.push(segment),
                 SegmentOrigin::Committed(index) => {
@@ -54,18 +63,36 @@ impl Store {
                 SegmentOrigin::Staged(set) => staged.push(StagedSegment::new(segment, set, manifest.applied)),
             }
         }
-        let growing = GrowingSegment::restore(&manifest.rows, &shapes)
+        let mut history_start = history.start;
+        let mut past = Vec::new();
+        for entry in history.segments {
+            match PastSegment::open(&segment_dir(dir, entry.number), entry.clone(), &shapes) {
+                Ok(segment) => past.push(Arc::new(segment)),
+                Err(fault) => {
+                    tracing::warn!(%fault, "cannot open deleted records: the history now starts after their deletion");
+                    history_start = history_start.max(entry.last_mark);
+                    manifest
+                        .history
+                        .iter_mut()
+                        .for_each(|history| history.segments.retain(|other| *other != entry));
+                }
+            }
+        }
+        let inline_marks = manifest.inline_marks();
+        let growing = GrowingSegment::restore(&manifest.rows, &inline_marks, &shapes)
             .ok_or_else(|| Fault::damaged(dir.join(MANIFEST), 0, "a row does not fit the collection"))?;
         // Runs after all segments have opened, so that a failed opening keeps the unlisted files.
         remove_orphans(dir, &manifest)?;
         let applied = manifest.applied;
+        let has_history = manifest.history.is_some();
         let durable = DurableMachine {
             applied,
             machine: Arc::new(manifest.machine.clone()),
             shapes: shapes.clone(),
             inline_rows: Arc::new(manifest.rows),
+            inline_marks: inline_marks.into(),
         };
-        let state = State {
+        let mut state = State {
             spec,
             shapes: shapes.clone(),
             durable_shapes: shapes,
@@ -89,7 +116,14 @@ impl Store {
             prefers_stale: false,
             conditions: super::WorkConditions::default(),
             presence: Arc::default(),
+            allows_history: has_history,
+            history_start,
+            durable_history_start: if has_history { history.start } else { LogIndex::MAX },
+            erased_until: 0,
+            past,
+            drops: history.drops,
         };
+        state.durable_shapes = state.with_kept_vectors(&state.shapes, history_start);
         let store = Store {
             dir: dir.to_owned(),
             options,
@@ -113,7 +147,7 @@ impl Store {
     pub fn verify_folder(dir: &Path) -> Result<(), Fault> {
         let manifest = Manifest::read(dir)?;
         for entry in &manifest.segments {
-            let segment = open_segment(dir, entry, &manifest.shapes.as_slice().into())?;
+            let segment = open_segment(dir, entry, &manifest.shapes.as_slice().into(), std::iter::empty())?;
             if segment.graphs().len() < entry.graphs.len() {
                 return Err(Fault::damaged(segment.dir(), 0, "one of its indexes does not open"));
             }
@@ -143,16 +177,21 @@ fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
     }
 }
 
-fn open_segment(dir: &Path, entry: &SegmentEntry, shapes: &Shapes) -> Result<Arc<SealedSegment>, Fault> {
+/// `marks` are the log indexes of the deletions, if the history needs them.
+fn open_segment(
+    dir: &Path,
+    entry: &SegmentEntry,
+    shapes: &Shapes,
+    mut marks: impl Iterator<Item = LogIndex>,
+) -> Result<Arc<SealedSegment>, Fault> {
     let folder = segment_dir(dir, entry.number);
     let sealed = SealedSegment::open(&folder, shapes, &entry.graphs, VerifyMode::OnFirstRead)?;
     if (sealed.number(), sealed.rows()) != (entry.number, entry.rows) {
         return Err(Fault::damaged(folder, 0, "its number or row count differs from the manifest"));
     }
-    // The deletions happened at or before `applied`, and all future views are at or after it, so any small
-    // log index is correct.
+    // Other deletions precede all readable states, so any small log index is correct.
     for row in entry.tombstones(dir)? {
-        sealed.mark(row, 1);
+        sealed.mark(row, marks.next().unwrap_or(1));
     }
     Ok(Arc::new(sealed))
 }
@@ -161,8 +200,8 @@ fn remove_orphans(dir: &Path, manifest: &Manifest) -> Result<(), Fault> {
     let mut removed = false;
     for name in fs::read_dir(dir).at_path(dir)? {
         let is_staged = name == format!("{MANIFEST}.new");
-        let orphan = segment_number(&name)
-            .filter(|number| manifest.segments.iter().all(|entry| entry.number != *number));
+        let orphan =
+            segment_number(&name).filter(|number| manifest.numbers().all(|listed| listed != *number));
         if orphan.is_some() {
             tracing::info!(folder = %dir.join(&name).display(), "removing a segment that is not in the manifest");
             fs::remove_dir_all(&dir.join(&name)).at_path(dir)?;

@@ -42,12 +42,24 @@ impl Store {
                 .with(MemoryPurpose::Vectors, vectors)
                 .with(MemoryPurpose::Payload, (rows.bytes() as u64).saturating_sub(vectors));
         }
-        for segment in &state.sealed {
+        for segment in state.sealed.iter().chain(state.past.iter().map(|past| &past.segment)) {
             usage += MemoryUsage::default()
                 .with(MemoryPurpose::Payload, u64::from(segment.rows()) * MARK_BYTES)
                 .with(MemoryPurpose::Caches, segment.cached_bytes());
         }
         usage
+    }
+
+    /// Returns the size of the segments that another replica's folder links, in bytes.
+    pub fn shared_bytes(&self) -> u64 {
+        let sealed = self.state.lock().sealed.clone();
+        let linked = sealed.iter().filter(|segment| segment.is_linked());
+        linked.map(|segment| segment.disk_bytes() - segment.remote_bytes()).sum()
+    }
+
+    /// Whether a check has found damage that a rewrite repairs.
+    pub fn needs_rewrite(&self) -> bool {
+        self.state.lock().sealed.iter().any(|segment| segment.needs_rewrite())
     }
 
     /// Returns the size of the growing segment, in bytes.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CollectionPlacement, Partition, ring_slots};
 use crate::copy_on_write::CopyOnWrite;
+use crate::history::{MOMENT_SEPARATOR, is_hidden};
 use crate::ids::{CollectionId, PartitionId};
 use crate::limits::{SMALL_MAP_COLLECTIONS_MAX, UNCOUNTED_SETTINGS_BYTES_MAX};
 use crate::schema::{Embedding, annotation_bytes};
@@ -52,6 +53,7 @@ pub struct CollectionTable {
     layouts: OrdMap<ReplicaLayout, usize>,
     large: OrdMap<CollectionId, SharedCollection>,
     filling: OrdMap<CollectionId, SharedCollection>,
+    hidden: OrdMap<Arc<str>, SharedCollection>,
     /// The collections with a derived vector of each model.
     by_model: OrdMap<String, OrdMap<Arc<str>, SharedCollection>>,
 }
@@ -167,6 +169,16 @@ impl CollectionTable {
         self.filling.values()
     }
 
+    /// Returns the named moments and the deleted collections, in the order of their names.
+    pub fn hidden(&self) -> impl ExactSizeIterator<Item = &SharedCollection> {
+        self.hidden.values()
+    }
+
+    /// Like [`CollectionTable::hidden`], for the past of one name.
+    pub fn hidden_of<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a SharedCollection> + use<'a> {
+        self.with_prefix(&format!("{name}{MOMENT_SEPARATOR}"), "")
+    }
+
     /// Returns the former and the present collection for each name with a change. Their ids differ if the
     /// collection was deleted and created again.
     pub fn changes_since<'a>(
@@ -211,7 +223,9 @@ impl CollectionTable {
         if sizes.iter().any(|bytes| *bytes > UNCOUNTED_SETTINGS_BYTES_MAX) {
             self.large.insert(collection.id, collection.clone());
         }
-        if spec.embeddings.values().any(|embedding| embedding.is_filling) {
+        if is_hidden(&name) {
+            self.hidden.insert(name.clone(), collection.clone());
+        } else if spec.embeddings.values().any(|embedding| embedding.is_filling) {
             self.filling.insert(collection.id, collection.clone());
         }
         for embedding in spec.embeddings.values() {
@@ -234,8 +248,16 @@ impl CollectionTable {
                 index.remove(&collection.id);
             }
         }
+        self.hidden.remove(collection.spec.name.as_str());
         for partition in &collection.partitions {
-            self.by_partition.remove(&partition.id);
+            // The same holds for the partitions of a renamed collection.
+            if self
+                .by_partition
+                .get(&partition.id)
+                .is_some_and(|other| other.spec.name == collection.spec.name)
+            {
+                self.by_partition.remove(&partition.id);
+            }
             let layout = ReplicaLayout::new(collection, partition);
             if let Some(count @ 2..) = self.layouts.remove(&layout) {
                 self.layouts.insert(layout, count - 1);

@@ -14,6 +14,9 @@ pub type Annotations = BTreeMap<String, String>;
 
 /// The key of the annotation with the [`StorageClass`] of a collection.
 pub const STORAGE_ANNOTATION: &str = "flotilla.storage";
+/// The key of the annotation with the time for which a collection keeps its past, in seconds.
+pub const HISTORY_ANNOTATION: &str = "flotilla.history_seconds";
+const HISTORY_SECONDS_MAX: u32 = 30 * 86_400;
 
 /// Where the sealed segments of a collection are, if the cluster has an object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +105,11 @@ impl CollectionSpec {
                 _ if value.is_empty() => "has an empty value",
                 _ if key == STORAGE_ANNOTATION && StorageClass::from_name(value).is_none() => {
                     "must be `cached`, `warm` or `local`"
+                }
+                _ if key == HISTORY_ANNOTATION
+                    && !value.parse().is_ok_and(|seconds: u32| seconds <= HISTORY_SECONDS_MAX) =>
+                {
+                    &format!("must be 0 to {HISTORY_SECONDS_MAX} seconds, got `{value:.100}`")
                 }
                 AnnotationSubject::Vector(name) if !self.vectors.contains_key(name) => {
                     "the collection has no vector of this name"

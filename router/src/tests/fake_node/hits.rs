@@ -2,16 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
 use flotilla_model::fulltext::{
     Analyzer, Clause, FieldCombination, FieldTotals, Role, TermQuery, Variant, Word,
 };
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Payload;
 use flotilla_model::record::{Key, Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, Distance, IndexKind};
 use flotilla_proto::convert::{expansions_from_wire, term_query_from_wire, word_to_wire, words_from_wire};
+use flotilla_proto::convert::{key_to_wire, record_to_wire};
 use flotilla_proto::{legacy_text, shard, v1};
+use prost::Message as _;
+
+use super::HIT_RECORDS_MAX;
 
 /// An approximate search for fewer hits misses some records.
 const COMPLETE_LIMIT: u32 = 40;
@@ -219,4 +226,33 @@ pub(super) async fn search_batch(
         }
     }
     Ok(shard::SearchBatchResponse { responses })
+}
+
+pub(super) fn wire(mut record: Record, with_payload: bool, with_vectors: bool, fields: &[String]) -> Bytes {
+    record.payload = match Projection::new(fields).unwrap() {
+        Some(fields) => fields.apply(record.payload),
+        None if with_payload => record.payload,
+        None => Payload::new(),
+    };
+    if !with_vectors {
+        record.vectors.clear();
+    }
+    record_to_wire(record).encode_to_vec().into()
+}
+
+/// Returns the records of the first hits from the offset on, if the search requests them.
+pub(super) fn hit_records(
+    search: &v1::SearchRequest,
+    hits: &[shard::PartialHit],
+    records: &[Record],
+) -> Vec<Bytes> {
+    let v1::SearchRequest { with_payload, with_vectors, fields, .. } = search;
+    if !with_payload && !with_vectors && fields.is_empty() {
+        return Vec::new();
+    }
+    let record_of = |hit: &shard::PartialHit| {
+        records.iter().find(|record| hit.key == Some(key_to_wire(&record.key))).unwrap().clone()
+    };
+    let hits = hits.iter().skip(search.offset as usize).take(HIT_RECORDS_MAX);
+    hits.map(|hit| wire(record_of(hit), *with_payload, *with_vectors, fields)).collect()
 }

@@ -22,6 +22,20 @@ fn unsupported<T>() -> Result<Response<T>, Status> {
 
 #[tonic::async_trait]
 impl Meta for FakeNode {
+    async fn commit_branch(
+        &self,
+        _: Request<shard::CommitBranchRequest>,
+    ) -> Result<Response<shard::SetNameResponse>, Status> {
+        unsupported()
+    }
+
+    async fn set_name(
+        &self,
+        _: Request<shard::SetNameRequest>,
+    ) -> Result<Response<shard::SetNameResponse>, Status> {
+        unsupported()
+    }
+
     async fn plan(&self, _: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
         unsupported()
     }
@@ -135,7 +149,8 @@ impl Meta for FakeNode {
                 updated = Ok(collection_to_wire(&c));
             }
         });
-        updated.map(|c| Response::new(v1::UpdateCollectionResponse { collection: Some(c) }))
+        updated
+            .map(|c| Response::new(v1::UpdateCollectionResponse { undo: String::new(), collection: Some(c) }))
     }
 
     async fn complete_fill(

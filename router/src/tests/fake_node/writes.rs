@@ -125,7 +125,7 @@ impl FakeNode {
                 let edit = edit_from_wire("m", matching.set, matching.unset).map_err(invalid)?;
                 matching_records.iter().filter(|record| store.edit(&record.key, &edit)).count()
             }
-            Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) => {
+            Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) | Command::History(_) => {
                 return Err(Status::unimplemented("not supported by the fake node"));
             }
             Command::DeleteFilter(_) => {

@@ -42,7 +42,7 @@ pub async fn collections(client: &Client, method: &str, request: &Json) -> Resul
                 client.analyze(text(&request["collection"]), text(&request["field"]), text(&request["text"]));
             array(&analysis.await?.tokens, |token| json!({"term": token.term, "position": token.position}))
         }
-        "delete" => json!(client.delete_collection(name).await?),
+        "delete" => json!(client.delete_collection(name).await.map(drop)?),
         _ => panic!("unknown method `{method}`"),
     })
 }

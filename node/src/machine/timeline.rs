@@ -1,0 +1,349 @@
+//! The replicated part of a partition's history: its events, and the moments of its collection.
+//!
+//! The leader adds a [`Stamp`] to each write of a user. If the collection has one partition, each log index
+//! is a consistent state, so the stamps alone define the moments. Otherwise routers take cuts, and the first
+//! partition stores them. The rows of earlier states are in the store.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use flotilla_model::ids::{Epoch, LogIndex};
+use flotilla_model::key_set::KeySet;
+use flotilla_storage::PastState;
+use serde::{Deserialize, Serialize};
+
+/// Writes share a moment and an event for at most this time.
+pub const SPAN_MS: u64 = 2_000;
+/// Deletes by key count as destructive calls at most once in this time, because they can be very frequent.
+const DELETE_INTERVAL_MS: u64 = 1_000;
+/// Beyond this number, the oldest event is dropped, and the closest moments are joined.
+const ENTRIES_MAX: usize = 4_096;
+/// Maximum number of states of partitions in all moments.
+const STATES_MAX: usize = 256 << 10;
+/// Maximum size of the schemas of all moments, in bytes. The newest one can exceed it.
+const SCHEMA_BYTES_MAX: usize = 8 << 20;
+/// A write joins one of this number of last events.
+const OPEN_EVENTS_MAX: usize = 32;
+
+/// The kind of an [`Event`]. Log entries contain it, so the order must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the names are those of the calls")]
+pub enum EventKind {
+    Upsert,
+    Patch,
+    Delete,
+    DeleteMatching,
+    PatchMatching,
+    Replace,
+    UpdateSchema,
+    Branch,
+}
+
+/// The facts about a command that only its leader has.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// In milliseconds since 1970.
+    pub time_ms: u64,
+    /// The epoch of the collection.
+    pub epoch: Epoch,
+    /// The length of the history; 0 turns it off.
+    pub keep_ms: u64,
+    /// Empty without authentication.
+    pub caller: String,
+    /// `None` unless a user changes the collection.
+    pub kind: Option<EventKind>,
+    /// Identifies the call in all partitions.
+    pub call: u64,
+    /// Whether the collection has no other partition.
+    pub is_only_partition: bool,
+    /// The hash of the encoded schema; 0 except in the first partition.
+    pub schema_hash: u64,
+    /// Empty if the timeline had this schema.
+    pub schema: Bytes,
+}
+
+/// A command that changes only the timeline.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum HistoryStep {
+    /// Stores a cut with the time of its last write.
+    Moment(u64, Vec<(LogIndex, KeySet)>),
+    /// Only its stamp has an effect.
+    Event,
+    /// Rejects all writes up to the epoch of the stamp, unless a user has written after this log index.
+    Fence(LogIndex),
+}
+
+/// A destructive call, or several other writes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// Of the first write, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// See [`Stamp::caller`].
+    pub caller: String,
+    /// The operation.
+    pub kind: EventKind,
+    /// Number of written or deleted records.
+    pub records: u64,
+    /// See [`Stamp::call`]; 0 unless the call is destructive.
+    pub call: u64,
+    /// The log index before the first write.
+    before: LogIndex,
+}
+
+/// A consistent state of all partitions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Moment {
+    /// Of the last write, in milliseconds since 1970. Each moment has a later one than the previous.
+    pub time_ms: u64,
+    /// The log index and the hidden keys of each partition.
+    states: Vec<(LogIndex, KeySet)>,
+    schema_hash: u64,
+}
+
+impl Moment {
+    /// Iterates over the states of the partitions.
+    pub fn states(&self) -> impl Iterator<Item = PastState> {
+        self.states.iter().map(|(at, hidden)| PastState { at: *at, hidden: hidden.clone() })
+    }
+
+    /// Whether the partitions can read it, if their histories start at these log indexes.
+    fn is_readable(&self, starts: &[LogIndex]) -> bool {
+        self.states.iter().zip(starts).all(|((index, _), start)| *index == 0 || index >= start)
+    }
+
+    /// Cuts of one collection are totally ordered, so their sums are too.
+    fn position(&self) -> u128 {
+        self.states.iter().map(|(index, _)| u128::from(*index)).sum()
+    }
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Timeline {
+    /// Oldest first.
+    pub events: VecDeque<Event>,
+    moments: VecDeque<Moment>,
+    schemas: BTreeMap<u64, Bytes>,
+    /// The time until which writes join the last moment.
+    open_until_ms: u64,
+    /// The log index of the last write of a user.
+    pub last_write: LogIndex,
+    /// Its time, in milliseconds since 1970.
+    pub last_write_ms: u64,
+    /// The first log index of a branch; 0 for other partitions.
+    pub forked_at: LogIndex,
+    /// Writes up to this epoch are rejected, since this time.
+    pub fence: Option<(Epoch, u64)>,
+}
+
+impl Timeline {
+    /// Returns the timeline of a branch. All its `partitions` start at `index`.
+    pub fn of_branch(index: LogIndex, partitions: usize, stamp: &Stamp) -> Timeline {
+        let mut timeline = Timeline {
+            last_write: index,
+            last_write_ms: stamp.time_ms,
+            forked_at: index,
+            ..Default::default()
+        };
+        if stamp.schema_hash != 0 {
+            timeline.add_event(index, stamp, EventKind::Branch, false);
+            timeline.add_moment(stamp.time_ms, vec![(index, KeySet::Empty); partitions], stamp);
+        }
+        timeline
+    }
+
+    /// Whether the partition is a branch without own writes.
+    pub fn is_unchanged_branch(&self) -> bool {
+        self.forked_at != 0 && self.last_write == self.forked_at
+    }
+
+    /// Whether a write with this stamp must be rejected.
+    pub fn is_fenced(&self, epoch: Epoch) -> bool {
+        self.fence.is_some_and(|(fence, _)| epoch <= fence)
+    }
+
+    /// Whether a stamp can omit the schema with this hash.
+    pub fn has_schema(&self, hash: u64) -> bool {
+        self.moments.back().is_some_and(|last| last.schema_hash == hash) && self.schemas.contains_key(&hash)
+    }
+
+    /// Records a write at `index` that has changed this number of records.
+    pub fn record(&mut self, index: LogIndex, stamp: &Stamp, records: u64) {
+        let Some(kind) = stamp.kind.filter(|kind| records > 0 || *kind == EventKind::UpdateSchema) else {
+            return;
+        };
+        let mut time_ms = stamp.time_ms.max(self.last_write_ms);
+        if stamp.keep_ms > 0 {
+            let is_continued =
+                self.events.back().is_some_and(|last| last.call != 0 && last.call == stamp.call);
+            let is_destructive = is_continued || self.is_destructive(kind, time_ms);
+            let is_joined = is_continued || !is_destructive && time_ms < self.open_until_ms;
+            if stamp.is_only_partition && self.moments.is_empty() {
+                self.add_moment(time_ms.saturating_sub(1), vec![(index - 1, KeySet::Empty)], stamp);
+            }
+            if !is_joined {
+                // The millisecond before an event selects the state before it.
+                time_ms = time_ms.max(self.moments.back().map_or(0, |last| last.time_ms + 1));
+            }
+            self.add_event(index, &Stamp { time_ms, ..stamp.clone() }, kind, is_destructive).records +=
+                records;
+            if stamp.is_only_partition {
+                let open_until_ms = self.open_until_ms;
+                // The moment of a destructive call ends when a reader has selected it.
+                if is_joined && open_until_ms > 0 {
+                    self.moments.pop_back();
+                }
+                self.add_moment(time_ms, vec![(index, KeySet::Empty)], stamp);
+                self.open_until_ms =
+                    if is_joined && open_until_ms > 0 { open_until_ms } else { time_ms + SPAN_MS };
+            }
+        }
+        self.last_write = index;
+        self.last_write_ms = time_ms;
+        self.remove_older_than(time_ms.saturating_sub(stamp.keep_ms), stamp.keep_ms == 0);
+    }
+
+    fn is_destructive(&self, kind: EventKind, time_ms: u64) -> bool {
+        let recent =
+            self.events.iter().rev().take_while(|event| event.time_ms + DELETE_INTERVAL_MS > time_ms);
+        match kind {
+            EventKind::Upsert | EventKind::Patch | EventKind::Branch => false,
+            EventKind::Delete => recent.take(OPEN_EVENTS_MAX).all(|event| event.kind != EventKind::Delete),
+            EventKind::DeleteMatching
+            | EventKind::PatchMatching
+            | EventKind::Replace
+            | EventKind::UpdateSchema => true,
+        }
+    }
+
+    fn add_event(
+        &mut self,
+        index: LogIndex,
+        stamp: &Stamp,
+        kind: EventKind,
+        is_destructive: bool,
+    ) -> &mut Event {
+        let call = if is_destructive { stamp.call.max(1) } else { 0 };
+        // Other writes join no event from before a destructive call, so that the order stays visible.
+        let open = self.events.iter().enumerate().rev().take(OPEN_EVENTS_MAX);
+        let mut open = open.take_while(|(_, event)| {
+            is_destructive || event.call == 0 && event.time_ms + SPAN_MS > stamp.time_ms
+        });
+        let found =
+            open.find(|(_, event)| (event.kind, event.call) == (kind, call) && event.caller == stamp.caller);
+        let position = found.map(|(position, _)| position).unwrap_or_else(|| {
+            if self.events.len() == ENTRIES_MAX {
+                // Frequent writes must not hide a destructive call.
+                self.events.remove(self.events.iter().position(|event| event.call == 0).unwrap_or(0));
+            }
+            let caller = stamp.caller.clone();
+            self.events.push_back(Event {
+                time_ms: stamp.time_ms,
+                caller,
+                kind,
+                records: 0,
+                call,
+                before: index - 1,
+            });
+            self.events.len() - 1
+        });
+        &mut self.events[position]
+    }
+
+    /// Stores a cut, and ends the last moment. Returns the time that selects the cut, or
+    /// an earlier moment if no millisecond is left for it.
+    pub fn add_moment(&mut self, time_ms: u64, states: Vec<(LogIndex, KeySet)>, stamp: &Stamp) -> u64 {
+        self.open_until_ms = 0;
+        let mut moment = Moment { time_ms, states, schema_hash: stamp.schema_hash };
+        let position = self.moments.partition_point(|other| other.position() <= moment.position());
+        let previous = position.checked_sub(1).map(|previous| &self.moments[previous]);
+        let previous_ms = previous.map_or(0, |previous| previous.time_ms);
+        moment.time_ms = moment.time_ms.max(previous_ms + 1);
+        if previous.is_some_and(|previous| previous.states == moment.states)
+            || self.moments.get(position).is_some_and(|next| next.time_ms <= moment.time_ms)
+        {
+            return previous_ms;
+        }
+        if !stamp.schema.is_empty() {
+            self.schemas.insert(stamp.schema_hash, stamp.schema.clone());
+        }
+        let time_ms = moment.time_ms;
+        let moments_max = ENTRIES_MAX.min(STATES_MAX / moment.states.len().max(1));
+        self.moments.insert(position, moment);
+        while self.moments.len() > moments_max {
+            // Without a moment, the times up to the next one round down to the previous one.
+            let gap = |n: &usize| self.moments[n + 1].time_ms - self.moments[n - 1].time_ms;
+            self.moments.remove((1..self.moments.len() / 8 * 7).min_by_key(gap).unwrap_or(0));
+        }
+        time_ms
+    }
+
+    fn remove_older_than(&mut self, time_ms: u64, removes_all: bool) {
+        let moments = self.moments.len();
+        while self.events.front().is_some_and(|event| removes_all || event.time_ms + 2 * SPAN_MS < time_ms)
+            && (removes_all || self.events.len() > 1)
+        {
+            self.events.pop_front();
+        }
+        // A time rounds down, so the last older moment stays.
+        while self.moments.get(1).is_some_and(|next| next.time_ms <= time_ms)
+            || removes_all && !self.moments.is_empty()
+        {
+            self.moments.pop_front();
+        }
+        if self.schemas.len() > 1 && (self.moments.len() < moments || self.schema_bytes() > SCHEMA_BYTES_MAX)
+            || removes_all
+        {
+            loop {
+                self.schemas.retain(|hash, _| self.moments.iter().any(|moment| moment.schema_hash == *hash));
+                if self.schemas.len() <= 1 || self.schema_bytes() <= SCHEMA_BYTES_MAX {
+                    break;
+                }
+                let oldest = self.moments.front().map(|moment| moment.schema_hash);
+                while self.moments.pop_front_if(|moment| Some(moment.schema_hash) == oldest).is_some() {}
+            }
+        }
+    }
+
+    fn schema_bytes(&self) -> usize {
+        self.schemas.values().map(Bytes::len).sum()
+    }
+
+    /// Returns a log index at or before the state of each moment from `time_ms` on.
+    pub fn start_at(&self, time_ms: u64) -> LogIndex {
+        // A cut follows a write within two spans.
+        let time_ms = time_ms.saturating_sub(2 * SPAN_MS);
+        if self.last_write_ms <= time_ms {
+            return self.last_write;
+        }
+        self.events.iter().rfind(|event| event.time_ms <= time_ms).map_or(0, |event| event.before)
+    }
+
+    /// Iterates over the moments that partitions with these starts of their histories can read, oldest
+    /// first, each with its encoded schema.
+    pub fn readable_moments<'a>(
+        &'a self,
+        starts: &'a [LogIndex],
+    ) -> impl DoubleEndedIterator<Item = (&'a Moment, &'a Bytes)> {
+        let first =
+            self.moments.iter().rposition(|moment| !moment.is_readable(starts)).map_or(0, |last| last + 1);
+        self.moments
+            .range(first..)
+            .filter_map(|moment| Some((moment, self.schemas.get(&moment.schema_hash)?)))
+    }
+
+    /// Whether a further write could still change the moment with this time.
+    pub fn is_open(&self, time_ms: u64, now_ms: u64) -> bool {
+        self.moments.back().is_some_and(|last| last.time_ms == time_ms) && self.open_until_ms > now_ms
+    }
+
+    /// Returns the time of the moment before a destructive call to the only partition.
+    pub fn moment_before(&self, call: u64) -> Option<u64> {
+        let events = self.events.iter().rev().take(8 * OPEN_EVENTS_MAX);
+        Some(events.rev().find(|event| event.call == call)?.time_ms - 1)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! The relations between branches and their parents, according to the entries `origin` of the placement map.
+
+use flotilla_model::history::{COLLECTION_ENTRY_PREFIX, entry_name, removed_at_ms, split_moment};
+use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_proto::shard;
+use prost::Message as _;
+
+/// Number of ancestors and of predecessors that a branch remembers.
+const RELATIVES_MAX: usize = 32;
+
+/// Returns the origin of a branch; the default for another collection.
+pub(crate) fn origin(map: &PlacementMap, id: CollectionId) -> shard::Origin {
+    map.entries
+        .get(&entry_name(id, "origin"))
+        .and_then(|entry| shard::Origin::decode(&entry[..]).ok())
+        .unwrap_or_default()
+}
+
+/// Returns the description of a collection's deletion, undo or promotion.
+pub(super) fn removal(map: &PlacementMap, id: CollectionId) -> shard::Removal {
+    map.entries
+        .get(&entry_name(id, "removal"))
+        .and_then(|entry| shard::Removal::decode(&entry[..]).ok())
+        .unwrap_or_default()
+}
+
+/// Returns the ancestors of a branch of `source` at a moment.
+pub(super) fn ancestors_at(
+    map: &PlacementMap,
+    source: CollectionId,
+    moment: &shard::Moment,
+) -> Vec<shard::origin::Ancestor> {
+    let log_indexes = moment.partitions.iter().map(|state| state.log_index).collect();
+    let parent = shard::origin::Ancestor { id: source.to_string(), log_indexes };
+    [parent].into_iter().chain(origin(map, source).ancestors).take(RELATIVES_MAX).collect()
+}
+
+/// Returns the predecessors of the collection that gets the name of `id`.
+pub(super) fn predecessors_after(map: &PlacementMap, id: CollectionId) -> Vec<String> {
+    [id.to_string()].into_iter().chain(origin(map, id).predecessors).take(RELATIVES_MAX).collect()
+}
+
+/// Iterates over all branches and named moments.
+pub(crate) fn branches(map: &PlacementMap) -> impl Iterator<Item = (&CollectionPlacement, shard::Origin)> {
+    map.entries_with_prefix(COLLECTION_ENTRY_PREFIX).filter_map(|(name, entry)| {
+        let collection = map.collection_by_id(name.strip_suffix("/origin")?.parse().ok()?)?;
+        let origin = shard::Origin::decode(&entry[..]).ok()?;
+        removed_at_ms(&collection.spec.name).is_none().then_some((collection, origin))
+    })
+}
+
+/// Returns the branches and the named moments that derive from a collection, or from one that had its name.
+pub(crate) fn descendants(map: &PlacementMap, id: CollectionId) -> Vec<&CollectionPlacement> {
+    let ids = predecessors_after(map, id);
+    let derived = branches(map)
+        .filter(|(_, origin)| origin.ancestors.iter().any(|ancestor| ids.contains(&ancestor.id)));
+    derived.map(|(collection, _)| collection).filter(|collection| collection.id != id).collect()
+}
+
+/// Returns the name of the nearest ancestor with another name. That collection can be deleted or replaced.
+pub(crate) fn parent_name<'a>(map: &'a PlacementMap, branch: &CollectionPlacement) -> Option<&'a str> {
+    let name_of = |id: &String| {
+        let successor =
+            || branches(map).find(|(_, origin)| origin.predecessors.contains(id)).map(|(next, _)| next);
+        Some(split_moment(&map.collection_by_id(id.parse().ok()?).or_else(successor)?.spec.name).0)
+    };
+    let ancestors = origin(map, branch.id).ancestors;
+    ancestors.iter().filter_map(|ancestor| name_of(&ancestor.id)).find(|name| *name != branch.spec.name)
+}
+
+/// Returns the log index up to which each partition of two collections has the same log; none for a
+/// partition without such an index.
+pub(crate) fn shared_indexes(map: &PlacementMap, ids: [CollectionId; 2]) -> Vec<LogIndex> {
+    let [first, second] = ids.map(|id| {
+        let partitions = map.collection_by_id(id).map_or(0, |collection| collection.partitions.len());
+        let own =
+            shard::origin::Ancestor { id: id.to_string(), log_indexes: vec![LogIndex::MAX; partitions] };
+        [vec![own], origin(map, id).ancestors].concat()
+    });
+    let common = first.iter().find_map(|one| Some((one, second.iter().find(|other| other.id == one.id)?)));
+    let pairs = common.into_iter().flat_map(|(one, other)| one.log_indexes.iter().zip(&other.log_indexes));
+    pairs.map(|(one, other)| *one.min(other)).collect()
+}

@@ -1,0 +1,353 @@
+//! Takes the moments of collections, and finds the one for a time.
+//!
+//! A moment is a [cut](super::backups) that the first partition stores. A router takes one shortly after it
+//! has written to a collection with several partitions, and before each destructive call. A single partition
+//! needs neither, because each of its log indexes is a cut.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use flotilla_model::Violation;
+use flotilla_model::history::{format_time, is_label, parse_time_ms, removed_at_ms, split_moment};
+use flotilla_model::ids::{CollectionId, PartitionId};
+use flotilla_model::placement::PlacementMap;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::convert::schema_to_wire;
+use flotilla_proto::shard;
+use flotilla_proto::shard::history_step::Step;
+use flotilla_proto::shard::write_request::Command;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::backups::brief_cut;
+use crate::Router;
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::{Deadline, now_ms};
+use crate::nodes::fanout::{CallError, PartitionCall, run_all_or_fail};
+use crate::nodes::placement::{MomentResolver, PinnedPlacement};
+use crate::request::scope::current_caller;
+
+/// A write waits at most this long for the moment before it.
+const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A time may be this far ahead of the router's clock, in milliseconds.
+const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+const CONCURRENT_MOMENTS_MAX: usize = 8;
+
+/// A collection, or its state at a moment.
+#[derive(Clone)]
+pub(crate) struct CollectionState {
+    /// The present placement. It can have a hidden name.
+    pub placement: PinnedPlacement,
+    /// `None`: the present state. It has a schema.
+    pub moment: Option<shard::Moment>,
+}
+
+/// Calls `Shard.Timeline` on the leader of a partition.
+fn timeline<'a>(
+    router: &'a Router,
+    placement: &'a PinnedPlacement,
+    partition: PartitionId,
+    request: &'a shard::TimelineRequest,
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<PartitionResponse<shard::TimelineResponse>, CallError>> {
+    let call = PartitionCall::leader("timeline", placement, partition, deadline);
+    Box::pin(router.fanout.call(call, |shard, call| shard.timeline(call, request.clone())))
+}
+
+/// Like [`timeline`], for all partitions in their order.
+pub(crate) async fn timelines(
+    router: &Router,
+    placement: &PinnedPlacement,
+    request: &shard::TimelineRequest,
+    deadline: Deadline,
+) -> Result<Vec<PartitionResponse<shard::TimelineResponse>>, CallError> {
+    let calls = placement
+        .partitions
+        .iter()
+        .map(|partition| timeline(router, placement, partition.id, request, deadline));
+    Ok(run_all_or_fail(calls.collect(), false).await?.into_iter().flatten().collect())
+}
+
+/// Returns the last moment before a time, and the oldest one.
+pub(super) async fn find_moment(
+    router: &Router,
+    placement: &PinnedPlacement,
+    partitions: &[PartitionResponse<shard::TimelineResponse>],
+    before_ms: u64,
+    deadline: Deadline,
+) -> Result<shard::TimelineResponse, CallError> {
+    let starts = partitions.iter().map(|partition| partition.value.history_start).collect();
+    let request = shard::TimelineRequest { before_ms, starts, ..Default::default() };
+    Ok(timeline(router, placement, placement.partitions[0].id, &request, deadline).await?.value)
+}
+
+/// Performs a step in one partition, and returns the time of the resulting moment.
+pub(super) fn step<'a>(
+    router: &'a Router,
+    placement: &'a PinnedPlacement,
+    partition: PartitionId,
+    step: Step,
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<u64, CallError>> {
+    let command = Some(Command::History(shard::HistoryStep { step: Some(step) }));
+    let request = shard::WriteRequest { command, caller: current_caller(), ..Default::default() };
+    let call = PartitionCall::leader("history", placement, partition, deadline);
+    Box::pin(async move {
+        Ok(router.fanout.call(call, |shard, call| shard.write(call, request.clone())).await?.value.affected)
+    })
+}
+
+/// Returns a state with all writes that were acknowledged before the call.
+pub(super) async fn present_cut(
+    router: &Router,
+    placement: &PinnedPlacement,
+    deadline: Deadline,
+) -> Result<shard::Moment, CallError> {
+    let mut moment = if placement.partitions.len() == 1 {
+        let partition = timelines(router, placement, &Default::default(), deadline).await?.remove(0).value;
+        shard::Moment {
+            time_ms: partition.last_write_ms,
+            partitions: Vec::from_iter(partition.present),
+            schema: None,
+        }
+    } else {
+        brief_cut(router, placement, deadline).await?
+    };
+    moment.schema = Some(schema_to_wire(&placement.spec, &placement.slots));
+    Ok(moment)
+}
+
+/// Stores the present state as a moment.
+async fn store_cut(
+    router: &Router,
+    placement: &PinnedPlacement,
+    deadline: Deadline,
+) -> Result<shard::Moment, CallError> {
+    let mut moment = present_cut(router, placement, deadline).await?;
+    // Without a recorded write, the state is known only from now on.
+    let time_ms = if moment.time_ms == 0 { now_ms() } else { moment.time_ms };
+    let stored = Step::Moment(shard::Moment { time_ms, partitions: moment.partitions.clone(), schema: None });
+    moment.time_ms = step(router, placement, placement.partitions[0].id, stored, deadline).await?;
+    Ok(moment)
+}
+
+/// Stores a moment of the collection with this id, and returns its time.
+async fn take(router: &Router, id: CollectionId, deadline: Deadline) -> Result<u64, Status> {
+    let mut placements = router.placement.sequence_of(id, deadline).await?;
+    loop {
+        let placement = placements.next().await?;
+        match store_cut(router, &placement, deadline).await {
+            Ok(moment) => return Ok(moment.time_ms),
+            Err(CallError::StalePlacement) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+}
+
+/// Requests a moment after a write, if the collection needs one.
+pub(crate) fn request(router: &Router, placement: &PinnedPlacement) {
+    if placement.partitions.len() > 1 && !placement.spec.history().is_zero() {
+        router.moments.request(placement.id);
+    }
+}
+
+/// Takes the moment before a destructive call, and returns its time. Returns `None` if this router has begun
+/// another one within `pause`, or after a failure: a delete must also work while the history does not.
+pub(crate) async fn take_before(
+    router: &Router,
+    placement: &PinnedPlacement,
+    pause: Duration,
+    deadline: Deadline,
+) -> Option<u64> {
+    if placement.spec.history().is_zero() {
+        return None;
+    }
+    let called = Instant::now();
+    let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 4));
+    let last = router.moments.request(placement.id);
+    let taken = deadline.enforce(async {
+        let mut last = if pause.is_zero() {
+            last.lock().await
+        } else {
+            last.try_lock().map_err(|_| Status::aborted("busy"))?
+        };
+        match *last {
+            Some((started, time_ms)) if started > called && time_ms > 0 => return Ok(Some(time_ms)),
+            Some((started, _)) if started + pause > called => return Ok(None),
+            _ => {}
+        }
+        let started = Instant::now();
+        *last = Some((started, 0));
+        let time_ms = take(router, placement.id, deadline).await?;
+        *last = Some((started, time_ms));
+        Ok(Some(time_ms))
+    });
+    let taken = taken.await.inspect_err(|status| {
+        tracing::debug!(error = status.message(), "no moment before a destructive call")
+    });
+    taken.ok().flatten()
+}
+
+/// Formats the time of a moment for an undo. It never selects a collection that had the name before.
+pub(crate) fn undo_text(placement: &PinnedPlacement, time_ms: Option<u64>) -> String {
+    let Some(time_ms) = time_ms else { return String::new() };
+    let removals = placement
+        .map()
+        .collections
+        .hidden_of(&placement.spec.name)
+        .filter_map(|other| removed_at_ms(&other.spec.name));
+    format_time(removals.fold(time_ms, u64::max))
+}
+
+/// Records a change of the schema, so that later moments have the new one.
+pub(super) async fn record_schema(router: &Router, name: &str, deadline: Deadline) {
+    let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 2));
+    let Ok(placement) = router.placement.pinned(name, deadline).await else { return };
+    let recorded = step(router, &placement, placement.partitions[0].id, Step::SchemaChanged(true), deadline);
+    // After a failure, the next write records the schema.
+    let _ = tokio::time::timeout_at(deadline.at(), recorded).await;
+    request(router, &placement);
+}
+
+async fn take_all(router: &Router, ids: Vec<CollectionId>) {
+    let moments = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_MOMENTS_MAX, |id| async move {
+        let deadline = Deadline::after(MOMENT_TIMEOUT);
+        // A read of a later time takes the moment itself.
+        if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
+            tracing::debug!(collection = %id, error = status.message(), "cannot take a moment");
+        }
+    });
+    moments.await;
+}
+
+/// Takes the requested moments. Never returns.
+pub(crate) async fn take_requested(router: &Router) {
+    loop {
+        take_all(router, router.moments.next_due().await).await;
+    }
+}
+
+/// Takes the requested moments now, because the router stops.
+pub(crate) async fn take_remaining(router: &Router) {
+    let _ = tokio::time::timeout(MOMENT_TIMEOUT, take_all(router, router.moments.take_all())).await;
+}
+
+/// Returns the name of the collection that had `name` at this time.
+fn holder_at<'a>(map: &'a PlacementMap, name: &'a str, time_ms: u64) -> &'a str {
+    let removed = map
+        .collections
+        .hidden_of(name)
+        .filter_map(|other| Some((removed_at_ms(&other.spec.name)?, &other.spec.name)));
+    removed.filter(|(removed_ms, _)| *removed_ms > time_ms).min().map_or(name, |(_, name)| name)
+}
+
+/// Returns the state for the name of a collection or an alias, with or without a moment.
+pub(crate) async fn resolve(
+    router: &Router,
+    name: &str,
+    deadline: Deadline,
+) -> Result<CollectionState, Status> {
+    let (base, moment) = split_moment(name);
+    let Some(moment) = moment else {
+        return Ok(CollectionState {
+            placement: router.placement.pinned(name, deadline).await?,
+            moment: None,
+        });
+    };
+    // An outdated map could lack the collection that had the name at that time.
+    let map = super::cluster::current_map(router, deadline).await?;
+    let base = map.aliases.get(base).map_or(base, String::as_str);
+    if is_label(moment) || removed_at_ms(name).is_some() {
+        let placement = PinnedPlacement::new(map.clone(), &format!("{base}@{moment}"));
+        return Ok(CollectionState {
+            placement: placement.ok_or(ApiError::NotFound("collection", name.to_owned()))?,
+            moment: None,
+        });
+    }
+    let time_ms = parse_time_ms(moment).map_err(invalid)?;
+    if time_ms > now_ms() + CLOCK_SKEW_MS_MAX {
+        return Err(invalid(Violation::new(
+            "moment",
+            format!("is in the future: it is now {}", format_time(now_ms())),
+        )));
+    }
+    let holder = holder_at(&map, base, time_ms);
+    let id = map.collection(holder).ok_or_else(|| ApiError::NotFound("collection", base.to_owned()))?.id;
+    let mut placements = router.placement.sequence_of(id, deadline).await?;
+    loop {
+        let placement = placements.next().await?;
+        // The last millisecond before a removal selects all writes, whatever the clocks of their leaders are.
+        if removed_at_ms(holder) == Some(time_ms + 1) {
+            return Ok(CollectionState { placement, moment: None });
+        }
+        match moment_at(router, &placement, time_ms, deadline).await {
+            Ok(moment) => return Ok(CollectionState { placement, moment: Some(moment) }),
+            Err(CallError::StalePlacement) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+}
+
+async fn moment_at(
+    router: &Router,
+    placement: &PinnedPlacement,
+    time_ms: u64,
+    deadline: Deadline,
+) -> Result<shard::Moment, CallError> {
+    let name = split_moment(&placement.spec.name).0;
+    let refusal = |reason: String| CallError::Failed(ApiError::FailedPrecondition(reason).into());
+    if placement.spec.history().is_zero() {
+        return Err(refusal(format!("collection `{name}` keeps no history")));
+    }
+    let partitions = timelines(router, placement, &Default::default(), deadline).await?;
+    let mut found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
+    let is_latest = partitions.iter().all(|partition| partition.value.last_write_ms <= time_ms);
+    let has_all_writes = found.moment.as_ref().is_some_and(|moment| {
+        let index_of = |ordinal: usize| moment.partitions.get(ordinal).map_or(0, |state| state.log_index);
+        partitions
+            .iter()
+            .enumerate()
+            .all(|(ordinal, partition)| partition.value.last_write <= index_of(ordinal))
+    });
+    // The cut after the last write can be missing. It also keeps later writes out of an open moment.
+    if found.is_open || is_latest && !has_all_writes {
+        let moment = store_cut(router, placement, deadline).await?;
+        found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
+        // After an erasure or an expiry, the new moment is the only one with the last write.
+        if is_latest && found.moment.is_none() && moment.time_ms <= time_ms + 1 {
+            return Ok(moment);
+        }
+    }
+    found.moment.ok_or_else(|| {
+        let oldest = if found.oldest_ms == 0 { now_ms() } else { found.oldest_ms };
+        let [time, oldest] = [time_ms, oldest].map(format_time);
+        refusal(format!(
+            "the history of collection `{name}` does not contain {time}: its oldest moment is {oldest}"
+        ))
+    })
+}
+
+/// Lets all reads of a router select a moment.
+#[derive(Debug)]
+pub(crate) struct RouterMoments(pub Weak<Router>);
+
+impl MomentResolver for RouterMoments {
+    fn resolve<'a>(
+        &'a self,
+        name: &'a str,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<PinnedPlacement, Status>> {
+        Box::pin(async move {
+            let router: Arc<Router> =
+                self.0.upgrade().ok_or_else(|| Status::unavailable("the router is stopping"))?;
+            match resolve(&router, name, deadline).await? {
+                CollectionState { placement, moment: None } => Ok(placement),
+                CollectionState { placement, moment: Some(moment) } => {
+                    placement.at_moment(name, moment).map_err(invalid)
+                }
+            }
+        })
+    }
+}

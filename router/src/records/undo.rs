@@ -1,0 +1,157 @@
+//! Returns a collection to a moment. A branch of that moment takes its name, so the cost does not depend on
+//! the number of records. With a filter, an atomic [replacement](super::replace) writes the former records.
+
+use std::sync::Arc;
+
+use flotilla_model::Violation;
+use flotilla_model::action::{RecordContent, Scan};
+use flotilla_model::filter::Filter;
+use flotilla_model::history::{MOMENT_SEPARATOR, is_hidden};
+use flotilla_model::limits::{BATCH_MAX, FILTER_VALUES_MAX};
+use flotilla_model::record::Key;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::content_hash::ReplacementHash;
+use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
+use flotilla_proto::v1;
+use futures::{StreamExt as _, TryStreamExt as _};
+use tonic::Status;
+
+use super::changes::{self, Comparison, Difference};
+use super::read::scan;
+use super::replace::{self, ReplaceBatch};
+use crate::Router;
+use crate::admin::{branches, cluster, history};
+use crate::nodes::deadline::Deadline;
+use crate::request::record_request::RecordRequest;
+use crate::request::restriction::decode;
+
+/// Maximum number of records that match the filter of an undo now, but did not at its moment.
+const ENTERED_KEYS_MAX: usize = 5 * FILTER_VALUES_MAX;
+
+/// See `Collections.Undo`.
+pub(crate) async fn undo(
+    router: &Arc<Router>,
+    request: v1::UndoRequest,
+    filter: Option<Arc<Filter>>,
+    deadline: Deadline,
+) -> Result<v1::UndoResponse, Status> {
+    if is_hidden(&request.name) {
+        return Err(invalid(Violation::new("name", "must have no moment: pass it as `to`")));
+    }
+    let map = cluster::current_map(router, deadline).await?;
+    let name = map.aliases.get(&request.name).unwrap_or(&request.name);
+    let to =
+        if request.to.is_empty() { last_destructive_call(router, name, deadline).await? } else { request.to };
+    let source = format!("{name}{MOMENT_SEPARATOR}{to}");
+    let present = if map.collection(name).is_some() { name } else { "" };
+    if present.is_empty() && filter.is_some() {
+        return Err(invalid(Violation::new(
+            "filter",
+            "requires an existing collection: undo its deletion first",
+        )));
+    }
+    let mut response = v1::UndoResponse { to, ..Default::default() };
+    let mut entered = Vec::new();
+    if request.dry_run || filter.is_some() {
+        let mut cursor = changes::start(router, present, &source, deadline).await?;
+        let comparison = Comparison { filter: filter.as_deref(), is_by_version: true, limit: BATCH_MAX };
+        let mut is_complete = false;
+        while !is_complete {
+            let differences;
+            (differences, is_complete) =
+                changes::next_page(router, &mut cursor, &comparison, deadline).await?;
+            count(differences, &mut response, &mut entered)?;
+        }
+    }
+    response.undo = match filter {
+        _ if request.dry_run => String::new(),
+        None => branches::revert(router, name, &source, deadline).await?,
+        Some(filter) => Box::pin(restore_matching(router, name, source, &filter, &entered, deadline)).await?,
+    };
+    Ok(response)
+}
+
+async fn last_destructive_call(router: &Router, name: &str, deadline: Deadline) -> Result<String, Status> {
+    let request = v1::HistoryRequest { name: name.to_owned(), limit: 1_000, before_ms: 0 };
+    let mut events = history::history(router, request, |_| false, deadline).await?.events.into_iter();
+    let last = events.find(|event| !["upsert", "patch", "branch"].contains(&event.operation.as_str()));
+    last.map(|event| event.undo).filter(|undo| !undo.is_empty()).ok_or_else(|| {
+        ApiError::FailedPrecondition(format!(
+            "the history of collection `{name}` has no recent destructive call: name a moment"
+        ))
+        .into()
+    })
+}
+
+/// Counts the changes from the present state to the moment. Collects the keys that match only now.
+fn count(
+    differences: Vec<Difference>,
+    response: &mut v1::UndoResponse,
+    entered: &mut Vec<Key>,
+) -> Result<(), Status> {
+    for Difference { old, new, kind } in differences {
+        match (old, new) {
+            (None, _) => response.added += 1,
+            (_, None) => response.removed += 1,
+            (_, Some(former)) => {
+                response.changed += 1;
+                entered.extend((kind == v1::ChangeKind::Removed).then_some(former.key));
+            }
+        }
+    }
+    if entered.len() > ENTERED_KEYS_MAX {
+        return Err(ApiError::LimitReached(format!(
+            "more than {ENTERED_KEYS_MAX} records match the filter only now: use a filter that they matched at the moment too"
+        ))
+        .into());
+    }
+    Ok(())
+}
+
+/// Replaces the matching records by those of the moment. Returns the moment before that.
+async fn restore_matching(
+    router: &Arc<Router>,
+    name: &str,
+    source: String,
+    filter: &Filter,
+    entered: &[Key],
+    deadline: Deadline,
+) -> Result<String, Status> {
+    // The replacement would otherwise delete the records that did not match at the moment.
+    let keys = entered.chunks(FILTER_VALUES_MAX).map(|keys| Filter::Keys(keys.to_vec()));
+    let filter = Arc::new(Filter::Any([filter.clone()].into_iter().chain(keys).collect()));
+    let spec = router.placement.pinned(name, deadline).await?.spec.clone();
+    let content = RecordContent { with_payload: true, with_vectors: true, fields: Vec::new() };
+    let pages = scan::scan_stream(
+        router.clone(),
+        RecordRequest::new(source, Some(filter.clone()), Scan { content, ..Scan::default() }),
+    )
+    .await?;
+    let batches = pages.and_then(|page| async {
+        let mut records = Vec::new();
+        for encoded in page.records {
+            let mut record = decode(&encoded).await?;
+            // The write derives its vectors again, with the present model.
+            record
+                .vectors
+                .retain(|name, _| spec.vectors.contains_key(name) && !spec.embeddings.contains_key(name));
+            records.push(record_to_encoded(&record).into());
+        }
+        let batches: Vec<_> = records
+            .chunks(BATCH_MAX)
+            .map(|records| {
+                Ok(RecordRequest::new(
+                    name,
+                    None,
+                    ReplaceBatch { records: records.to_vec(), ..Default::default() },
+                ))
+            })
+            .collect();
+        Ok(futures::stream::iter(batches))
+    });
+    let hash = Some(ReplacementHash::new(&filter_to_wire(&filter)));
+    let first = RecordRequest::new(name, Some(filter), ReplaceBatch { hash, ..Default::default() });
+    Ok(replace::replace(router, futures::stream::iter([Ok(first)]).chain(batches.try_flatten()).boxed())
+        .await?
+        .undo)
+}
