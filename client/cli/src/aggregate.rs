@@ -11,6 +11,7 @@ use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::LIMIT_MAX;
 
+use crate::collection_name::with_moment;
 use crate::read_args::{self, ReadArgs};
 use crate::table::{Align, Table};
 use crate::{field_arg, filter_arg, output};
@@ -59,8 +60,8 @@ creates groups within each group. Metrics are computed for each group or, withou
 pub struct AggregateArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read
-    #[arg(long, value_name = "NAME")]
+    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]

@@ -1,6 +1,11 @@
 //! The name of a collection, for commands that also accept it without an option.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use clap::Args;
+use flotilla_model::history::{MOMENT_SEPARATOR, format_time, is_label, parse_time_ms, split_moment};
+
+use crate::datetime;
 
 /// The name of a collection: an argument, or the option `--collection` as in all other commands.
 #[derive(Args, Clone, Debug)]
@@ -19,4 +24,18 @@ impl CollectionName {
     pub fn get(&self) -> &str {
         self.name.as_deref().or(self.collection.as_deref()).unwrap_or_default()
     }
+}
+
+/// Parses a name with an optional moment, and converts an age such as `docs@10m` to a time. All requests of
+/// a command then read the same state. Can be used as clap value parser.
+pub fn with_moment(argument: &str) -> Result<String, String> {
+    let (name, moment) = split_moment(argument);
+    let Some(age) = moment.filter(|moment| !is_label(moment) && parse_time_ms(moment).is_err()) else {
+        return Ok(argument.to_owned());
+    };
+    let age = datetime::span(age).map_err(|_| {
+        format!("`{age}` is no age such as 10m, no time such as 2026-12-31T12:00:00Z and no label")
+    })?;
+    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(age);
+    Ok(format!("{name}{MOMENT_SEPARATOR}{}", format_time(time.as_millis() as u64)))
 }

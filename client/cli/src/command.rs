@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use crate::{
-    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, ingest, keys, models, patch,
-    plan, query, scan, search, status, target, tenants, top, verify,
+    aggregate, aliases, analyze, branches, changes, collections, ctl, delete, export, grow, history, import,
+    ingest, keys, models, patch, plan, query, scan, search, status, target, tenants, top, verify,
 };
 
 /// A user command.
@@ -40,6 +40,18 @@ pub enum Command {
     Aggregate(Box<aggregate::AggregateArgs>),
     /// Lists, creates, changes, describes and deletes collections
     Collections(Box<collections::CollectionsArgs>),
+    /// Creates an independent copy of a collection or of an earlier state, without copying data
+    Branch(branches::BranchArgs),
+    /// Replaces a collection by its branch
+    Promote(branches::PromoteArgs),
+    /// Returns a collection to an earlier moment, or brings back a deleted one
+    Undo(Box<branches::UndoArgs>),
+    /// Lists the recent writes of a collection, and sets how long it keeps its past
+    History(history::HistoryArgs),
+    /// Lists the records that differ between two moments or branches
+    Diff(Box<changes::DiffArgs>),
+    /// Prints the changes of a collection as they are committed
+    Watch(Box<changes::WatchArgs>),
     /// Lists, sets and deletes aliases of collections
     Aliases(aliases::AliasesArgs),
     /// Lists the models that the server allows for embeddings and reranking
@@ -76,6 +88,12 @@ impl Command {
             Command::Count(args) => target::run(0, args.run()),
             Command::Aggregate(args) => target::run(0, args.run()),
             Command::Collections(args) => target::run(0, args.run()),
+            Command::Branch(args) => target::run(1, args.run()),
+            Command::Promote(args) => target::run(1, args.run()),
+            Command::Undo(args) => target::run(1, args.run()),
+            Command::History(args) => target::run(1, args.run()),
+            Command::Diff(args) => target::run(1, args.run()),
+            Command::Watch(args) => target::run(1, args.run()),
             Command::Aliases(args) => target::run(0, args.run()),
             Command::Models(args) => target::run(0, args.run()),
             Command::Grow(args) => target::run(1, args.run()),

@@ -23,9 +23,12 @@ pub struct DeleteArgs {
     target: Target,
     #[command(flatten)]
     records: RecordSelector,
-    /// Confirm a deletion by --filter, which cannot be undone
+    /// Confirm a deletion by --filter
     #[arg(long)]
     yes: bool,
+    /// Also erase the whole history of the collection, so that no undo can restore the records
+    #[arg(long)]
+    permanent: bool,
     /// Output format
     #[arg(long, value_enum, default_value = "json")]
     output: OutputFormat,
@@ -34,7 +37,7 @@ pub struct DeleteArgs {
 impl DeleteArgs {
     /// Deletes the records and prints their number.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let client = self.records.connect(&self.target).await?;
+        let client = self.records.connect(&self.target).await?.with_permanent_deletes(self.permanent);
         let collection = &self.records.collection;
         let result = match &self.records.filter {
             Some(filter) => {
@@ -46,6 +49,9 @@ impl DeleteArgs {
             None => client.delete_keys(collection, self.records.keys()).await?,
         };
         let text = format!("deleted {}", output::counted(result.deleted, "record"));
-        output::print(self.output, &text, &json!({"deleted": result.deleted}))
+        output::print(self.output, &text, &json!({"deleted": result.deleted}))?;
+        result.warnings.iter().filter(|_| self.permanent).for_each(|warning| eprintln!("warning: {warning}"));
+        self.target.print_undo(collection, &result.undo);
+        Ok(())
     }
 }

@@ -31,6 +31,7 @@ use flotilla_model::schema::CollectionSpec;
 use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::json;
 
+use crate::collection_name::with_moment;
 use crate::field_arg::{self, FieldList};
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
@@ -68,8 +69,8 @@ the server loses this state, for example because a node fails, the export ends w
 pub struct ExportArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to export
-    #[arg(long, value_name = "NAME")]
+    /// Collection to export; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]

@@ -7,6 +7,8 @@
 pub mod aggregate;
 pub mod aliases;
 pub mod analyze;
+pub mod branches;
+pub mod changes;
 pub mod collection_name;
 pub mod collections;
 mod command;
@@ -20,6 +22,7 @@ pub mod folder_lease;
 #[path = "../../../tests/golden/main.rs"]
 mod golden;
 pub mod grow;
+pub mod history;
 pub mod import;
 pub mod ingest;
 pub mod keys;

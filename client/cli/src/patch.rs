@@ -131,7 +131,9 @@ impl PatchArgs {
         if let more @ 1.. = result.conflict_count.saturating_sub(result.conflicts.len() as u64) {
             text.push_str(&format!("\n  and {more} more"));
         }
-        output::print(self.output, &text, &document)
+        output::print(self.output, &text, &document)?;
+        self.target.print_undo(collection, &result.undo);
+        Ok(())
     }
 }
 

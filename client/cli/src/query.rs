@@ -19,6 +19,7 @@ use futures::StreamExt as _;
 use serde_json::json;
 
 use crate::cells::{cell, for_each_leaf, value_at};
+use crate::collection_name::with_moment;
 use crate::field_arg::{self, FieldList};
 use crate::order_args::OrderArgs;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
@@ -44,8 +45,8 @@ reaches. Missing values are blank in tables and omitted in JSON. The records are
 pub struct QueryArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read
-    #[arg(long, value_name = "NAME")]
+    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     /// Filter, such as 'cpu >= 8' [default: all records]
     #[arg(value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse, conflicts_with = "filter_option")]

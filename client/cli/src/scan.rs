@@ -10,6 +10,7 @@ use flotilla_model::filter::Filter;
 use futures::StreamExt as _;
 use serde_json::json;
 
+use crate::collection_name::with_moment;
 use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
@@ -34,8 +35,8 @@ for the next one. See `flotilla search --help` for filters.")]
 pub struct ScanArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read
-    #[arg(long, value_name = "NAME")]
+    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
@@ -141,8 +142,8 @@ Prints one JSON line, or only the number with --output table. See `flotilla sear
 pub struct CountArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to count in
-    #[arg(long, value_name = "NAME")]
+    /// Collection to count in; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]

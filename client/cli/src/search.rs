@@ -18,6 +18,7 @@ use serde_json::json;
 use self::text_query_args::TextQueryArgs;
 use crate::aggregate::facets::FacetArgs;
 use crate::aggregate::json_output::results_json;
+use crate::collection_name::with_moment;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target;
@@ -57,8 +58,8 @@ multi-vectors, the score is the sum over all query vectors of the best match in 
 pub struct SearchArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to search
-    #[arg(long, value_name = "NAME")]
+    /// Collection to search; NAME@MOMENT for an earlier state, such as docs@10m
+    #[arg(long, value_name = "NAME", value_parser = with_moment)]
     collection: String,
     #[command(flatten)]
     query: SearchQueryArgs,

@@ -65,13 +65,19 @@ impl CompactArgs {
             tokio::time::sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
             progress = client.compact_collection(name, Some(progress)).await.context(failure.clone())?;
         }
-        let is_complete = progress.pending.is_empty();
+        let holders = progress.holders.join("`, `");
+        anyhow::ensure!(
+            !self.wait || holders.is_empty(),
+            "deleted or replaced records remain in `{holders}`: delete them there, or delete these branches and \
+             moments, and repeat the command"
+        );
+        let is_complete = progress.pending.is_empty() && holders.is_empty();
         let text = if is_complete {
             format!("compacted {subject}: no node has its deleted data any more")
         } else {
             format!("started to compact {subject}; use --wait to complete and confirm the removal")
         };
-        let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending});
+        let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending, "holders": progress.holders});
         output::print(self.output, &text, &document)
     }
 }

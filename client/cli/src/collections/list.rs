@@ -5,7 +5,7 @@ use flotilla_proto::v1;
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::spec_json;
+use super::describe::spec_json;
 use super::vector_format::format_dims;
 use crate::output::{self, OutputFormat, counted, size_text, thousands};
 use crate::table::ItemTable;

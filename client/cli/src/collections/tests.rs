@@ -1,6 +1,9 @@
 use flotilla_model::fulltext::Language;
 use flotilla_model::schema::{Datatype, Distance, VectorForm};
 
+use flotilla_proto::v1::CollectionStatus;
+
+use super::describe::{description, document, format_index_progress};
 use super::*;
 
 #[test]
