@@ -64,7 +64,9 @@ impl Login {
 
     /// Returns `www-authenticate` for a resource with metadata.
     fn challenge(&self, request: &Request) -> Option<HeaderValue> {
-        let path = RESOURCES.into_iter().find(|path| *path == request.uri().path())?;
+        // Clients accept the metadata of a parent path.
+        let requested = request.uri().path().split("/branch/").next()?;
+        let path = RESOURCES.into_iter().find(|path| *path == requested)?;
         let origin = self.public_origin(request)?;
         format!("Bearer resource_metadata=\"{origin}{METADATA_PATH}{path}\"").parse().ok()
     }

@@ -13,11 +13,12 @@ const NOT_BUILT: &str =
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla mcp --read-only
+  flotilla mcp --branch docs-agent
   flotilla mcp --data ~/data
   flotilla mcp --to https://db:15002 --tls-ca ca.pem --api-key-file agent.key
 
 The program of the agent starts this command. The tools have the rights and the tenant of the key. Programs that support HTTP need
-no command: each server has the same tools at /mcp and /mcp/read-only.")]
+no command: each server has the same tools at /mcp, /mcp/read-only and /mcp/branch/NAME.")]
 #[cfg_attr(not(feature = "mcp"), allow(dead_code))]
 pub struct McpArgs {
     #[command(flatten)]
@@ -25,6 +26,9 @@ pub struct McpArgs {
     /// Offer no tools that change records, even if the key may write
     #[arg(long)]
     read_only: bool,
+    /// Let the tools use only this collection, usually a branch that a person reviews and promotes
+    #[arg(long, value_name = "NAME")]
+    branch: Option<String>,
 }
 
 impl McpArgs {
@@ -32,11 +36,11 @@ impl McpArgs {
     #[cfg(feature = "mcp")]
     pub fn run(self) -> anyhow::Result<()> {
         flotilla_cli::target::run(1, async {
-            if self.read_only {
+            if self.read_only || self.branch.is_some() {
                 self.target.check_database()?;
             }
             let channel = self.target.client_with_models(&[]).await?.channel();
-            Ok(flotilla_mcp::serve_stdio(channel, self.read_only).await?)
+            Ok(flotilla_mcp::serve_stdio(channel, self.read_only, self.branch).await?)
         })
     }
 
@@ -51,5 +55,5 @@ impl McpArgs {
 #[cfg(not(feature = "mcp"))]
 pub fn routes<A>(_json_calls: axum::Router, _authenticator: A) -> axum::Router {
     let page = axum::routing::any(async || (axum::http::StatusCode::NOT_IMPLEMENTED, NOT_BUILT));
-    axum::Router::new().route("/mcp", page.clone()).route("/mcp/read-only", page)
+    axum::Router::new().route("/mcp", page.clone()).route("/mcp/{*mode}", page)
 }

@@ -6,6 +6,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, Request};
 use flotilla_meter as meter;
+use flotilla_model::history::split_moment;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::json_error::{API_PREFIX, CODES};
 use flotilla_port::schedule;
@@ -20,6 +21,8 @@ use tower::ServiceExt as _;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Below the 60 s that the SDKs wait by default, so that the agent receives the reason for a timeout.
 const TIMEOUT_MS: u32 = 50_000;
+const METHODS_WITHOUT_COLLECTION: [&str; 3] =
+    ["cluster/identify", "collections/list", "collections/list_models"];
 
 /// The API as one caller reaches it.
 #[derive(Clone)]
@@ -30,6 +33,8 @@ pub struct Api {
     extensions: Extensions,
     /// The protocol runs each tool on a new task, which has no current account.
     account: Option<RequestAccount>,
+    /// The only collection that the tools may use.
+    pub branch: Option<String>,
 }
 
 impl Api {
@@ -39,7 +44,7 @@ impl Api {
             headers.remove(name);
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Api { routes, headers, extensions, account: RequestAccount::current() }
+        Api { routes, headers, extensions, account: RequestAccount::current(), branch: None }
     }
 
     /// Calls a method, such as `records/get`.
@@ -47,6 +52,7 @@ impl Api {
     /// # Errors
     /// The error of the method, or `OUT_OF_RANGE` if the response is too large.
     pub async fn call(&self, method: &str, message: &Value) -> Result<Value, Status> {
+        self.check_branch(method, message)?;
         let mut request = Request::post(format!("{API_PREFIX}{method}?timeout_ms={TIMEOUT_MS}"))
             .body(Body::from(message.to_string()))
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -73,6 +79,17 @@ impl Api {
         let response = schedule::process(json.len(), || serde_json::from_reader::<_, Value>(text)).await;
         let response = response.map_err(|error| Status::internal(error.to_string()))?;
         if is_success { Ok(response) } else { Err(status_from_json(&response["error"])) }
+    }
+
+    fn check_branch(&self, method: &str, message: &Value) -> Result<(), Status> {
+        let Some(branch) = &self.branch else { return Ok(()) };
+        let name = message["collection"].as_str().or(message["name"].as_str());
+        if METHODS_WITHOUT_COLLECTION.contains(&method)
+            || name.is_some_and(|name| split_moment(name).0 == branch)
+        {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!("this connection is confined to the collection `{branch}`")))
     }
 
     /// Runs a tool as a part of its request.

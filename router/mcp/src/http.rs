@@ -21,6 +21,8 @@ use crate::server::ToolServer;
 
 const PATH: &str = "/mcp";
 const READ_ONLY_PATH: &str = "/mcp/read-only";
+/// The name of a collection follows.
+const BRANCH_PATH: &str = "/mcp/branch/";
 /// The method in the audit log.
 const METHOD: &str = "POST /mcp";
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -33,12 +35,13 @@ struct Endpoint {
     authenticator: Option<Arc<dyn Authenticator>>,
 }
 
-/// Returns the routes `/mcp` and `/mcp/read-only`. `json_calls` contains the routes below `/v1/`, which check
+/// Returns the routes `/mcp`, `/mcp/read-only` and `/mcp/branch/NAME`. `json_calls` contains the routes below `/v1/`, which check
 /// the rights.
 pub fn routes(json_calls: axum::Router, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
     axum::Router::new()
         .route(PATH, any(serve))
         .route(READ_ONLY_PATH, any(serve))
+        .route(&format!("{BRANCH_PATH}{{*name}}"), any(serve))
         .with_state(Endpoint { json_calls, authenticator })
 }
 
@@ -53,10 +56,9 @@ impl Endpoint {
         RequestAccount::open(Owner::new(caller.as_deref(), self.authenticator.is_some()))?;
         schedule::prepare(0).await;
         let body = receive(body).await?;
-        let server = ToolServer {
-            api: Api::new(self.json_calls, head.headers.clone(), head.extensions.clone()),
-            is_read_only: head.uri.path() == READ_ONLY_PATH,
-        };
+        let mut api = Api::new(self.json_calls, head.headers.clone(), head.extensions.clone());
+        api.branch = head.uri.path().strip_prefix(BRANCH_PATH).map(str::to_owned);
+        let server = ToolServer { api, is_read_only: head.uri.path() == READ_ONLY_PATH };
         server.api.reserve_copies(&body, REQUEST_COPIES)?;
         schedule::prepare(0).await;
         // The port has already checked the host and the origin.

@@ -20,15 +20,27 @@ use tower::ServiceExt as _;
 use crate::api::Api;
 use crate::server::ToolServer;
 
-/// Serves the tools until standard input ends. They call the server at the other end of `channel`.
+/// Serves the tools until standard input ends. They call the server at the other end of `channel`, and use
+/// no other collection than `branch`.
 ///
 /// # Errors
-/// If the server rejects the credentials, or if the first message violates the protocol.
-pub async fn serve_stdio(channel: AuthenticatedChannel, is_read_only: bool) -> io::Result<()> {
+/// If the server rejects the credentials or lacks the branch, or if the first message violates the protocol.
+pub async fn serve_stdio(
+    channel: AuthenticatedChannel,
+    is_read_only: bool,
+    branch: Option<String>,
+) -> io::Result<()> {
     let calls = axum::Router::new().fallback(forward).with_state(channel);
-    let api = Api::new(flotilla_http::routes(calls, &[]), HeaderMap::new(), Extensions::new());
+    let mut api = Api::new(flotilla_http::routes(calls, &[]), HeaderMap::new(), Extensions::new());
     // Only the user can correct a key, so this error belongs to the start and not to a tool.
     api.may_write().await.map_err(|error| io::Error::other(error.message()))?;
+    if let Some(name) = &branch {
+        let found = api.call("collections/get", &serde_json::json!({"name": name})).await;
+        found.map_err(|error| {
+            io::Error::other(format!("{}: create it with `flotilla branch`", error.message()))
+        })?;
+    }
+    api.branch = branch;
     match rmcp::serve_server(ToolServer { api, is_read_only }, rmcp::transport::stdio()).await {
         Ok(service) => service.waiting().await.map(drop).map_err(io::Error::other),
         Err(ServerInitializeError::ConnectionClosed(_)) => Ok(()),

@@ -43,15 +43,22 @@ pub struct ListCollections {
 
 impl Tool for ListCollections {
     async fn run(self, api: &Api) -> Result<Output, Status> {
-        let request = json!({
-            "name_contains": self.name_contains, "prefix": self.prefix, "offset": self.offset,
-            "limit": PAGE_COLLECTIONS, "with_sizes": true,
-        });
+        let request = match &api.branch {
+            // A name precedes all others that start with it.
+            Some(branch) => json!({"prefix": branch, "limit": 1, "with_sizes": true}),
+            None => json!({
+                "name_contains": self.name_contains, "prefix": self.prefix, "offset": self.offset,
+                "limit": PAGE_COLLECTIONS, "with_sizes": true,
+            }),
+        };
         let response = api.call("collections/list", &request).await?;
         let mut output = Output::default();
         let mut collections = Vec::new();
         for collection in items(&response["collections"]) {
             let Some(name) = collection["spec"]["name"].as_str() else { continue };
+            if api.branch.as_ref().is_some_and(|branch| branch != name) {
+                continue;
+            }
             let size = &response["sizes"][name];
             if size["partitions_missing"].as_u64() > Some(0) {
                 output
@@ -65,7 +72,9 @@ impl Tool for ListCollections {
             output.warn("the list omits collections that you may read only through an alias; ask the user for its name".to_owned());
         }
         let end = self.offset + output.set_list("collections", collections);
-        output.set_total(&response["total"], end);
+        if api.branch.is_none() {
+            output.set_total(&response["total"], end);
+        }
         Ok(output)
     }
 }
