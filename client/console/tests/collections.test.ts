@@ -78,9 +78,9 @@ consoleTest("a collection is created, gets a record and is deleted", async ({ pa
 
   await page.getByRole("link", { name: "Schema" }).click();
   await clickButton(page, "Delete collection");
-  assert.ok(await page.getByRole("button", { name: "Delete permanently" }).isDisabled());
+  assert.ok(await page.getByRole("button", { name: "Confirm deletion" }).isDisabled());
   await page.getByLabel("Type notes to confirm").fill("notes");
-  await clickButton(page, "Delete permanently");
+  await clickButton(page, "Confirm deletion");
   await page.waitForURL(/#\/collections$/);
   await page.goBack();
   await waitForText(page, "This collection does not exist");

@@ -78,7 +78,7 @@ consoleTest(
     await page.getByRole("row", { name: "v2 Complete 3 records" }).waitFor();
     await clickButton(page, "Delete the vector default");
     await page.getByLabel("Type default to confirm").fill("default");
-    await clickButton(page, "Delete permanently");
+    await clickButton(page, "Confirm deletion");
     await eventually(async () => assert.deepEqual(await columnTexts(page, "Embeddings", "Vector"), ["v2"]));
 
     await open("#/collections/notes/search?meaning=full+disks", { key: cluster.keys.reader });

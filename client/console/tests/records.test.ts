@@ -183,18 +183,18 @@ consoleTest("records are deleted singly, by selection and by filter", async ({ p
   await clickButton(page, "Next page");
   await clickButton(page, "Open record 50");
   await clickButton(page, "Delete");
-  await clickButton(page, "Delete permanently");
+  await clickButton(page, "Confirm deletion");
   await waitForFirstKey(page, 51);
   await page.getByLabel("Select record 51").check();
   await page.getByLabel("Select record 52").check();
   await clickButton(page, "Delete 2 selected");
-  await clickButton(page, "Delete permanently");
+  await clickButton(page, "Confirm deletion");
   await waitForFirstKey(page, 53);
   await applyFilter(page, "n >= 10");
   await clickButton(page, "Delete matches");
   await waitForText(page, "Delete 107 records?");
   await page.getByLabel("Type deleted to confirm").fill("deleted");
-  await clickButton(page, "Delete permanently");
+  await clickButton(page, "Confirm deletion");
   await waitForText(page, "No record matches");
   assert.equal(await items.count(), 10);
 

@@ -24,7 +24,7 @@ import {
 import { checkSchema } from "./schema.js";
 import { expandSpec } from "./short-forms.js";
 import type { Transport } from "./transport.js";
-import type { CreateOptions, Payload } from "./types.js";
+import type { CreateOptions, DeleteOptions, Payload } from "./types.js";
 
 const LIST_PAGE_SIZE = 1_000;
 
@@ -97,7 +97,7 @@ export class Client {
     return this.#access.ingest(folder, options);
   }
 
-  /** Returns a collection or an alias, without checking that it exists. */
+  /** Returns a collection, an alias or `NAME@MOMENT`, without checking that it exists. */
   collection<P extends object = Payload>(name: string): Collection<P> {
     if (typeof name !== "string" || name === "") {
       throw invalid("name", `must be the name of a collection, got ${describe(name)}`);
@@ -157,9 +157,21 @@ export class Client {
     return (await this.call("collections/list_models", {}, options)).models;
   }
 
-  /** Deletes a collection with all its records and aliases. */
-  async deleteCollection(name: string, options?: CallOptions): Promise<void> {
-    await this.call("collections/delete", { name }, options);
+  /**
+   * Deletes a collection with all its records and aliases. Unless it is `permanent`,
+   * {@link Collection.undo} brings it back until its history ends.
+   */
+  async deleteCollection(name: string, options: DeleteOptions = {}): Promise<void> {
+    const [fields, callOptions] = splitOptions(options);
+    const { holders } = await this.call("collections/delete", { ...fields, name }, callOptions);
+    if (fields.permanent && holders.length > 0) {
+      this.#dispatcher.warn(`these branches and named moments keep their records: ${holders.join(", ")}`);
+    }
+  }
+
+  /** Gives a collection an unused name. Its aliases and its history follow it. */
+  async renameCollection(name: string, to: string, options?: CallOptions): Promise<void> {
+    await this.call("collections/rename", { name, to }, options);
   }
 
   /** Returns the name of the collection of each alias. */

@@ -12,8 +12,12 @@ import { markSelection, wholeRecords } from "./partial-records.js";
 import { type DeclaredVectors, expandRows, expandSearch } from "./short-forms.js";
 import type {
   AggregateResult,
+  Change,
   ChangeModelOptions,
+  ChangePage,
+  DeleteOptions,
   DeleteResult,
+  DiffOptions,
   Hit,
   NewRecord,
   Page,
@@ -30,10 +34,12 @@ import type {
   UpsertOptions,
   UpsertResult,
   WaitOptions,
+  WatchOptions,
 } from "./types.js";
 
 const SCAN_PAGE_RECORDS = 1_000;
 const FILL_INTERVAL_MS = 1_000;
+const WATCH_WAIT_MS = 20_000;
 
 /**
  * A collection or an alias. All methods reject with a {@link FlotillaError}.
@@ -106,6 +112,62 @@ export class Collection<P extends object = Payload> {
     }
   }
 
+  /**
+   * Creates an independent collection with the same records and indexes, without a copy. The name
+   * `NAME@LABEL` instead keeps a read-only moment until it is deleted.
+   */
+  async branch(name: string, options: CallOptions = {}): Promise<Collection<P>> {
+    await this.#dispatcher.call("collections/branch", { source: this.name, name }, options);
+    return new Collection(this.#dispatcher, name);
+  }
+
+  /** Atomically gives this branch the name of its parent. Fails if that has changed, unless `force`. */
+  async promote(options: { force?: boolean } & CallOptions = {}): Promise<v1.PromoteResponse> {
+    return this.#call("collections/promote", options);
+  }
+
+  /**
+   * Atomically returns to the moment `to`, by default the one before the last destructive call. Also brings
+   * back a deleted collection.
+   */
+  async undo(request: Omit<v1.UndoRequest, "name"> & CallOptions = {}): Promise<v1.UndoResponse> {
+    if (request.to === "") {
+      throw invalid("to", "is empty: the call had no moment before it; see history()");
+    }
+    this.#vectors = undefined;
+    return this.#call("collections/undo", request);
+  }
+
+  /** Returns the last events, the named moments and the branches. */
+  async history(request: Omit<v1.HistoryRequest, "name"> & CallOptions = {}): Promise<v1.HistoryResponse> {
+    return this.#call("collections/history", request);
+  }
+
+  /** Yields the changes that lead from another collection or `NAME@MOMENT` to this one. */
+  async *diff(from: string, options: DiffOptions = {}): AsyncGenerator<Change<P>, void> {
+    for await (const page of this.#changePages({ ...options, from })) {
+      yield* page.changes;
+    }
+  }
+
+  /**
+   * Yields pages of committed changes without an end, by default from the first iteration on. The changes of
+   * a key arrive in order, and several between two pages as one. A record that leaves the filter is removed.
+   */
+  watch({ snapshot, since, ...options }: WatchOptions = {}): AsyncGenerator<ChangePage<P>, void> {
+    const from = since ? `${this.name}@${since}` : snapshot ? "" : this.name;
+    return this.#changePages({ ...options, from, follow: true, wait_ms: WATCH_WAIT_MS });
+  }
+
+  async *#changePages(options: v1.ChangesRequest & CallOptions): AsyncGenerator<ChangePage<P>, void> {
+    const [request, callOptions] = splitOptions({ ...options, collection: this.name });
+    do {
+      const page = await this.#dispatcher.call("collections/changes", request, callOptions);
+      request.next = page.next;
+      yield page as ChangePage<P>;
+    } while (request.next);
+  }
+
   /** Splits a text into tokens, with the rules and the stop words of a text field. */
   async analyze(text: string, field: string, options: CallOptions = {}): Promise<v1.TextToken[]> {
     const request = { collection: this.name, field, text };
@@ -173,19 +235,25 @@ export class Collection<P extends object = Payload> {
   /** Deletes any number of records by key, in batches like `upsert`, or all records that match a filter. */
   async delete(
     target: Items<v1.KeyInput> | { filter: v1.Filter },
-    options: CallOptions = {},
+    options: DeleteOptions = {},
   ): Promise<DeleteResult> {
     if (isFilterTarget(target)) {
       const response = await this.#call("records/delete", options, target);
-      return { deleted: Number(response.deleted), tokens: response.coverage?.indexes ?? [] };
+      return {
+        deleted: Number(response.deleted),
+        tokens: response.coverage?.indexes ?? [],
+        undo: response.undo,
+      };
     }
     let deleted = 0;
+    let undo = "";
     const { tokens } = await writeBatches("keys", target, async ({ rows: keys }) => {
       const response = await this.#call("records/delete", options, { keys });
+      undo = deleted === 0 ? response.undo : undo;
       deleted += Number(response.deleted);
       return response;
     });
-    return { deleted, tokens };
+    return { deleted, tokens, undo };
   }
 
   /**

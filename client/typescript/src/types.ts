@@ -141,4 +141,35 @@ export interface PatchResult extends WriteResult {
 
 export interface DeleteResult extends Pick<WriteResult, "tokens"> {
   deleted: number;
+  /** The moment before the call, for `undo`. Empty if there is none. */
+  undo: string;
+}
+
+export interface DeleteOptions extends CallOptions {
+  /** Also erases the history, so that no undo can restore the records. Requires the admin role. */
+  permanent?: boolean;
+}
+
+/** An added, changed or removed record. A removed one has only its key. */
+export interface Change<P> {
+  kind: "added" | "changed" | "removed";
+  record: StoredRecord<P>;
+  /** The former record, if the request contains `with_previous`. */
+  previous?: StoredRecord<P>;
+}
+
+/** A part of a watch. It can be empty. `next` continues after it. */
+export interface ChangePage<P> extends Omit<v1.ChangesResponse, "changes"> {
+  changes: Change<P>[];
+}
+
+export type DiffOptions = Pick<v1.ChangesRequest, "filter" | "with_vectors" | "with_previous"> & CallOptions;
+
+export interface WatchOptions extends DiffOptions {
+  /** Starts with all records as additions. */
+  snapshot?: boolean;
+  /** Starts at this moment. */
+  since?: string;
+  /** Continues after a page. Fails if the history has ended there. */
+  next?: string;
 }

@@ -1,11 +1,12 @@
 // The frame of one collection: its header and its tabs.
 
 import { FlotillaError, stringifyJson } from "flotilla-db";
-import { ChartScatter, Database, ListTree, Search, Table2, Upload } from "lucide-preact";
+import { ChartScatter, Database, History, ListTree, Search, Table2, Upload } from "lucide-preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 
 import { collectionHref, href, useCall, useRight } from "../app";
 import { Button, EmptyState, formatBytes, Loaded, PageHeader, plural, Tabs } from "../ui";
+import { HistoryTab } from "./history/history-tab";
 import { MapTab } from "./map/map-tab";
 import { SearchTab } from "./search/search-tab";
 import { StateBadge } from "./collections/collection-list";
@@ -18,6 +19,7 @@ export const COLLECTION_TABS = [
   { id: "search", label: "Search", icon: Search },
   { id: "map", label: "Vector map", icon: ChartScatter },
   { id: "schema", label: "Schema", icon: ListTree },
+  { id: "history", label: "History", icon: History },
 ];
 
 export function CollectionPage({ name, tab }: { name: string; tab: string }) {
@@ -77,6 +79,7 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
                 {tab === "records" && <RecordsTab spec={collection!.spec!} onChange={load.reload} />}
                 {tab === "search" && <SearchTab name={name} spec={collection!.spec!} />}
                 {tab === "map" && <MapTab name={name} info={{ collection, status }} />}
+                {tab === "history" && <HistoryTab name={name} onChange={load.reload} />}
                 {tab === "schema" && (
                   <SchemaTab collection={collection!} status={status!} onChange={load.reload} />
                 )}

@@ -20,6 +20,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._filters import F, Field, Filter
+from ._history import Change, ChangePage, History, HistoryEvent, NamedMoment, UndoResult
 from ._ingest import IngestReport, SkippedFile
 from ._migration import MigrationReport, migrate
 from ._models import (
@@ -82,6 +83,12 @@ __all__ = [
     "Patch",
     "Conflict",
     "WriteResult",
+    "Change",
+    "ChangePage",
+    "History",
+    "HistoryEvent",
+    "NamedMoment",
+    "UndoResult",
     "IngestReport",
     "SkippedFile",
     "MigrationReport",

@@ -79,6 +79,8 @@ def locate_row(error: FlotillaError, first_row: int) -> None:
 
 
 def add_response(result: WriteResult, response: Message, first_row: int | None = None) -> WriteResult:
+    if not result.removed:
+        result.undo = response.get("undo", "")
     result.written += sum(response.get(name, 0) for name in ("upserted", "patched", "written"))
     result.inserted += response.get("inserted", 0)
     result.removed += sum(response.get(name, 0) for name in ("deleted", "removed"))
@@ -126,7 +128,8 @@ class BulkWrite:
         self._caller = caller.with_long_attempts() if is_embedded else caller
         self._is_embedded = is_embedded
         # Concurrent batches share the model. With a slow one, all of them would reach their timeout.
-        self._in_flight_max = 1 if is_embedded else _IN_FLIGHT_MAX
+        # The moment before the first batch of a delete must also precede the others.
+        self._in_flight_max = 1 if is_embedded or method == "records/delete" else _IN_FLIGHT_MAX
         self._method = method
         self._message = message
         self._pending: collections.deque[_Pending] = collections.deque()

@@ -29,7 +29,7 @@ _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _met
     backups="cut keep describe read stage commit list jobs",
     cluster="describe plan moves status nodes summary partitions operate usage identify list_requests "
     "list_keys revoke_key",
-    collections="get list list_models analyze",
+    collections="get list list_models analyze history changes",
 )
 TIMEOUT_S_MAX = 99_999
 _MODEL_WAIT_S = 600

@@ -6,9 +6,13 @@ import dataclasses
 from collections.abc import AsyncGenerator, Awaitable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
+import msgspec
+
 from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
 from ._collection import AsyncCollection, Collection
-from ._errors import AlreadyExistsError, NotFoundError, invalid
+from ._errors import AlreadyExistsError, NotFoundError, invalid, warn
+from ._filters import FilterLike
+from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
 from ._ingest import IngestReport, run_ingest
 from ._local_server import LocalServer
@@ -19,6 +23,7 @@ from ._transport import Transport
 from ._values import Key, present
 
 _LIST_PAGE_SIZE = 1_000
+_WATCH_WAIT_MS = 20_000
 
 
 class AsyncClient:
@@ -134,13 +139,101 @@ class AsyncClient:
         options = {"collection": collection, "model": model}
         return await run_ingest(self._caller.transport, folder, options, progress)
 
-    async def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
-        """Deletes a collection with its records and aliases. Raises `NotFoundError` unless `missing_ok`."""
+    async def delete_collection(
+        self, name: str, *, missing_ok: bool = False, permanent: bool = False
+    ) -> None:
+        """Deletes a collection with its records and aliases. Raises `NotFoundError` unless `missing_ok`.
+
+        Unless it is `permanent`, `undo` brings the collection back until its history ends.
+        """
         try:
-            await self._caller.call("collections/delete", {"name": name})
+            request = present(name=name, permanent=permanent or None)
+            holders = (await self._caller.call("collections/delete", request)).get("holders")
         except NotFoundError:
             if not missing_ok:
                 raise
+            return
+        if permanent and holders:
+            warn(f"these branches and named moments keep their records: {', '.join(holders)}")
+
+    async def rename_collection(self, name: str, to: str) -> None:
+        """Gives a collection an unused name. Its aliases and its history follow it."""
+        await self._caller.call("collections/rename", {"name": name, "to": to})
+
+    async def branch(self, source: str, name: str) -> AsyncCollection:
+        """Creates an independent collection with the records and indexes of another one, without a copy.
+
+        Args:
+            source: A collection, or `NAME@MOMENT`. A moment is a time in RFC 3339, a label, or the `undo` of
+                a result. All reads accept such a name too.
+            name: The new collection. `NAME@LABEL` instead keeps a read-only moment until it is deleted.
+        """
+        await self._caller.call("collections/branch", {"source": source, "name": name})
+        return self.collection(name)
+
+    async def promote(self, branch: str, *, force: bool = False) -> None:
+        """Atomically gives a branch the name of its parent. Fails if that has changed, unless `force`."""
+        await self._caller.call("collections/promote", {"name": branch, "force": force})
+
+    async def undo(
+        self, name: str, to: str | None = None, *, filter: FilterLike | None = None, dry_run: bool = False
+    ) -> UndoResult:
+        """Atomically returns a collection to a moment, or brings back a deleted one.
+
+        Args:
+            to: The moment. Default: the one before the last destructive call.
+            filter: Restores only the records that matched at the moment or match now, and keeps the schema.
+            dry_run: Changes nothing, and counts the records that would change.
+        """
+        if to == "":
+            raise invalid("to", "is empty: the call had no moment before it; see history()")
+        request = present(name=name, to=to, filter=filter, dry_run=dry_run)
+        response = await self._caller.with_long_timeout().call("collections/undo", request)
+        return msgspec.convert(response, UndoResult)
+
+    async def history(self, name: str = "", *, limit: int = 100) -> History:
+        """Returns the last events of a collection. Without a name, those of the deleted collections."""
+        response = await self._caller.call("collections/history", {"name": name, "limit": limit})
+        return msgspec.convert(response, History)
+
+    async def diff(
+        self,
+        old: str,
+        new: str,
+        *,
+        filter: FilterLike | None = None,
+        with_vectors: bool = False,
+        with_previous: bool = False,
+    ) -> AsyncGenerator[Change, None]:
+        """Yields the changes that lead from one collection or `NAME@MOMENT` to another."""
+        request = present(filter=filter, with_vectors=with_vectors, with_previous=with_previous)
+        async for page in change_pages(self._caller, request | {"from": old, "collection": new}):
+            for change in page.changes:
+                yield change
+
+    def watch(
+        self,
+        name: str,
+        *,
+        snapshot: bool = False,
+        since: str | None = None,
+        after: str | None = None,
+        filter: FilterLike | None = None,
+        with_vectors: bool = False,
+        with_previous: bool = False,
+    ) -> AsyncGenerator[ChangePage, None]:
+        """Yields pages of committed changes without an end, by default from the first iteration on.
+
+        Args:
+            snapshot: Starts with all records as additions.
+            since: Starts at this moment.
+            after: Continues after the page with this `next`. Fails if the history has ended there.
+            filter: A record that starts to match is added, and one that ceases to match is removed.
+        """
+        start = f"{name}@{since}" if since else "" if snapshot else name
+        request = present(next=after, filter=filter, with_vectors=with_vectors, with_previous=with_previous)
+        request |= {"collection": name, "from": start, "follow": True, "wait_ms": _WATCH_WAIT_MS}
+        return change_pages(self._caller, request)
 
     async def collections(self, *, prefix: str = "") -> list[str]:
         """Returns the sorted names of all collections with this prefix that the caller may read."""
@@ -275,6 +368,14 @@ def _blocking_stream(messages: AsyncGenerator[dict[str, Any], None]) -> Iterator
     return iterate(messages)
 
 
+def _blocking_changes(changes: AsyncGenerator[Change, None]) -> Iterator[Change]:
+    return iterate(changes)
+
+
+def _blocking_pages(pages: AsyncGenerator[ChangePage, None]) -> Iterator[ChangePage]:
+    return iterate(pages)
+
+
 class Client:
     """A database, from `open` or `connect`. Threads and forked processes can share it.
 
@@ -291,6 +392,13 @@ class Client:
     create_collection = converted(AsyncClient.create_collection, _blocking_collection)
     ingest = blocking(AsyncClient.ingest)
     delete_collection = blocking(AsyncClient.delete_collection)
+    rename_collection = blocking(AsyncClient.rename_collection)
+    branch = converted(AsyncClient.branch, _blocking_collection)
+    promote = blocking(AsyncClient.promote)
+    undo = blocking(AsyncClient.undo)
+    history = blocking(AsyncClient.history)
+    diff = converted(AsyncClient.diff, _blocking_changes)
+    watch = converted(AsyncClient.watch, _blocking_pages)
     collections = blocking(AsyncClient.collections)
     models = blocking(AsyncClient.models)
     aliases = blocking(AsyncClient.aliases)

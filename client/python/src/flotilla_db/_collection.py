@@ -107,14 +107,17 @@ class AsyncCollection:
         ef_search: Mapping[str, int] | None = None,
         idf: Mapping[str, bool] | None = None,
         replication_factor: int | None = None,
+        history_seconds: int | None = None,
     ) -> CollectionSpec:
         """Changes the schema and returns it. The server indexes existing records in the background.
 
         Fields, vectors and `text_settings` are as in `Client.create_collection`; the other dicts are by
         vector name. Dropped fields keep their values, but dropped vectors are deleted. `lenient` fields
-        accept all types. After adding an `Embedding`, see `wait_for_embeddings`.
+        accept all types. After adding an `Embedding`, see `wait_for_embeddings`. `history_seconds` is the
+        time for which the collection keeps its past: 0 to 30 days, initially 3,600.
         """
         added = vector_params(add_vectors or {})
+        history = None if history_seconds is None else {"flotilla.history_seconds": str(history_seconds)}
         request = present(
             name=self.name,
             **fields_to_json(add_fields or {}, "add_fields"),
@@ -128,6 +131,7 @@ class AsyncCollection:
             ef_search=ef_search,
             idf=idf,
             replication_factor=replication_factor,
+            annotations=history,
         )
         caller = self._caller.with_long_timeout() if has_embedding(added) else self._caller
         response = await caller.call("collections/update", request)
@@ -167,11 +171,16 @@ class AsyncCollection:
                 raise error_with_code("aborted", f"another call has cancelled the change to {model!r}")
 
     async def compact(self) -> None:
-        """Removes deleted and replaced records from the files of all nodes. Waits without a time limit."""
+        """Removes deleted and replaced records from the files of all nodes. Waits without a time limit.
+
+        Also ends the history. Raises an error if a branch or a named moment still has such a record.
+        """
         request: dict[str, Any] = {"name": self.name}
         while (response := await self._caller.call("collections/compact", request))["pending"]:
             request["log_indexes"] = response["log_indexes"]
             await self._caller.transport.runtime.sleep(_COMPACT_INTERVAL_S)
+        if holders := ", ".join(response.get("holders", ())):
+            raise error_with_code("failed_precondition", f"deleted or replaced records remain in {holders}")
 
     async def _input(self, data: Any, key: str, keys: Iterable[Key] | None, vectors: Vectors | None) -> Input:
         kind: type[Any] = data.__class__
@@ -295,15 +304,18 @@ class AsyncCollection:
         return add_response(WriteResult(), await self._caller.call("records/patch", request))
 
     async def delete(
-        self, keys: Iterable[Key] | None = None, *, filter: FilterLike | None = None
+        self, keys: Iterable[Key] | None = None, *, filter: FilterLike | None = None, permanent: bool = False
     ) -> WriteResult:
-        """Deletes a list of keys, or the records that match a filter. `removed` counts those that existed."""
+        """Deletes a list of keys, or the records that match a filter. `removed` counts those that existed.
+
+        With `permanent`, it also ends the history, and warns about the branches that keep the records.
+        """
+        request = self._request(filter=filter, permanent=permanent or None)
         if (keys is None) == (filter is None):
             raise invalid("keys", "pass either keys or filter")
         if keys is None:
-            response = await self._caller.call("records/delete", self._request(filter=filter))
-            return add_response(WriteResult(), response)
-        write = BulkWrite(self._caller, "records/delete", lambda batch: self._request(keys=batch))
+            return add_response(WriteResult(), await self._caller.call("records/delete", request))
+        write = BulkWrite(self._caller, "records/delete", lambda batch: request | {"keys": batch})
         return await write.run(key_batches(keys_to_json(keys)))
 
     async def get(

@@ -93,6 +93,8 @@ class WriteResult(Struct, repr_omit_defaults=True):
     """The records of a replacement that equal the stored ones, and are therefore not written."""
     kept: int = 0
     """The records that a replacement has left as they are, because another call wrote them meanwhile."""
+    undo: str = ""
+    """After a delete, a replacement or a patch by filter: the moment before it, for `Client.undo`."""
 
 
 class SearchedField(Struct, frozen=True):
@@ -312,6 +314,10 @@ class CollectionInfo(Struct):
     index_eta_ms: int | None = None
     embeddings: dict[str, EmbeddingStatus] = {}
     """The progress of each derived vector."""
+    shared_bytes: int = 0
+    """The part of `disk_bytes` that a branch or a parent also uses."""
+    history_bytes: int = 0
+    """The size of the history, in addition to `disk_bytes`."""
 
 
 class Stats(Struct):

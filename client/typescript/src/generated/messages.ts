@@ -511,6 +511,21 @@ export type BlobObject = {
   store: string;
 };
 
+export type BranchRequest = {
+  /** The new collection. NAME@LABEL instead keeps a moment of NAME, read-only, until Delete removes it. A label starts with a letter. */
+  name?: string;
+  /** a collection, an alias or NAME@MOMENT */
+  source?: string;
+};
+
+export type BranchResponse = {
+  /**
+   * the time of the last write that the branch contains, in milliseconds since 1970; 0: unknown
+   */
+  time_ms: Int64;
+  warnings: string[];
+};
+
 /** Rights on a set of collections. */
 export type CallerGrant = {
   /** names, and prefixes that end in `*` */
@@ -530,6 +545,44 @@ export type CancelRequestRequest = {
 export type CancelRequestResponse = {
   /** false: the request has ended, or the caller may not see it */
   was_running: boolean;
+};
+
+/** - `changed`: the payload, a vector or the expiry time differs */
+export type ChangeKind = "unspecified" | "added" | "changed" | "removed";
+
+/** Requests a page of changes. With `from`, they lead from that state to the collection. With `follow`, they never end. */
+export type ChangesRequest = {
+  /** without follow, also NAME@MOMENT */
+  collection?: string;
+  /** a record that starts to match is added, and one that ceases to match is removed */
+  filter?: Filter;
+  /** watch the collection: each response has `next` */
+  follow?: boolean;
+  /** a collection or NAME@MOMENT; empty: all records are added, as a first snapshot */
+  from?: string;
+  /**
+   * maximum number of changes: 1 to 1,000; 0: 1,000
+   */
+  limit?: number;
+  /** from the previous response */
+  next?: string;
+  /**
+   * with follow: wait this long for a change, at most 60,000 and half of the call's timeout
+   */
+  wait_ms?: number;
+  /** also return the former record */
+  with_previous?: boolean;
+  with_vectors?: boolean;
+};
+
+/** The changes of a key arrive in order. Several of them between two responses arrive as one. */
+export type ChangesResponse = {
+  /** can be empty although further pages follow */
+  changes: RecordChange[];
+  /** all pages so far lead to a state that each partition has had */
+  is_complete: boolean;
+  /** continues after this page, while the history contains it; empty: the end */
+  next: string;
 };
 
 export type ClusterTotals = {
@@ -749,6 +802,10 @@ export type CollectionStatus = {
    */
   growing_records: Int64;
   /**
+   * size of the segments that only the history keeps, in addition to disk_bytes
+   */
+  history_bytes: Int64;
+  /**
    * estimated time until the indexes are complete, in milliseconds; absent: unknown
    */
   index_eta_ms?: Int64;
@@ -762,6 +819,10 @@ export type CollectionStatus = {
    */
   replicas_unavailable: Int64;
   segments: Int64;
+  /**
+   * the part of disk_bytes in segments that a branch or a parent also uses
+   */
+  shared_bytes: Int64;
   /**
    * Records in segments with an index older than the declaration of a field. Filters on that field read their payloads.
    */
@@ -804,6 +865,8 @@ export type CompactCollectionRequest = {
 };
 
 export type CompactCollectionResponse = {
+  /** If nothing is pending: the branches and the named moments that still contain a record which their parent has deleted or replaced. */
+  holders: string[];
   /** For each partition that has started, the log index up to which it removes deleted data. */
   log_indexes: {
     [key: string]: Int64;
@@ -995,13 +1058,19 @@ export type Datatype = "unspecified" | "f32" | "f16" | "i8" | "bit";
 
 export type DeleteCollectionRequest = {
   name?: string;
+  /** also delete the history, so that Undo cannot restore the collection */
+  permanent?: boolean;
   /** instead of name: all collections and stored keys of this tenant; only for operators */
   tenant?: string;
 };
 
 export type DeleteCollectionResponse = {
+  /** the branches and the named moments, which keep their records */
+  holders: string[];
   /** with tenant: descriptions of the remaining work; empty: no node has its records */
   pending: string[];
+  /** the moment before the call, for Undo; empty: the deletion is permanent */
+  undo: string;
 };
 
 export type DeleteRequest = {
@@ -1018,6 +1087,11 @@ export type DeleteRequest = {
    * At most one of: keys, filter.
    */
   keys?: KeyList;
+  /**
+   * Also end the history of the collection and of its branches, and start Collections.Compact. Requires the admin role. The
+   * warnings name the branches and the named moments that still contain deleted records.
+   */
+  permanent?: boolean;
   /** optional; recognizes retries */
   request?: RequestId;
 };
@@ -1029,6 +1103,8 @@ export type DeleteResponse = {
    * number of records deleted
    */
   deleted: Int64;
+  /** the moment before the call, for Collections.Undo; empty: none */
+  undo: string;
 };
 
 export type DescribeCutRequest = {
@@ -1651,6 +1727,25 @@ export type Highlight = {
   text?: TextQuery;
 };
 
+/** One destructive call, or the other calls of one caller and operation within 2 s. */
+export type HistoryEvent = {
+  /** empty without authentication */
+  caller: string;
+  collection: string;
+  /** upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote */
+  operation: string;
+  /**
+   * written or deleted; 0 for operations on the whole collection
+   */
+  records: Int64;
+  /**
+   * milliseconds since 1970
+   */
+  time_ms: Int64;
+  /** the moment before the event */
+  undo: string;
+};
+
 /** Identifies the writes to a partition up to a log index. Copies of a cluster have different ids for their later writes. */
 export type HistoryPosition = {
   id: Int64;
@@ -1661,6 +1756,38 @@ export type HistoryPosition = {
 export type HistoryPositionInput = {
   id?: Int64;
   log_index?: Int64;
+};
+
+export type HistoryRequest = {
+  /**
+   * only events before this time; 0: all
+   */
+  before_ms?: Int64;
+  /**
+   * maximum number of events: 1 to 1,000; 0: 100
+   */
+  limit?: number;
+  /** empty: only the named moments and the deleted collections, of all visible names */
+  name?: string;
+};
+
+export type HistoryResponse = {
+  /** the visible collections that derive from this one */
+  branches: string[];
+  /** newest first */
+  events: HistoryEvent[];
+  /**
+   * the annotation flotilla.history_seconds, or 3,600
+   */
+  keep_seconds: Int64;
+  /** at most 1,000 */
+  moments: NamedMoment[];
+  /**
+   * the oldest available moment, in milliseconds since 1970; 0: there is none
+   */
+  oldest_ms: Int64;
+  /** the collection that Promote would replace; empty: none */
+  parent: string;
 };
 
 export type Hit = {
@@ -2010,6 +2137,15 @@ export type MultivectorMember = (number | ("NaN" | "Infinity" | "-Infinity"))[];
 
 /** One vector of a multivector. */
 export type MultivectorMemberInput = number[];
+
+export type NamedMoment = {
+  /** NAME@LABEL */
+  name: string;
+  /**
+   * as in BranchResponse
+   */
+  time_ms: Int64;
+};
 
 /** The records that are nearest to a vector. See Distance for the scores. */
 export type Nearest = {
@@ -2507,6 +2643,8 @@ export type PatchResponse = {
    * number of records changed
    */
   patched: Int64;
+  /** only with a filter: the moment before the call, for Collections.Undo; empty: none */
+  undo: string;
 };
 
 /** A change of a payload by JSON paths, such as `offers[].price`, `offers[0]` or `"a.b".c`. Unlike a dotted path, a JSON path
@@ -2664,6 +2802,20 @@ export type PlannedCollection = {
   name: string;
   partitions: number;
   records: Int64;
+};
+
+export type PromoteRequest = {
+  /** also if the parent has changed since the branch; its changes are then only in the history */
+  force?: boolean;
+  /** a branch; it receives the name and the aliases of its parent */
+  name?: string;
+};
+
+export type PromoteResponse = {
+  /** the new name */
+  name: string;
+  /** the moment before the call, for Undo; empty: the parent kept no history */
+  undo: string;
 };
 
 /** The options of a text index of the Qdrant API. */
@@ -2902,6 +3054,14 @@ export type Record = {
   version: Int64;
 };
 
+export type RecordChange = {
+  kind: ChangeKind;
+  /** with with_previous, unless the record is added */
+  previous?: Record;
+  /** of a removed record, only the key */
+  record?: Record;
+};
+
 export type RecordInput = {
   /**
    * When the server deletes the record, in milliseconds since 1970-01-01 UTC. Absent: never. The deletion can be a few seconds
@@ -2923,6 +3083,14 @@ export type RecordInput = {
    */
   version?: Int64;
 };
+
+export type RenameRequest = {
+  name?: string;
+  /** the aliases and the history follow the collection */
+  to?: string;
+};
+
+export type RenameResponse = { [key: string]: never };
 
 /** Rebuilds the replicas of a dead node on other nodes. */
 export type Replace = {
@@ -2979,6 +3147,8 @@ export type ReplaceResponse = {
    * number of records of the set that equal the stored ones; they keep their versions
    */
   unchanged: Int64;
+  /** the moment before the call, for Collections.Undo; empty: none */
+  undo: string;
   /**
    * number of new or changed records written
    */
@@ -4002,6 +4172,30 @@ export type TrafficSample = {
   writes?: RequestRate;
 };
 
+export type UndoRequest = {
+  /** change nothing, and count the records that would change */
+  dry_run?: boolean;
+  /** restore only the records that matched at the moment, or match now; keeps the schema */
+  filter?: Filter;
+  /** a present or a deleted collection */
+  name?: string;
+  /** a moment; empty: the one before the last destructive call */
+  to?: string;
+};
+
+export type UndoResponse = {
+  /**
+   * only with dry_run or a filter, like the next two
+   */
+  added: Int64;
+  changed: Int64;
+  removed: Int64;
+  /** the moment, in a form that selects the same one again */
+  to: string;
+  /** the moment before this call; empty: there is none */
+  undo: string;
+};
+
 export type UpdateAliasesRequest = {
   changes?: AliasChange[];
 };
@@ -4064,6 +4258,8 @@ export type UpdateCollectionRequest = {
 
 export type UpdateCollectionResponse = {
   collection?: Collection;
+  /** if vectors were dropped or replaced: the moment before the call, for Undo */
+  undo: string;
 };
 
 export type UpsertRequest = {

@@ -231,6 +231,22 @@ export interface Methods {
     response: v1.AnalyzeResponse;
     isResponseStream: false;
   };
+  /** Creates an independent collection with the records, the schema and the indexes of one moment, without copying them. Without a
+   * moment, it contains all writes that were acknowledged before the call. Requires the role reader for the source. */
+  "collections/branch": {
+    request: v1.BranchRequest;
+    isRequestStream: false;
+    response: v1.BranchResponse;
+    isResponseStream: false;
+  };
+  /** Returns the added, changed and removed records between two states, or follows a collection. Returns FAILED_PRECONDITION if
+   * the history does not contain the position `next` any more. */
+  "collections/changes": {
+    request: v1.ChangesRequest;
+    isRequestStream: false;
+    response: v1.ChangesResponse;
+    isResponseStream: false;
+  };
   /** Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
    * continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
    * node's id if a node does not respond, and DATA_LOSS if a replica is quarantined. */
@@ -263,6 +279,13 @@ export interface Methods {
     response: v1.GetCollectionResponse;
     isResponseStream: false;
   };
+  /** Lists the recent writes of a collection, its named moments and its branches. */
+  "collections/history": {
+    request: v1.HistoryRequest;
+    isRequestStream: false;
+    response: v1.HistoryResponse;
+    isResponseStream: false;
+  };
   /** Returns the collections that the caller may read, sorted by name, and their aliases. */
   "collections/list": {
     request: v1.ListCollectionsRequest;
@@ -275,6 +298,27 @@ export interface Methods {
     request: v1.ListModelsRequest;
     isRequestStream: false;
     response: v1.ListModelsResponse;
+    isResponseStream: false;
+  };
+  /** Atomically replaces the parent of a branch by that branch. Returns FAILED_PRECONDITION if the parent has changed since. */
+  "collections/promote": {
+    request: v1.PromoteRequest;
+    isRequestStream: false;
+    response: v1.PromoteResponse;
+    isResponseStream: false;
+  };
+  /** Gives a collection an unused name. Requires the admin role for both names. */
+  "collections/rename": {
+    request: v1.RenameRequest;
+    isRequestStream: false;
+    response: v1.RenameResponse;
+    isResponseStream: false;
+  };
+  /** Atomically returns a collection to a moment, or restores a deleted one. Concurrent writes can return ABORTED. */
+  "collections/undo": {
+    request: v1.UndoRequest;
+    isRequestStream: false;
+    response: v1.UndoResponse;
     isResponseStream: false;
   };
   /** Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index

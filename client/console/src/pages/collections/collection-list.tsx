@@ -30,6 +30,7 @@ import {
   Table,
   truncate,
 } from "../../ui";
+import { DeletedCollections } from "../history/history-tab";
 import { CreateDialog } from "./create-dialog";
 import { own } from "./values";
 
@@ -107,6 +108,7 @@ export function CollectionList() {
     with_sizes: true,
   };
   const list = useCall("collections/list", request, { keepData: true, pollMs: POLL_MS });
+  const isAdmin = useRight("admin");
   const actions = (
     <>
       {useRight("write") && (
@@ -114,7 +116,7 @@ export function CollectionList() {
           Import a file
         </Button>
       )}
-      {useRight("admin") && (
+      {isAdmin && (
         <Button variant="primary" icon={Plus} onClick={() => setCreating(true)}>
           New collection
         </Button>
@@ -159,6 +161,7 @@ export function CollectionList() {
           )}
         </Loaded>
       </Card>
+      {isAdmin && <DeletedCollections onChange={list.reload} />}
       {isCreating && <CreateDialog onClose={() => setCreating(false)} />}
     </>
   );

@@ -22,13 +22,13 @@ export function DeleteDialog({ title, confirmation = "", onDelete, onClose, chil
         Cancel
       </Button>
       <Button variant="danger" disabled={typed !== confirmation} busy={action.isRunning} onClick={action.run}>
-        Delete permanently
+        Confirm deletion
       </Button>
     </>
   );
   return (
     <Dialog title={title} onClose={() => action.isRunning || onClose()} footer={footer}>
-      <p>{children} You cannot undo this.</p>
+      <p>{children} An administrator can undo this while the collection keeps its history.</p>
       {confirmation && (
         <Input label={`Type ${confirmation} to confirm`} autofocus value={typed} onValue={setTyped} />
       )}

@@ -1,0 +1,56 @@
+"""Branches, undo and changes."""
+
+import pytest
+
+from flotilla_db import F, FlotillaError, FlotillaWarning, Record
+
+
+def fill(items, count):
+    items.upsert([Record(n, {"n": n}, {"default": [1, n]}) for n in range(count)])
+
+
+def test_undo_restores_all_batches_of_a_delete(db, create):
+    items = create(dims=2, partitions=3)
+    fill(items, 3_500)
+    moment = items.delete(range(3_400)).undo
+    assert db[f"{items.name}@{moment}"].count() == 3_500
+    assert db.history(items.name).events[0].operation == "delete"
+    assert db.undo(items.name, moment, dry_run=True).added == 3_400
+    assert (db.undo(items.name, moment, filter=F.n < 5).added, items.count()) == (5, 105)
+    db.delete_collection(items.name)
+    db.undo(items.name)
+    items.alter(history_seconds=0)
+    assert (items.count(), db.history(items.name).keep_seconds, items.delete([0]).undo) == (105, 0, "")
+
+
+def test_branch_is_compared_and_promoted(db, items):
+    fill(items, 3)
+    branch = db.branch(items.name, "trial")
+    branch.upsert([Record(1, {"n": 7}, {"default": [3, 4]})])
+    [change] = db.diff(items.name, "trial", with_vectors=True, with_previous=True)
+    assert (change.kind, change.previous.payload) == ("changed", {"n": 1})
+    assert change.record.vectors["default"].tolist() == [3, 4]
+    db.rename_collection("trial", "final")
+    assert db.history("final").parent == items.name
+    db.promote("final")
+    assert items.count(F.n == 7) == 1
+
+
+def test_watch_continues_at_a_token(db, items):
+    fill(items, 3)
+    page = next(db.watch(items.name, snapshot=True, filter=F.n < 2))
+    assert sorted(change.record.key for change in page.changes) == [0, 1]
+    items.patch_matching(F.n == 0, set={"n": 9})
+    [change] = next(db.watch(items.name, after=page.next, filter=F.n < 2)).changes
+    assert (change.kind, change.record.key) == ("removed", 0)
+
+
+def test_erasure_names_the_holders(db, items):
+    fill(items, 3)
+    db.branch(items.name, f"{items.name}@kept")
+    with pytest.warns(FlotillaWarning, match="@kept"):
+        items.delete([1], permanent=True)
+    with pytest.raises(FlotillaError, match="@kept"):
+        items.compact()
+    db.delete_collection(f"{items.name}@kept")
+    items.compact()

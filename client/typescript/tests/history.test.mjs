@@ -1,0 +1,44 @@
+// Branches, undo and changes, against the server of an opened folder.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+
+import { open } from "flotilla-db";
+
+import { collect, freshFolder } from "./support.mjs";
+
+const db = await open(freshFolder());
+after(() => db.close());
+
+async function create(name, length) {
+  const items = await db.createCollection(name, { partitions: 3 });
+  await items.upsert(Array.from({ length }, (_, key) => ({ key, payload: { n: key } })));
+  return items;
+}
+
+test("an undo restores all batches of a delete", async () => {
+  const items = await create("undone", 3_500);
+  const { undo: to } = await items.delete(Array(3_400).keys());
+  assert.equal(await db.collection(`undone@${to}`).count(), 3_500);
+  assert.equal((await items.history()).events[0].operation, "delete");
+  assert.equal((await items.undo({ to, dry_run: true })).added, 3_400);
+  await items.undo({ to, filter: "n < 5" });
+  await db.deleteCollection("undone");
+  await items.undo();
+  assert.equal(await items.count(), 105);
+});
+
+test("a branch is compared and promoted, and a watch follows that", async () => {
+  const items = await create("parent", 3);
+  const watch = items.watch();
+  assert.deepEqual((await watch.next()).value.changes, []);
+  await (await items.branch("trial")).upsert([{ key: 1, payload: { n: 7 } }]);
+  await db.renameCollection("trial", "final");
+  const branch = db.collection("final");
+  const [change] = await collect(branch.diff("parent", { with_previous: true }));
+  assert.deepEqual([change.kind, change.previous.payload], ["changed", { n: 1 }]);
+  await branch.promote();
+  const { changes } = (await watch.next()).value;
+  assert.deepEqual(changes[0].record.payload, { n: 7 });
+  await watch.return();
+});
