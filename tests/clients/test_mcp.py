@@ -62,15 +62,15 @@ class Caller:
         headers = {"accept": "application/json, text/event-stream", **self.headers, **headers}
         return http.post(f"{self.url}/mcp", json=message, headers=headers)
 
-    def parameters(self, transport, read_only=False):
+    def parameters(self, transport, read_only=False, branch=""):
         if transport == "http":
-            return {"url": f"{self.url}/mcp" + "/read-only" * read_only, "headers": self.headers}
-        arguments = ["mcp", "--to", self.url] + ["--read-only"] * read_only
+            return {"url": f"{self.url}/mcp" + "/read-only" * read_only + (branch and f"/branch/{branch}"), "headers": self.headers}
+        arguments = ["mcp", "--to", self.url] + ["--read-only"] * read_only + (["--branch", branch] if branch else [])
         return {"command": str(BINARY), "args": arguments, "env": {"FLOTILLA_API_KEY": self.key}}
 
     @asynccontextmanager
-    async def connect(self, transport="http", read_only=False):
-        parameters = self.parameters(transport, read_only)
+    async def connect(self, transport="http", read_only=False, branch=""):
+        parameters = self.parameters(transport, read_only, branch)
         async with AsyncExitStack() as stack:
             if transport == "http":
                 client = await stack.enter_async_context(httpx2.AsyncClient(headers=self.headers, trust_env=False, timeout=60))
@@ -336,6 +336,19 @@ async def test_writes(owner, transport):
         [hit] = (await agent.call("search", collection="notes", query="scanner", mode="meaning", limit=1))["hits"]
         assert hit == {"key": "new", "payload": {"body": "scanner"}, "score": pytest.approx(1)}
         assert await agent.call("delete_records", **target) == {"deleted": 1}
+
+
+@both_transports
+async def test_agent_is_confined_to_a_branch(owner, transport):
+    owner.api("collections/branch", source="notes", name="note")
+    async with owner.connect(transport, branch="note") as agent:
+        assert [each["name"] for each in (await agent.call("list_collections"))["collections"]] == ["note"]
+        assert await agent.call("delete_records", collection="note", keys=[1]) == {"deleted": 1}
+        for tool, arguments in [("delete_records", {"keys": [1]}), ("describe_collection", {}), ("create_collection", {})]:
+            assert "confined to the collection `note`" in await agent.error(tool, collection="notes", **arguments)
+    [change] = owner.api("collections/changes", collection="note", **{"from": "notes"})["changes"]
+    assert (change["kind"], change["record"]["key"]) == ("removed", 1)
+    owner.api("collections/delete", name="note", permanent=True)
 
 
 @both_transports

@@ -29,7 +29,7 @@ def check_examples(examples, folder):
     assert subprocess.check_output(command, cwd=folder, env=environment, text=True, timeout=300) == expected
 
 
-@pytest.mark.parametrize("name", ["documents", "inventory"])
+@pytest.mark.parametrize("name", ["documents", "inventory", "branches"])
 def test_tutorial_prints_documented_output(name, tmp_path):
     check_examples(examples_of(f"docs/src/tutorials/{name}.md"), tmp_path)
 

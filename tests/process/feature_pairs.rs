@@ -12,6 +12,7 @@ mod activity;
 mod deployment;
 pub(crate) mod endpoint;
 mod features;
+mod history;
 mod maintenance;
 mod model;
 mod plan;
@@ -146,6 +147,7 @@ async fn play_round(run: &mut Run, begins: &[Feature], ends: &[Feature]) -> Vec<
         run.check_queries().await;
     }
     run.check_idle_state().await;
+    history::return_to_moment(run).await;
     maintenance::switch_to_restored(run).await;
     met
 }

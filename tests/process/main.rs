@@ -21,6 +21,7 @@ mod aliases;
 mod backup_docs;
 mod backups;
 mod bootstrap;
+mod branches;
 mod builders;
 mod cancellation;
 mod client_commands;

@@ -104,6 +104,7 @@ async fn dead_data_of_an_earlier_process_is_reclaimed() {
     let text = "x".repeat(TEXT_BYTES);
     for name in ["idle", "thinned", "skewed", "replaced", "dropped"] {
         create(&client, name).await;
+        succeed(&server.url(), &["history", name, "--keep", "1s"]);
     }
     // Its entry stays in the oldest file of a lane.
     write(&client, "idle", 0..1, "small").await;
@@ -140,6 +141,7 @@ async fn dropped_vector_is_reclaimed_without_further_writes() {
     let server = start(dir.path(), &data, SETTINGS);
     let client = server.client().await.unwrap();
     succeed(&server.url(), &["collections", "create", "wide", "--vector", "default:4096:dot:flat"]);
+    succeed(&server.url(), &["history", "wide", "--keep", "1s"]);
     for batch in 0..12_u64 {
         let record = |key: u64| api::record(api::number_key(batch * 50 + key), vec![0.5; WIDE_DIMS], vec![]);
         client.upsert_records("wide", (0..50).map(record).collect()).await.unwrap();
@@ -252,6 +254,7 @@ async fn all_replicas_reclaim_and_compact() {
     let url = cluster.router(0).url();
     create(&client, "docs").await;
     cluster.wait_for_leaders("docs", &[]).await.unwrap();
+    succeed(&url, &["history", "docs", "--keep", "1s"]);
     // The entries that the replicas keep for each other contain all records.
     write(&client, "docs", 0..400, &"x".repeat(TEXT_BYTES)).await;
     write(&client, "docs", 400..401, "secret").await;

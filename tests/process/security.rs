@@ -10,6 +10,7 @@ mod certificates;
 mod cluster;
 mod cluster_keys;
 mod connections;
+mod history;
 mod keys;
 mod metrics;
 mod reload;

@@ -89,6 +89,14 @@ impl Api {
         drop_collection: CollectionsClient.delete(DeleteCollectionRequest) -> DeleteCollectionResponse;
         /// Changes aliases.
         update_aliases: CollectionsClient.update_aliases(UpdateAliasesRequest) -> UpdateAliasesResponse;
+        /// Creates a branch.
+        branch: CollectionsClient.branch(BranchRequest) -> BranchResponse;
+        /// Replaces the parent of a branch.
+        promote: CollectionsClient.promote(PromoteRequest) -> PromoteResponse;
+        /// Returns a collection to a moment.
+        undo: CollectionsClient.undo(UndoRequest) -> UndoResponse;
+        /// Returns a page of changes.
+        changes: CollectionsClient.changes(ChangesRequest) -> ChangesResponse;
         /// Upserts records.
         upsert: RecordsClient.upsert(UpsertRequest) -> UpsertResponse;
         /// Returns records by key.

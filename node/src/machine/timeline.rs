@@ -125,6 +125,8 @@ pub struct Timeline {
     pub events: VecDeque<Event>,
     moments: VecDeque<Moment>,
     schemas: BTreeMap<u64, Bytes>,
+    /// The newest epoch of a write, and the length of the history in it.
+    settings: (Epoch, u64),
     /// The time until which writes join the last moment.
     open_until_ms: u64,
     /// The log index of the last write of a user.
@@ -173,13 +175,26 @@ impl Timeline {
         let Some(kind) = stamp.kind.filter(|kind| records > 0 || *kind == EventKind::UpdateSchema) else {
             return;
         };
+        let mut stamp = stamp.clone();
+        match self.moments.back() {
+            // The write has waited during a change of the schema.
+            Some(last) if stamp.epoch < self.settings.0 => {
+                stamp.schema_hash = last.schema_hash;
+                stamp.schema.clear();
+                stamp.keep_ms = self.settings.1;
+            }
+            _ => self.settings = (stamp.epoch, stamp.keep_ms),
+        }
+        let stamp = &stamp;
         let mut time_ms = stamp.time_ms.max(self.last_write_ms);
         if stamp.keep_ms > 0 {
             let is_continued =
                 self.events.back().is_some_and(|last| last.call != 0 && last.call == stamp.call);
             let is_destructive = is_continued || self.is_destructive(kind, time_ms);
             let is_joined = is_continued || !is_destructive && time_ms < self.open_until_ms;
-            if stamp.is_only_partition && self.moments.is_empty() {
+            // The last moment can lack later work of the server, and an erasure can have ended it.
+            let needs_moment = is_destructive && !is_continued && kind != EventKind::UpdateSchema;
+            if stamp.is_only_partition && (needs_moment || self.moments.is_empty()) {
                 self.add_moment(time_ms.saturating_sub(1), vec![(index - 1, KeySet::Empty)], stamp);
             }
             if !is_joined {

@@ -62,6 +62,8 @@ pub(crate) struct ClosingNote {
     pub stored_bytes: u64,
     /// When the replica has work without a request, in milliseconds since 1970.
     pub due_ms: Option<u64>,
+    /// The time of the oldest history that needs space, in the same unit.
+    pub history_ms: Option<u64>,
     /// The members that may lack entries. Only the note of the leader lists them.
     pub lagging: Vec<NodeId>,
 }
@@ -196,6 +198,7 @@ impl Replica {
             disk_bytes: status.disk_bytes,
             stored_bytes: status.stored_bytes,
             due_ms,
+            history_ms: self.store.history_size().oldest.map(|(time_ms, _)| time_ms),
             lagging,
         })
     }

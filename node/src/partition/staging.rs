@@ -41,6 +41,8 @@ const FORK_IDLE_MAX: Duration = Duration::from_secs(900);
 /// Maximum number of partitions that are staged at once.
 const PARTITIONS_MAX: usize = 1_024;
 const READY_SUFFIX: &str = ".ready";
+/// An empty folder with this suffix marks the partition of a branch.
+const FORK_SUFFIX: &str = ".fork";
 
 /// Identifies a staged partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +103,10 @@ impl Staging {
         self.dir.join(id.name() + READY_SUFFIX)
     }
 
+    fn fork_marker(&self, id: StagedId) -> PathBuf {
+        self.dir.join(id.name() + FORK_SUFFIX)
+    }
+
     /// Whether the partition is finished, and no replica has received it yet.
     pub fn is_ready(&self, id: StagedId) -> Result<bool, Fault> {
         fs::exists(&self.ready_folder(id)).map_err(|error| Fault::io(&self.dir, &error))
@@ -112,6 +118,7 @@ impl Staging {
         fs::make_dir(parent).map_err(|error| Fault::io(folder, &error))?;
         fs::rename(&self.ready_folder(id), folder).map_err(|error| Fault::io(folder, &error))?;
         self.partitions.lock().remove(&id.name());
+        Store::destroy(&self.fork_marker(id))?;
         fs::sync_dir(parent).and_then(|()| fs::sync_dir(&self.dir)).map_err(|error| Fault::io(folder, &error))
     }
 
@@ -250,6 +257,7 @@ impl Staging {
                     fs::rename(&ready, &dir).map_err(|error| Fault::io(&ready, &error))?;
                     Store::destroy(&dir)?;
                 }
+                Store::destroy(&self.fork_marker(id))?;
             }
         }
         Ok(response)
@@ -258,16 +266,14 @@ impl Staging {
     /// Deletes the data of abandoned restores. `map` must be current.
     pub async fn remove_abandoned(self: &Arc<Staging>, map: &PlacementMap) {
         for name in fs::read_dir(&self.dir).unwrap_or_default() {
-            let name = name.trim_end_matches(READY_SUFFIX);
+            let is_fork = name.ends_with(FORK_SUFFIX);
+            let name = name.trim_end_matches(READY_SUFFIX).trim_end_matches(FORK_SUFFIX);
             let Some((Ok(collection), Ok(ordinal))) =
                 name.rsplit_once('-').map(|(a, b)| (a.parse(), b.parse()))
             else {
                 continue;
             };
             let staged = self.partitions.lock().get(name).cloned();
-            let is_fork = staged
-                .as_ref()
-                .is_some_and(|staged| staged.try_lock().is_ok_and(|staged| staged.fork.is_some()));
             let used_at = match staged {
                 Some(staged) => staged.try_lock().map_or_else(|_| clock::now(), |staged| staged.used_at),
                 None => self.started_at,

@@ -45,12 +45,14 @@ impl Node {
         &self.registry.work_permits().copies
     }
 
-    /// Returns the objects that the present segments of the open replicas have stubs for.
+    /// Returns the objects that the present and past segments of the open replicas have stubs for.
     pub fn used_objects(&self) -> Vec<ObjectId> {
         let replicas = self.registry.serving();
         replicas
             .iter()
-            .flat_map(|replica| replica.store.stub_locations())
+            .flat_map(|replica| {
+                [replica.store.stub_locations(), replica.store.past_stub_locations()].concat()
+            })
             .map(|file| file.object.id)
             .collect()
     }

@@ -329,11 +329,12 @@ impl shard_server::Shard for ShardService {
                 }
                 command => write_from_wire(command, checked)?,
             };
-            let is_destructive = ownership.is_only_partition && converted.write.can_be_destructive();
+            let call = request.filter(|_| converted.write.can_be_destructive()).map(call_of);
+            let moment_before = || replica.timeline().moment_before(call?);
+            // The cut that a router takes before a retry already contains the first attempt.
+            let repeated_ms = moment_before();
             let result = replica.write(request, converted.write, &ownership).await?;
-            let undo_ms = request
-                .filter(|_| is_destructive)
-                .and_then(|request| replica.timeline().moment_before(call_of(request)));
+            let undo_ms = if ownership.is_only_partition { moment_before() } else { repeated_ms };
             Ok(shard::WriteResponse {
                 undo_ms: undo_ms.unwrap_or(0),
                 ..written_to_wire(result, &converted.positions)

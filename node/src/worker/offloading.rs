@@ -87,7 +87,9 @@ struct Offloader {
 impl Worker {
     /// Returns the time after which a closing replica must open again, if its objects need further work.
     pub fn offloading_pause(&self) -> Option<Duration> {
-        let tier = self.state.tier().filter(|_| self.state.offloading.is_pending.load(Ordering::SeqCst))?;
+        let offloading = &self.state.offloading;
+        let has_lent = offloading.sweep.lock().as_ref().is_some_and(|sweep| !sweep.borrowed.is_empty());
+        let tier = self.state.tier().filter(|_| has_lent || offloading.is_pending.load(Ordering::SeqCst))?;
         Some(tier.options.interval * REOPENING_INTERVALS)
     }
 }

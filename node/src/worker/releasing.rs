@@ -37,10 +37,19 @@ pub struct HeldObjectsQuery {
 }
 
 /// The last complete deletion of the released objects.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Sweep {
     released_at: LogIndex,
     time: Instant,
+    /// The released objects that branches still used.
+    pub borrowed: BTreeSet<ObjectId>,
+}
+
+impl Sweep {
+    fn is_current(&self, released_at: LogIndex, tier: &ObjectTier) -> bool {
+        self.released_at == released_at
+            && (self.borrowed.is_empty() || self.borrowed.is_subset(&tier.borrowed()))
+    }
 }
 
 pub(super) fn unavailable(reason: impl ToString) -> Fault {
@@ -97,7 +106,8 @@ impl WorkerState {
             let borrowed = tier.borrowed();
             unused.retain(|id| !borrowed.contains(id) || !tier.cache.is_held(*id));
         }
-        self.offloading.sweep.lock().map_or(0, |sweep| sweep.released_at) != stored.released_at
+        let is_current = |sweep: &Sweep| sweep.is_current(stored.released_at, tier);
+        !self.offloading.sweep.lock().as_ref().map_or(stored.released_at == 0, is_current)
             || !unused.is_empty()
     }
 
@@ -156,8 +166,8 @@ impl WorkerState {
         let stored = self.offloading.signals.state();
         let pause = tier.options.interval * SWEEP_INTERVALS;
         let is_recent =
-            |sweep: Sweep| sweep.released_at == stored.released_at && sweep.time.elapsed() < pause;
-        let is_due = stored.released_at > 0 && !self.offloading.sweep.lock().is_some_and(is_recent);
+            |sweep: &Sweep| sweep.is_current(stored.released_at, tier) && sweep.time.elapsed() < pause;
+        let is_due = stored.released_at > 0 && !self.offloading.sweep.lock().as_ref().is_some_and(is_recent);
         let Some(client) = tier.client().filter(|_| is_due && self.group.is_leader() && tier.is_owner())
         else {
             return Ok(());
@@ -167,11 +177,14 @@ impl WorkerState {
             tier.return_objects(self.group.id(), &stored.live).await?;
             tier.current_borrowed().await
         };
-        let borrowed = self.unless_stopped(borrowed).await.ok_or(Fault::Cancelled)?.map_err(unavailable)?;
+        let mut borrowed =
+            self.unless_stopped(borrowed).await.ok_or(Fault::Cancelled)?.map_err(unavailable)?;
+        borrowed.retain(|id| id.partition == self.group.id().0 && stored.is_released(*id, applied));
         let is_garbage = |id| stored.is_released(id, applied) && !borrowed.contains(&id);
         let deletion = delete_objects(client, self.group.id().0, is_garbage);
         self.unless_stopped(deletion).await.ok_or(Fault::Cancelled)?.map_err(unavailable)?;
-        *self.offloading.sweep.lock() = Some(Sweep { released_at: stored.released_at, time: clock::now() });
+        *self.offloading.sweep.lock() =
+            Some(Sweep { released_at: stored.released_at, time: clock::now(), borrowed });
         Ok(())
     }
 }

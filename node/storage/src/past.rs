@@ -33,6 +33,8 @@ pub(super) struct PastEntry {
     graphs: Vec<GraphEntry>,
     committed_at: LogIndex,
     pub is_packed: bool,
+    /// The log index of the first deletion in its files, also of a row that the history does not need.
+    pub first_mark: LogIndex,
     /// The log index of the last deletion. Later states do not need the segment.
     pub last_mark: LogIndex,
     /// When its last rows have left the present segments, in milliseconds since 1970.
@@ -88,6 +90,11 @@ impl PastSegment {
             graphs: segment.graphs(),
             committed_at: segment.versions().committed_at(),
             is_packed: segment.has_repeated_keys(),
+            first_mark: segment
+                .deleted_rows_at(LogIndex::MAX)
+                .map(|row| segment.mark_of(row))
+                .min()
+                .unwrap_or(0),
             last_mark: deletions.iter().map(|(_, mark)| *mark).max().unwrap_or(0),
             retired_ms,
         };

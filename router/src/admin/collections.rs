@@ -13,6 +13,7 @@ use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{
     Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
 };
+use flotilla_model::schema::{CollectionChange, HISTORY_ANNOTATION};
 use flotilla_model::template::is_template;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
@@ -211,10 +212,10 @@ pub(crate) async fn update(
             moments::take_before(router, &placement, Duration::ZERO, deadline).await,
         );
     }
-    let is_recorded = is_destructive
-        || !change.add_vectors.is_empty()
-        || !change.add_fields.is_empty()
-        || !change.drop_fields.is_empty();
+    // No moment takes these two settings back.
+    let mut recorded = CollectionChange { replication_factor: None, ..change.clone() };
+    recorded.annotations.remove(HISTORY_ANNOTATION);
+    let is_recorded = recorded != CollectionChange::default();
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
@@ -315,10 +316,11 @@ pub(crate) async fn delete(
         .collections
         .hidden_of(name)
         .filter(|other| request.permanent && removed_at_ms(&other.spec.name).is_some());
-    let removed: Vec<_> = removed.collect();
-    let ids = present.iter().map(|present| present.id).chain(removed.iter().map(|other| other.id));
+    let mut removed: BTreeSet<&str> = removed.map(|other| other.spec.name.as_str()).collect();
+    let earlier = removed.iter().filter_map(|name| Some(map.collection(name)?.id));
+    let ids: Vec<_> = present.iter().map(|present| present.id).chain(earlier).collect();
     let holders: BTreeSet<&String> =
-        ids.flat_map(|id| lineage::descendants(&map, id)).map(|branch| &branch.spec.name).collect();
+        ids.iter().flat_map(|id| lineage::descendants(&map, *id)).map(|branch| &branch.spec.name).collect();
     let mut response = v1::DeleteCollectionResponse {
         holders: holders.into_iter().cloned().collect(),
         ..Default::default()
@@ -329,8 +331,11 @@ pub(crate) async fn delete(
         response.undo = undo;
         return Ok(response);
     }
+    if request.permanent && !ids.is_empty() {
+        removed.extend(lineage::removed_relatives(&map, &ids));
+    }
     for other in &removed {
-        remove(router, &other.spec.name, deadline).await?;
+        remove(router, other, deadline).await?;
     }
     if present.is_some() || removed.is_empty() {
         remove(router, name, deadline).await?;

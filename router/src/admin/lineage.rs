@@ -1,5 +1,7 @@
 //! The relations between branches and their parents, according to the entries `origin` of the placement map.
 
+use std::collections::BTreeSet;
+
 use flotilla_model::history::{COLLECTION_ENTRY_PREFIX, entry_name, removed_at_ms, split_moment};
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
@@ -56,6 +58,21 @@ pub(crate) fn descendants(map: &PlacementMap, id: CollectionId) -> Vec<&Collecti
     let derived = branches(map)
         .filter(|(_, origin)| origin.ancestors.iter().any(|ancestor| ids.contains(&ancestor.id)));
     derived.map(|(collection, _)| collection).filter(|collection| collection.id != id).collect()
+}
+
+/// Returns the deleted and the replaced collections that can have records of these collections; all for none.
+pub(crate) fn removed_relatives<'a>(map: &'a PlacementMap, family: &[CollectionId]) -> Vec<&'a str> {
+    let ids: BTreeSet<String> = family.iter().flat_map(|id| predecessors_after(map, *id)).collect();
+    let names: BTreeSet<&str> =
+        family.iter().filter_map(|id| Some(map.collection_by_id(*id)?.spec.name.as_str())).collect();
+    let removed = map.collections.hidden().filter(|other| removed_at_ms(&other.spec.name).is_some());
+    let related = removed.filter(|other| {
+        family.is_empty()
+            || names.contains(split_moment(&other.spec.name).0)
+            || ids.contains(&other.id.to_string())
+            || origin(map, other.id).ancestors.iter().any(|ancestor| ids.contains(&ancestor.id))
+    });
+    related.map(|other| other.spec.name.as_str()).collect()
 }
 
 /// Returns the name of the nearest ancestor with another name. That collection can be deleted or replaced.

@@ -19,7 +19,7 @@ use flotilla_proto::shard::write_request::Command;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::backups::brief_cut;
 use crate::Router;
@@ -33,6 +33,8 @@ use crate::request::scope::current_caller;
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A time may be this far ahead of the router's clock, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+/// A time rounds down by at most this number of milliseconds.
+const ROUNDING_MS_MAX: u64 = 4_000;
 const CONCURRENT_MOMENTS_MAX: usize = 8;
 
 /// A collection, or its state at a moment.
@@ -214,9 +216,11 @@ pub(super) async fn record_schema(router: &Router, name: &str, deadline: Deadlin
 async fn take_all(router: &Router, ids: Vec<CollectionId>) {
     let moments = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_MOMENTS_MAX, |id| async move {
         let deadline = Deadline::after(MOMENT_TIMEOUT);
-        // A read of a later time takes the moment itself.
         if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
             tracing::debug!(collection = %id, error = status.message(), "cannot take a moment");
+            if !matches!(status.code(), Code::NotFound | Code::FailedPrecondition | Code::Unimplemented) {
+                router.moments.request(id);
+            }
         }
     });
     moments.await;
@@ -301,7 +305,9 @@ async fn moment_at(
     if placement.spec.history().is_zero() {
         return Err(refusal(format!("collection `{name}` keeps no history")));
     }
-    let partitions = timelines(router, placement, &Default::default(), deadline).await?;
+    let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX);
+    let request = shard::TimelineRequest { events: 1, before_ms, ..Default::default() };
+    let partitions = timelines(router, placement, &request, deadline).await?;
     let mut found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
     let is_latest = partitions.iter().all(|partition| partition.value.last_write_ms <= time_ms);
     let has_all_writes = found.moment.as_ref().is_some_and(|moment| {
@@ -319,6 +325,17 @@ async fn moment_at(
         if is_latest && found.moment.is_none() && moment.time_ms <= time_ms + 1 {
             return Ok(moment);
         }
+    }
+    // The router of a write can have died before its cut.
+    let mut events =
+        partitions.iter().flat_map(|partition| &partition.value.events).flat_map(|part| &part.event);
+    if let Some(moment) =
+        found.moment.as_ref().filter(|moment| events.any(|event| event.time_ms > moment.time_ms))
+    {
+        let [time, last] = [time_ms, moment.time_ms].map(format_time);
+        return Err(refusal(format!(
+            "the history of collection `{name}` has no moment with the last writes before {time}: use {last}, or a later time"
+        )));
     }
     found.moment.ok_or_else(|| {
         let oldest = if found.oldest_ms == 0 { now_ms() } else { found.oldest_ms };

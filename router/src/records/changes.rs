@@ -49,7 +49,7 @@ const WAIT_STEP: Duration = Duration::from_secs(5);
 /// Selects the changes, and how they are found.
 pub(crate) struct Comparison<'a> {
     pub filter: Option<&'a Filter>,
-    /// Compares only the versions, which requires related collections. The records then lack their vectors.
+    /// Compares only the versions if the collections are related. The records then lack their vectors.
     pub is_by_version: bool,
     pub limit: usize,
 }
@@ -327,6 +327,11 @@ struct StepReader<'a> {
 }
 
 impl StepReader<'_> {
+    /// Unrelated collections can have equal versions for different records.
+    fn is_by_version(&self) -> bool {
+        self.comparison.is_by_version && (!self.shared.is_empty() || self.sides[0].placement.is_none())
+    }
+
     /// Appends the changes among the next records of the cursor's step. Returns the size of these records.
     async fn read(
         &self,
@@ -337,9 +342,9 @@ impl StepReader<'_> {
         let is_newer = cursor.step.is_multiple_of(2);
         let own = &self.sides[usize::from(is_newer)];
         let other = &self.sides[usize::from(!is_newer)];
-        let with_payload = !self.comparison.is_by_version || self.filter.is_some();
+        let with_payload = !self.is_by_version() || self.filter.is_some();
         let with_vectors =
-            !self.comparison.is_by_version || self.filter.as_ref().is_some_and(CompiledFilter::uses_vectors);
+            !self.is_by_version() || self.filter.as_ref().is_some_and(CompiledFilter::uses_vectors);
         let base = other.partition(ordinal);
         let mut page = shard::ScanResponse::default();
         if let Some((placement, partition, state)) = own.partition(ordinal)
@@ -440,7 +445,7 @@ impl StepReader<'_> {
             (None, Some(_)) => Some(v1::ChangeKind::Added),
             (Some(_), None) => Some(v1::ChangeKind::Removed),
             (Some(old), Some(new)) => {
-                let is_equal = if self.comparison.is_by_version {
+                let is_equal = if self.is_by_version() {
                     old.version == new.version
                 } else {
                     (&old.payload, &old.vectors, old.expires_at_ms)

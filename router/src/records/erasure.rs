@@ -1,13 +1,14 @@
-//! Extends a [compaction](crate::admin::compaction) to the copies that the history has: deleted collections
-//! with the same name, and the dead data of branches.
+//! Extends a [compaction](crate::admin::compaction) to the copies that the history has: related deleted
+//! collections, and the dead data of branches.
 //!
 //! A branch or a named moment in which an erased record is still live keeps it. The response names it.
 
-use flotilla_model::history::{is_hidden, removed_at_ms, split_moment};
+use flotilla_model::history::{is_hidden, removed_at_ms};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
+use itertools::Itertools as _;
 use tonic::Status;
 
 use super::changes::{self, Comparison, Difference};
@@ -36,18 +37,8 @@ pub(crate) async fn compact(
         .into_iter()
         .flat_map(|id| lineage::descendants(&map, id).into_iter().map(|branch| branch.id).chain([id]));
     let family: Vec<_> = family.collect();
-    let names: Vec<&str> =
-        family.iter().filter_map(|id| Some(map.collection_by_id(*id)?.spec.name.as_str())).collect();
-    let is_affected =
-        |other: &&CollectionPlacement| name.is_empty() || names.contains(&split_moment(&other.spec.name).0);
-    for removed in map
-        .collections
-        .hidden()
-        .map(|other| &**other)
-        .filter(|other| removed_at_ms(&other.spec.name).is_some())
-        .filter(is_affected)
-    {
-        collections::remove(router, &removed.spec.name, deadline).await?;
+    for removed in lineage::removed_relatives(&map, &family) {
+        collections::remove(router, removed, deadline).await?;
     }
     let map = cluster::current_map(router, deadline).await?;
     let mut response = compaction::compact(router, &map, &family, request.log_indexes, deadline).await?;
@@ -66,7 +57,12 @@ async fn find_holders(
 ) -> Result<Vec<String>, Status> {
     let pairs: Vec<(&str, &CollectionPlacement)> = match map.collection(name) {
         Some(parent) => {
-            lineage::descendants(map, parent.id).into_iter().map(|branch| (name, branch)).collect()
+            // A moment can belong to an unrelated collection that had the name before.
+            let moments =
+                map.collections.hidden_of(name).filter(|other| removed_at_ms(&other.spec.name).is_none());
+            let branches =
+                lineage::descendants(map, parent.id).into_iter().chain(moments.map(|other| &**other));
+            branches.unique_by(|branch| branch.id).map(|branch| (name, branch)).collect()
         }
         None => lineage::branches(map)
             .filter_map(|(branch, _)| Some((lineage::parent_name(map, branch)?, branch)))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::action::{RecordContent, Scan};
+use flotilla_model::action::{Count, RecordContent, Scan};
 use flotilla_model::filter::Filter;
 use flotilla_model::history::{MOMENT_SEPARATOR, is_hidden};
 use flotilla_model::limits::{BATCH_MAX, FILTER_VALUES_MAX};
@@ -12,8 +12,10 @@ use flotilla_model::record::Key;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::content_hash::ReplacementHash;
 use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
-use flotilla_proto::v1;
-use futures::{StreamExt as _, TryStreamExt as _};
+use flotilla_proto::shard::change_cursor::State;
+use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use tonic::Status;
 
 use super::changes::{self, Comparison, Difference};
@@ -52,8 +54,13 @@ pub(crate) async fn undo(
     }
     let mut response = v1::UndoResponse { to, ..Default::default() };
     let mut entered = Vec::new();
-    if request.dry_run || filter.is_some() {
+    let mut compared = None;
+    if request.dry_run && present.is_empty() {
+        let all = RecordRequest::new(&source, None, Count);
+        response.added = super::read::count(router, all, deadline).await?.count;
+    } else if request.dry_run || filter.is_some() {
         let mut cursor = changes::start(router, present, &source, deadline).await?;
+        compared.clone_from(&cursor.from);
         let comparison = Comparison { filter: filter.as_deref(), is_by_version: true, limit: BATCH_MAX };
         let mut is_complete = false;
         while !is_complete {
@@ -66,7 +73,11 @@ pub(crate) async fn undo(
     response.undo = match filter {
         _ if request.dry_run => String::new(),
         None => branches::revert(router, name, &source, deadline).await?,
-        Some(filter) => Box::pin(restore_matching(router, name, source, &filter, &entered, deadline)).await?,
+        Some(filter) => {
+            let check = check_no_record_entered(router, name, compared, &filter, deadline);
+            Box::pin(restore_matching(router, name, source, &filter, &entered, check.boxed(), deadline))
+                .await?
+        }
     };
     Ok(response)
 }
@@ -108,13 +119,41 @@ fn count(
     Ok(())
 }
 
-/// Replaces the matching records by those of the moment. Returns the moment before that.
+/// Fails if a record has started to match since the `compared` state. A replacement would delete it.
+async fn check_no_record_entered(
+    router: &Router,
+    name: &str,
+    compared: Option<State>,
+    filter: &Filter,
+    deadline: Deadline,
+) -> Result<(), Status> {
+    let mut cursor =
+        shard::ChangeCursor { from: compared, ..changes::start(router, "", name, deadline).await? };
+    let comparison = Comparison { filter: Some(filter), is_by_version: true, limit: BATCH_MAX };
+    loop {
+        let (differences, is_complete) =
+            changes::next_page(router, &mut cursor, &comparison, deadline).await?;
+        if differences.iter().any(|change| change.kind == v1::ChangeKind::Added && change.old.is_some()) {
+            return Err(ApiError::Aborted(
+                "a record has started to match the filter during the undo: retry".to_owned(),
+            )
+            .into());
+        }
+        if is_complete {
+            return Ok(());
+        }
+    }
+}
+
+/// Replaces the matching records by those of the moment. Returns the moment before that. `check` runs when
+/// the replacement has begun, from which on it keeps the writes of others.
 async fn restore_matching(
     router: &Arc<Router>,
     name: &str,
     source: String,
     filter: &Filter,
     entered: &[Key],
+    check: BoxFuture<'_, Result<(), Status>>,
     deadline: Deadline,
 ) -> Result<String, Status> {
     // The replacement would otherwise delete the records that did not match at the moment.
@@ -127,7 +166,7 @@ async fn restore_matching(
         RecordRequest::new(source, Some(filter.clone()), Scan { content, ..Scan::default() }),
     )
     .await?;
-    let batches = pages.and_then(|page| async {
+    let batches = check.map_ok(|()| pages).try_flatten_stream().and_then(|page| async {
         let mut records = Vec::new();
         for encoded in page.records {
             let mut record = decode(&encoded).await?;
@@ -141,7 +180,7 @@ async fn restore_matching(
             .chunks(BATCH_MAX)
             .map(|records| {
                 Ok(RecordRequest::new(
-                    name,
+                    "",
                     None,
                     ReplaceBatch { records: records.to_vec(), ..Default::default() },
                 ))

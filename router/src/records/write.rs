@@ -175,8 +175,8 @@ impl Acknowledgements {
     ) -> Result<WriteOutcome, Status> {
         let affected = self.sum(|response| response.affected);
         let reported =
-            self.responses.iter().map(|(_, response)| response.undo_ms).find(|time_ms| *time_ms > 0);
-        let undo = moments::undo_text(placement, undo_ms.or(reported).filter(|_| affected > 0));
+            self.responses.iter().map(|(_, response)| response.undo_ms).filter(|time_ms| *time_ms > 0);
+        let undo = moments::undo_text(placement, reported.chain(undo_ms).min().filter(|_| affected > 0));
         let inserted = self.sum(|response| response.inserted).min(affected);
         let conflict_count =
             self.sum(|response| response.conflicts.len() as u64 + response.conflicts_omitted);

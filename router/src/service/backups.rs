@@ -12,6 +12,7 @@ use crate::admin::backups::{self, jobs};
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
 use crate::request::scope::ScopedRequest;
+use crate::request::scope::check_writable;
 
 /// Forwards a request to the method of the same name of a node.
 macro_rules! forward {
@@ -105,6 +106,8 @@ impl Backups for PublicApi {
         {
             call.right = Right::Admin;
         }
+        let spec = request.get_ref().schema.as_ref().and_then(|schema| schema.spec.as_ref());
+        check_writable("schema.spec.name", spec.map_or("", |spec| &spec.name))?;
         let node = request.get_ref().nodes.first().copied().unwrap_or_default();
         let response =
             self.0.run(Operation::change("restore_commit"), request, |_, message, deadline| async move {

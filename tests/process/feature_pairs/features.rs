@@ -4,7 +4,7 @@
 use super::activity::Activity;
 use super::deployment::Topology;
 use super::run::Run;
-use super::{maintenance, writes};
+use super::{history, maintenance, writes};
 
 macro_rules! features {
     ($($variant:ident => $begin:path,)*) => {
@@ -50,6 +50,10 @@ features! {
     Compaction => maintenance::compaction,
     Backup => maintenance::backup,
     Restore => maintenance::restore,
+    Branch => history::branch,
+    PastRead => history::past_read,
+    Watch => history::watch,
+    Undo => history::undo,
     Kill => maintenance::kill,
 }
 

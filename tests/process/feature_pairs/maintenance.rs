@@ -191,6 +191,7 @@ async fn apply(run: &mut Run, goal: Goal) -> Activity {
 }
 
 pub async fn compaction(run: &mut Run) -> Activity {
+    run.has_compacted = true;
     let log_indexes = Rc::new(RefCell::new(BTreeMap::new()));
     let pending_work = async move |run: &Run| {
         let request = v1::CompactCollectionRequest {
@@ -305,16 +306,9 @@ pub async fn switch_to_restored(run: &mut Run) {
     run.model.rows = rows.unwrap_or_else(|| panic!("the backup equals no state:\n{}", errors.join("\n")));
     run.model.derived = derived;
 
-    let former = v1::DeleteCollectionRequest {
-        name: std::mem::replace(&mut run.collection, name),
-        ..Default::default()
-    };
+    let former = std::mem::replace(&mut run.collection, name);
     run.switch_alias().await;
-    let delete = async || match run.client.drop_collection(former.clone()).await {
-        Err(status) if status.code() != Code::NotFound => Err(status),
-        _ => Ok(()),
-    };
-    with_retries("delete", delete).await;
+    super::history::remove(run, former).await;
     run.check_idle_state().await;
 }
 

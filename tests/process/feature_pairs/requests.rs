@@ -250,7 +250,7 @@ pub async fn scan(client: &Api, collection: &str) -> BTreeMap<u64, StoredRecord>
     records
 }
 
-fn record_from_wire(record: v1::Record) -> StoredRecord {
+pub fn record_from_wire(record: v1::Record) -> StoredRecord {
     let mut content = Content { expires_at_ms: record.expires_at_ms, ..Default::default() };
     for (field, value) in record.payload {
         let value = match value.kind {

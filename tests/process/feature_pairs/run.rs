@@ -59,6 +59,10 @@ pub struct Run {
     pub kills: u64,
     /// Whether slots can have moved in this round.
     pub has_grown: bool,
+    /// Whether the history can have ended in this round.
+    pub has_compacted: bool,
+    /// A named moment with its state, to which the collection returns after the round.
+    pub undo: Option<(String, Model)>,
     /// The states of the model since the beginning of the round.
     pub states: Vec<Model>,
     pub backup: Option<StoredBackup>,
@@ -91,6 +95,8 @@ impl Run {
             interruptions: 0,
             kills: 0,
             has_grown: false,
+            has_compacted: false,
+            undo: None,
             states: Vec::new(),
             backup: None,
             restored: None,
@@ -122,6 +128,7 @@ impl Run {
         self.rng = seed::generator(self.seed ^ (self.round << 40));
         self.states.clear();
         self.has_grown = false;
+        self.has_compacted = false;
         let round = self.round;
         self.log(format_args!("=== round {round}: {description}"));
     }

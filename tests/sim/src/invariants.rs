@@ -2,11 +2,13 @@
 //! lists all invariants).
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_node::env::objects::ObjectId;
+use flotilla_node::env::sim::Disk;
 use flotilla_node::raft::DurableProgress;
 
 use crate::host::NodeRegistry;
@@ -130,6 +132,16 @@ pub fn check_deletion(
         }
         None => Ok(()),
     }
+}
+
+/// Returns a file on the disk of a running member that belongs to a partition which its map lacks.
+pub fn leaked_file(registry: &NodeRegistry, member: &str, disk: &Disk) -> Option<PathBuf> {
+    let map = registry.running().iter().find(|(name, ..)| **name == *member)?.2.map();
+    disk.files().into_iter().find(|path| {
+        let folder = path.iter().skip_while(|part| *part != "partitions").nth(1);
+        let id = folder.and_then(|name| name.to_str()?.parse().ok()).map(PartitionId);
+        id.is_some_and(|id| id != META_GROUP && map.partition(id).is_none())
+    })
 }
 
 fn check_synced_state(

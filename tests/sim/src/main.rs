@@ -6,6 +6,7 @@
 
 mod aliases;
 mod backups;
+mod branches;
 mod bugs;
 mod cluster;
 mod conditions;

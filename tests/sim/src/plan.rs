@@ -150,6 +150,8 @@ pub const SELF_RUNNING_SEEDS: std::ops::Range<u64> = 80_000..ALIAS_SEEDS.start;
 const CLOSING_SEEDS: std::ops::Range<u64> = 70_000..SELF_RUNNING_SEEDS.start;
 /// In these seeds, the segments are in an object store.
 pub const OBJECT_SEEDS: std::ops::Range<u64> = 60_000..CLOSING_SEEDS.start;
+/// In these seeds, a further collection has branches, undos and a watcher.
+pub const BRANCH_SEEDS: std::ops::Range<u64> = 50_000..OBJECT_SEEDS.start;
 
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
@@ -289,6 +291,8 @@ pub struct Plan {
     pub has_backups: bool,
     /// Whether an alias switches between two further collections.
     pub has_aliases: bool,
+    /// Whether a further collection has branches, undos and a watcher.
+    pub has_branches: bool,
     /// The operations of a cluster that heals, balances and scales itself.
     pub self_running: Option<SelfRunningPlan>,
 }
@@ -300,6 +304,13 @@ impl Plan {
         let rng = &mut rng;
         if SELF_RUNNING_SEEDS.contains(&seed) {
             return Plan::of_self_running_cluster(seed, rng);
+        }
+        if BRANCH_SEEDS.contains(&seed) {
+            // Each of these seeds varies the plan of another one.
+            let firsts = [0, OBJECT_SEEDS.start, 1_000, CLOSING_SEEDS.start, SELF_RUNNING_SEEDS.start];
+            let number = (seed - BRANCH_SEEDS.start) / firsts.len() as u64;
+            let plan = Plan::from_seed(firsts[seed as usize % firsts.len()] + number);
+            return Plan { seed, has_branches: true, has_backups: false, clients: 2, ..plan };
         }
         if OBJECT_SEEDS.contains(&seed) {
             // Each of these seeds varies the plan of another one.
@@ -340,6 +351,7 @@ impl Plan {
             has_rests: seed.is_multiple_of(2),
             has_backups: has_backups(seed),
             has_aliases: has_aliases(seed),
+            has_branches: false,
             self_running: None,
         }
     }
@@ -423,6 +435,7 @@ impl Plan {
             has_rests: false,
             has_backups: false,
             has_aliases: false,
+            has_branches: false,
             self_running: None,
         }
     }

@@ -1,14 +1,17 @@
 //! One run: starts a cluster, injects faults, and then checks that the cluster recovers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_node::env::sim::Disk;
 use flotilla_tests::checker;
 use flotilla_tests::history::Recorder;
 use turmoil::Sim;
 
 use crate::backups::BackupHistory;
+use crate::branches::BranchChecks;
 use crate::cluster::{CALLS_AFTER_FAULTS, RECOVERY_TIMEOUT, SimulatedCluster};
 use crate::conditions;
 use crate::fault_injector::FaultInjector;
@@ -51,7 +54,7 @@ pub struct Report {
     pub alias_switches: u64,
     /// Number of acknowledged calls per verb.
     pub verbs: BTreeMap<&'static str, u64>,
-    /// Number of successful backups, markers and restores, by kind.
+    /// Number of successful backups, markers, restores and calls on branches, by kind.
     pub backups: BTreeMap<&'static str, u64>,
     /// Simulated time.
     pub simulated: Duration,
@@ -82,13 +85,18 @@ pub fn run(seed: u64) -> Report {
     let outcome = started.and_then(|()| {
         storm.inject(&plan, state)?;
         storm.recover(&plan, state, recorder, &mut healed)?;
-        storm.wait_for_deletions(&plan)
+        storm.wait_for_deletions(&plan)?;
+        if plan.has_branches { storm.wait_for_removed_folders(names, disks) } else { Ok(()) }
     });
     let faults = storm.fault_injector.injected().iter().map(|(kind, times)| (format!("{kind:?}"), *times));
     let injected = faults.chain(storm.self_running.iter().flat_map(SelfRunning::counts)).collect();
     let adoptions = storm.invariant_checker.adoptions();
-    let BackupHistory { sequence, restored, counts: backups } =
+    let BackupHistory { sequence, restored, counts: mut backups } =
         std::mem::take(&mut *cluster.state.backups.lock());
+    let BranchChecks { violation, counts } = std::mem::take(&mut *cluster.state.branches.lock());
+    backups.extend(counts);
+    let outcome =
+        violation.map_or(outcome, |violation| Err(format!("a state differs from the model: {violation}")));
     let verdict = cluster.check_history(outcome).and_then(|summary| {
         if let Some(violation) = cluster.state.crossed_values.lock().take() {
             return Err(format!("a value crosses collections: {violation}"));
@@ -198,6 +206,20 @@ impl Storm<'_> {
             }
             (0..20).try_for_each(|_| self.step())?;
         }
+    }
+
+    /// Waits until no running node has a file of a deleted partition (invariant `no-leaks`).
+    fn wait_for_removed_folders(&mut self, names: &[String], disks: &[Arc<Disk>]) -> Result<(), String> {
+        let start = self.elapsed();
+        for (name, disk) in names.iter().zip(disks) {
+            while let Some(path) = invariants::leaked_file(self.registry, name, disk) {
+                if self.elapsed() - start > RECOVERY_TIMEOUT {
+                    return Err(format!("invariant no-leaks: no partition has {}", path.display()));
+                }
+                (0..100).try_for_each(|_| self.step())?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the cluster has recovered.

@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::backups::{self, BackupHistory, BackupOperator};
+use crate::branches::{self, BranchChecks};
 use crate::host::DATA;
 use crate::plan::Plan;
 use crate::{aliases, net};
@@ -54,6 +55,8 @@ pub struct RunState {
     pub applied: Mutex<Vec<String>>,
     /// The backups and restores so far.
     pub backups: Mutex<BackupHistory>,
+    /// The checks of branches and moments so far.
+    pub branches: Mutex<BranchChecks>,
     /// Whether the backups and restores after the final checks have succeeded.
     pub are_backups_done: AtomicBool,
     /// Number of acknowledged switches of the alias.
@@ -133,6 +136,9 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     }
     let operator = tokio::spawn(execute_admin_requests(routers.clone(), state.clone()));
     let clients = async {
+        if plan.has_branches {
+            branches::run(plan.seed, routers.clone(), state.clone()).await;
+        }
         for client in clients {
             client.await?;
         }
@@ -194,7 +200,7 @@ async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     let sequence = plan.has_backups.then(backups::sequence_collection);
     let aliased = aliases::COLLECTIONS.into_iter().filter(|_| plan.has_aliases).map(aliases::collection);
     let specs = [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups).chain(sequence);
-    for spec in specs.chain(aliased) {
+    for spec in specs.chain(aliased).chain(plan.has_branches.then(|| branches::collection(plan.seed))) {
         let spec = v1::CollectionSpec { replication_factor: plan.nodes.min(3) as u32, ..spec };
         match router.create(v1::CreateCollectionRequest { spec: Some(spec) }).await {
             Err(error) if error.code() != tonic::Code::AlreadyExists => return Err(error),

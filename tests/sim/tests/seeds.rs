@@ -24,6 +24,9 @@ const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 100 };
 /// The first seed with an object store: see `OBJECT_SEEDS` in `src/plan.rs`.
 const OBJECT_SEEDS_START: u64 = 60_000;
 const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 120 };
+/// The first seed with branches: see `BRANCH_SEEDS` in `src/plan.rs`.
+const BRANCH_SEEDS_START: u64 = 50_000;
+const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 120 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
@@ -94,6 +97,15 @@ fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
 fn faulty_object_store_loses_and_leaks_nothing() {
     let reports = OBJECT_SEEDS.reports(OBJECT_SEEDS_START);
     for name in ["objects", "deleted"] {
+        assert!(reports.iter().any(|report| count_in(report, name) > 0), "no run has {name}: {reports:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn branches_moments_and_watchers_equal_the_model() {
+    let reports = BRANCH_SEEDS.reports(BRANCH_SEEDS_START);
+    for name in ["branches", "past-reads", "undos", "promotions", "changes"] {
         assert!(reports.iter().any(|report| count_in(report, name) > 0), "no run has {name}: {reports:?}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::history::removed_at_ms;
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::limits::{
     CLUSTER_ANNOTATIONS_BYTES_MAX, CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX,
@@ -105,7 +106,9 @@ impl Catalogue {
             let others: Vec<_> = if counts_all { table.iter().collect() } else { table.large().collect() };
             for other in others {
                 let bytes = bytes_of(&other.spec);
-                if bytes <= uncounted_bytes_max || other.spec.name == spec.name {
+                // The upkeep of the history limits the deleted collections.
+                let is_removed = removed_at_ms(&other.spec.name).is_some();
+                if bytes <= uncounted_bytes_max || other.spec.name == spec.name || is_removed {
                     continue;
                 }
                 cluster_bytes += bytes;

@@ -145,7 +145,10 @@ impl Catalogue {
         let aliases: Vec<String> = self.map.aliases.of(former).cloned().collect();
         self.map.aliases.remove_collection(former);
         self.move_collection(id, name)?;
-        aliases.into_iter().for_each(|alias| self.map.aliases.insert(alias, name.to_owned()));
+        aliases
+            .into_iter()
+            .filter(|alias| alias != name)
+            .for_each(|alias| self.map.aliases.insert(alias, name.to_owned()));
         hidden.iter().try_for_each(|(id, name)| self.move_collection(*id, name))
     }
 

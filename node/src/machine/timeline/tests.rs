@@ -81,3 +81,20 @@ fn cuts_are_ordered_by_their_states_and_not_by_their_arrival() {
     assert_eq!(index_at(&timeline, 299), 4);
     assert_eq!(timeline.readable_moments(&[0, 4]).next().unwrap().0.time_ms, 200);
 }
+
+#[test]
+fn moment_before_a_destructive_call_is_readable_after_an_erasure() {
+    let mut timeline = Timeline::default();
+    timeline.record(5, &stamp(START_MS, EventKind::Upsert, 1), 10);
+    timeline.record(9, &stamp(START_MS + 10, EventKind::DeleteMatching, 2), 4);
+    assert_eq!(Some(timeline.readable_moments(&[7]).next().unwrap().0.time_ms), timeline.moment_before(2));
+}
+
+#[test]
+fn late_write_keeps_the_newer_schema() {
+    let mut timeline = Timeline::default();
+    let newer = Stamp { epoch: Epoch(2), schema_hash: 2, ..stamp(START_MS, EventKind::UpdateSchema, 1) };
+    timeline.record(5, &newer, 0);
+    timeline.record(6, &stamp(START_MS, EventKind::Upsert, 2), 1);
+    assert_eq!(timeline.moments.back().unwrap().schema_hash, 2);
+}

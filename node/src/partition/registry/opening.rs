@@ -90,6 +90,16 @@ impl Registry {
         }
     }
 
+    /// Starts to open at most `count` replicas with a history from before this time, the oldest first.
+    pub(crate) fn open_with_history(&self, before_ms: u64, count: usize) {
+        let closed = self.replicas.read().closed_with_history();
+        closed
+            .iter()
+            .take_while(|(time_ms, _)| *time_ms < before_ms)
+            .take(count)
+            .for_each(|(_, id)| self.open_for_work(*id));
+    }
+
     /// Starts to open a replica if it is closed. The work continues if the caller is canceled.
     fn open_closed(&self, id: PartitionId, starts_election: bool) {
         let (opening, opened) = watch::channel(());

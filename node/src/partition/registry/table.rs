@@ -166,6 +166,11 @@ impl ReplicaTable {
         Some(ReplicaEntry::Closed(closed))
     }
 
+    /// Returns the closed replicas with a history that needs space, each with the time of its oldest part.
+    pub fn closed_with_history(&self) -> BTreeSet<(u64, PartitionId)> {
+        self.due.iter().filter_map(|(_, id)| Some((self.closed(*id)?.note()?.history_ms?, *id))).collect()
+    }
+
     pub fn remove_all_closed(&mut self) {
         let ReplicaTable { open, openings, .. } = std::mem::take(self);
         *self = ReplicaTable { open, openings, ..ReplicaTable::default() };

@@ -59,9 +59,12 @@ impl Staging {
         let store = replica.store.clone();
         let dir = self.dir.join(id.name());
         let parent = self.dir.clone();
+        let marker = self.fork_marker(id);
         let forked = task::spawn_cpu(move || {
             Store::destroy(&dir)?;
-            fs::make_dir(&parent).map_err(|error| Fault::io(&parent, &error))?;
+            fs::make_dir(&parent)
+                .and_then(|()| fs::create_dir_all(&marker))
+                .map_err(|error| Fault::io(&parent, &error))?;
             let forked = flotilla_env::objects::reading(|| store.fork(&state, &spec, &dir));
             staged.fork = forked.inspect_err(|_| drop(Store::destroy(&dir)))?;
             Ok(staged.fork.as_ref().map(|fork| fork.objects()))

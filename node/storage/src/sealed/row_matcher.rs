@@ -15,7 +15,7 @@ use crate::growing::ChunkList;
 use crate::shape::{Shapes, remove_dropped};
 use crate::{Fault, SegmentView};
 
-/// Local rows, each of which must occur at most once in the copied segments.
+/// Local rows, each of which matches at most one row of the copied segments.
 pub(crate) struct RowMatcher {
     sources: Vec<LocalRows>,
     shapes: Shapes,
@@ -87,28 +87,41 @@ impl RowMatcher {
 
     /// Returns the source and the position of a row. It usually follows the previous one, so it is the
     /// `expected` row of the source `first`.
+    ///
+    /// A branch of an earlier state can have a row in two segments, and has then deleted one of them from
+    /// its start. The other one is matched first.
     fn find(
         &self,
         key: &[u8],
         write_index: LogIndex,
         (first, expected): (usize, u32),
     ) -> Result<Option<(usize, u32)>, Fault> {
+        let is_preferred = |(position, row): (usize, u32)| {
+            let LocalRows { source, is_matched, .. } = &self.sources[position];
+            !is_matched[row as usize] && source.is_kept(row, write_index)
+        };
         if let Some(LocalRows { source, .. }) = self.sources.get(first)
             && expected < source.rows()
+            && is_preferred((first, expected))
             && source.write_index(expected) == write_index
             && source.key(expected)? == key
         {
             return Ok(Some((first, expected)));
         }
+        let mut found = None;
         for position in (first..self.sources.len()).chain(0..first) {
-            if let Some(row) = self.sources[position].source.find(key, write_index)? {
-                return Ok(Some((position, row)));
+            match self.sources[position].source.find(key, write_index)? {
+                Some(row) if is_preferred((position, row)) => return Ok(Some((position, row))),
+                Some(row) if !self.sources[position].is_matched[row as usize] => {
+                    found = Some((position, row))
+                }
+                _ => {}
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
-    /// Returns whether the rows are equal, and the local one had no match before.
+    /// Returns whether the rows are equal.
     fn compare_row(
         &mut self,
         (source, local_row): (usize, u32),
@@ -121,8 +134,8 @@ impl RowMatcher {
         }
         let mut both = [view.stored(local_row)?, copy.stored(row)?];
         both.iter_mut().for_each(|row| remove_dropped(&self.shapes, row));
-        Ok(!std::mem::replace(&mut is_matched[local_row as usize], true)
-            && both[0] == both[1]
+        is_matched[local_row as usize] = true;
+        Ok(both[0] == both[1]
             && view.version(local_row) == copy.version(row)
             && view.expires_at_ms(local_row)? == copy.expires_at_ms(row)?)
     }

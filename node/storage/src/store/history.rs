@@ -4,6 +4,7 @@
 //! failing: no write waits for the history.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_env::clock;
@@ -83,6 +84,15 @@ impl Store {
         state.history_start = state.history_start.max(start);
     }
 
+    /// Ends the history that needs the damaged file of a past segment. Returns false for any other file.
+    pub fn abandon_past_file(&self, path: &Path) -> bool {
+        let mut state = self.state.lock();
+        let past = state.past.iter().find(|past| path.starts_with(past.segment.dir()));
+        let Some(last_mark) = past.map(|past| past.entry.last_mark) else { return false };
+        state.history_start = state.history_start.max(last_mark);
+        true
+    }
+
     /// Raises the start of the history durably, and removes the past segments before it.
     ///
     /// # Errors
@@ -117,11 +127,12 @@ impl Store {
     ) -> PastChange {
         let state = self.state.lock();
         let start = state.history_start;
+        let erased_until = state.erased_until;
         let is_kept = state.keeps_history() && !state.is_seal_blocked;
         let shapes = state.with_kept_vectors(shapes, start);
         drop(state);
         let mut change = PastChange::default();
-        let mut unsealed = Draft::default();
+        let mut copied = Draft::default();
         let mut lost_until = 0;
         let has_successor = |source: &Source, row: u32| {
             let found = |next: &Arc<SealedSegment>| {
@@ -139,15 +150,16 @@ impl Store {
             lost_until = lost_until.max(last_mark);
             match source {
                 _ if !is_kept => change.start = lost_until,
-                Source::Frozen(_) => unsealed.push(source.clone(), rows),
-                Source::Sealed(segment) => {
+                Source::Sealed(segment) if segment.kept_at(erased_until) == segment.rows() => {
                     let rows = RoaringBitmap::from_iter(rows);
                     change.add(PastSegment::create(segment.clone(), rows, clock::unix_millis()), last_mark);
                 }
+                // The rows are in memory, or in files with erased ones.
+                _ => copied.push(source.clone(), rows),
             }
         }
-        if unsealed.rows() > 0 {
-            change.add(self.pack(&unsealed, &shapes, clock::unix_millis(), &Progress::new()), lost_until);
+        if copied.rows() > 0 {
+            change.add(self.pack(&copied, &shapes, clock::unix_millis(), &Progress::new()), lost_until);
         }
         change
     }
@@ -222,7 +234,8 @@ fn needed_bytes(past: &PastSegment) -> u64 {
 
 fn select_for_packing(segments: &[Arc<PastSegment>]) -> Vec<Arc<PastSegment>> {
     // A download would cost more than the space in the object store.
-    let mut local: Vec<_> = segments.iter().filter(|past| !past.segment.has_stubs()).cloned().collect();
+    let mut local: Vec<_> =
+        segments.iter().filter(|past| past.segment.remote_bytes() == 0).cloned().collect();
     local.sort_by_key(|past| needed_bytes(past));
     let small = if local.len() > PAST_SEGMENTS_MAX { local.len() / 2 } else { 0 };
     let mut bytes = 0;
@@ -275,8 +288,10 @@ impl State {
 
     /// Returns the start that the manifest still needs for an erasure up to `index`; `None` if it has it.
     pub(super) fn erased_history_start(&self, index: LogIndex) -> Option<LogIndex> {
-        let segments =
-            self.past.iter().filter(|past| super::reclaim::has_dead_data(&past.segment, index, &self.shapes));
+        let segments = self.past.iter().filter(|past| {
+            past.entry.first_mark <= index
+                || super::reclaim::has_dead_data(&past.segment, index, &self.shapes)
+        });
         let drops = self.drops.iter().map(|drop| drop.index);
         let own = (self.durable_history_start < index).then_some(index);
         segments.map(|past| past.entry.last_mark).chain(drops).chain(own).max()
@@ -294,9 +309,8 @@ impl State {
         let remaining = self.past.iter().filter(|past| !change.past.removed.contains(&past.entry.number));
         let mut segments: Vec<_> = remaining.chain(&change.past.added).cloned().collect();
         // A packing that an erasure has overtaken must not return the erased rows.
-        let is_lost = |past: &&Arc<PastSegment>| {
-            !self.keeps_history() || past.segment.kept_at(self.erased_until) < past.segment.rows()
-        };
+        let is_lost =
+            |past: &&Arc<PastSegment>| !self.keeps_history() || past.entry.first_mark <= self.erased_until;
         let checked = if self.keeps_history() { &change.past.added } else { &segments };
         start = checked.iter().filter(is_lost).map(|past| past.entry.last_mark).fold(start, u64::max);
         segments.retain(|past| past.entry.last_mark > start);

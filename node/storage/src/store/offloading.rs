@@ -154,6 +154,11 @@ impl Store {
         self.sealed_segments().iter().flat_map(|segment| segment.stub_locations()).collect()
     }
 
+    /// Like [`Store::stub_locations`], for the past segments.
+    pub fn past_stub_locations(&self) -> Vec<FileLocation> {
+        self.state.lock().past.iter().flat_map(|past| past.segment.stub_locations()).collect()
+    }
+
     /// Returns the objects for the files that neither `stored` nor a stub locates. Omits segments that lack
     /// an index, or that the background works on.
     pub fn uploads(&self, stored: &[StoredFile], block_bytes: u32) -> Vec<Upload> {

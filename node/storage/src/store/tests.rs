@@ -15,6 +15,7 @@ mod load;
 mod long_words;
 mod offloading;
 mod parts;
+mod past;
 mod power_cuts;
 mod quantized;
 mod random_history;

@@ -14,6 +14,9 @@ pub(super) struct RandomHistory {
     reopened: usize,
     merged: usize,
     indexed: usize,
+    keeps_past: bool,
+    /// The log index of the last erasure.
+    pub erased: LogIndex,
 }
 
 impl RandomHistory {
@@ -24,7 +27,25 @@ impl RandomHistory {
         let oracle = Oracle::default();
         let old_views = Vec::new();
         let rng = TestRandom::new(seed);
-        RandomHistory { dir, store, log, oracle, old_views, rng, reopened: 0, merged: 0, indexed: 0 }
+        RandomHistory {
+            dir,
+            store,
+            log,
+            oracle,
+            old_views,
+            rng,
+            reopened: 0,
+            merged: 0,
+            indexed: 0,
+            keeps_past: false,
+            erased: 0,
+        }
+    }
+
+    pub fn with_past(seed: u64) -> RandomHistory {
+        let history = RandomHistory { keeps_past: true, ..RandomHistory::new(seed) };
+        history.store().allow_history();
+        history
     }
 
     pub fn store(&self) -> &Store {
@@ -50,6 +71,9 @@ impl RandomHistory {
         self.store = None;
         let (store, restored) = open(self.dir.path());
         assert_eq!(restored.applied, durable);
+        if self.keeps_past {
+            store.allow_history();
+        }
         assert_eq!(restored.machine, machine(durable));
         assert_eq!(store.view().at, durable);
         let mut oracle = Oracle::default();
@@ -89,6 +113,10 @@ impl RandomHistory {
             }
             15 => self.indexed += usize::from(self.store().build_graph(&progress).unwrap()),
             16 if self.rng.one_in(2) => {
+                if self.keeps_past {
+                    self.erased = self.index();
+                    self.store().erase_history(self.erased).unwrap();
+                }
                 self.store().reclaim(ReclaimGoal::Erase(self.index()), &progress).unwrap();
             }
             16..=17 => self.merged += usize::from(self.store().compact(&progress).unwrap()),
