@@ -382,6 +382,11 @@ impl Client {
         Ok((map, response.version))
     }
 
+    /// Returns the placement map, also with the deleted collections and the named moments.
+    pub async fn describe_with_hidden(&self) -> Result<PlacementMap> {
+        Ok(self.request_map(v1::DescribeRequest { with_hidden: true, ..Default::default() }).await?.0)
+    }
+
     /// Returns a placement map with the nodes, and with the collections that have these names or aliases.
     /// Older servers include all collections.
     pub async fn describe_only(&self, collections: Vec<String>) -> Result<PlacementMap> {

@@ -263,30 +263,6 @@ impl Worker {
         }
     }
 
-    /// Commits a change of the store outside of the tracks. [`Worker::stop`] waits for it, because the folder
-    /// can be replaced afterwards.
-    pub async fn change_store(
-        &self,
-        change: impl FnOnce(&Store) -> Result<(), Fault> + Send + 'static,
-    ) -> Result<(), Fault> {
-        let state = self.state.clone();
-        let changing = state.changing.clone().lock_owned().await;
-        let changed = task::spawn_cpu(move || {
-            let _changing = changing;
-            if state.is_stopping.load(Ordering::SeqCst) {
-                return Err(Fault::Cancelled);
-            }
-            let result = change(&state.store);
-            match &result {
-                Ok(()) => state.notify_progress(),
-                Err(Fault::Io { is_full: true, .. }) => state.permits.resources.request_space(0),
-                Err(fault) => state.stop_for(fault, Track::Reclaiming),
-            }
-            result
-        });
-        changed.await.unwrap_or(Err(Fault::Cancelled))
-    }
-
     /// Wakes the worker, because new work may be due.
     pub fn wake_all(&self) {
         self.state.wake_all();

@@ -153,6 +153,9 @@ fn copy_folder(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn branch_is_independent_also_in_a_copied_folder() {
     let database = Database::new(2).await;
+    let is_sealed =
+        async || (database.json("collections describe docs")["status"]["disk_bytes"] != 0).then_some(());
+    eventually("a segment is sealed", TIMEOUT, is_sealed).await.unwrap();
     database.ok("branch docs try");
     assert!(database.json("collections describe try")["status"]["shared_bytes"].as_u64() > Some(0));
     database.write("try", 900..1_100, "second").await;

@@ -191,7 +191,7 @@ fn completions_and_man_pages_cover_all_commands() {
     }
     let page = run_with("", &["man", "collections", "create"]);
     assert!(page.contains("flotilla\\-collections\\-create") || page.contains("shard\\-delimiter"), "{page}");
-    let unknown = run(command(crate::binary(), &["man", "collections", "rename"])).unwrap();
+    let unknown = run(command(crate::binary(), &["man", "collections", "explode"])).unwrap();
     assert_eq!(unknown.code, Some(1));
-    assert!(unknown.stderr.contains("`collections` has no command `rename`"), "{}", unknown.stderr);
+    assert!(unknown.stderr.contains("`collections` has no command `explode`"), "{}", unknown.stderr);
 }

@@ -76,6 +76,9 @@ pub struct Restored {
     pub warnings: Vec<String>,
 }
 
+/// Number of ids that the restores of one state under one name choose from.
+const IDS_MAX: u128 = 4_096;
+
 /// Another collection or an alias has the name of a collection to restore.
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` already exists: restore it under another name with --as, or delete it first")]
@@ -124,7 +127,7 @@ pub(crate) async fn plan_all(
     options: &RestoreOptions,
 ) -> anyhow::Result<Vec<(RestoreTarget, Restored)>> {
     let sources = select(manifest, options)?;
-    let (map, _) = server.short.describe().await?;
+    let map = server.short.describe_with_hidden().await?;
     let responding = responding_nodes(server).await?;
     sources.into_iter().map(|source| plan(source, &manifest.cut, options, &map, &responding)).collect()
 }
@@ -208,9 +211,13 @@ fn plan(
     let identity = format!("{} {} {} {}", cut.id, source.id, spec.name, spec.partitions);
     // The restored records have the keys of the source, so the collection needs its rule.
     let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
-    let id = key_rule.collection_id(uuid::Uuid::from_u128(xxh3_128(identity.as_bytes())));
+    let first_id = xxh3_128(identity.as_bytes());
     let existing = map.resolve(&spec.name).map(|collection| collection.id);
-    ensure!(existing.is_none_or(|other| other == id), NameInUse(spec.name));
+    // An earlier result of this restore can be renamed, or in the history.
+    let mut ids = (0..IDS_MAX).map(|n| key_rule.collection_id(uuid::Uuid::from_u128(first_id ^ n)));
+    let id =
+        ids.find(|id| existing.map_or_else(|| map.collection_by_id(*id).is_none(), |other| other == *id));
+    let id = id.ok_or_else(|| NameInUse(spec.name.clone()))?;
     let available: Vec<u64> = shard_nodes.into_iter().filter(|node| responding.contains(node)).collect();
     ensure!(!available.is_empty(), "no shard node responds");
     let first = (id.as_u128() % available.len() as u128) as usize;

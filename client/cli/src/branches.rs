@@ -9,7 +9,7 @@ use flotilla_model::history::{MOMENT_SEPARATOR, is_hidden, split_moment};
 use flotilla_proto::v1::UndoResponse;
 use serde_json::json;
 
-use crate::collection_name::with_moment;
+use crate::collection_name::{CollectionName, with_moment};
 use crate::filter_arg;
 use crate::output::{self, OutputFormat};
 use crate::target::Target;
@@ -33,6 +33,7 @@ pub struct BranchArgs {
     #[arg(value_parser = with_moment)]
     source: String,
     /// Name of the new collection, or NAME@LABEL for a read-only moment
+    #[arg(value_name = "BRANCH")]
     name: String,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
@@ -94,9 +95,8 @@ An undo can itself be undone. `flotilla history` lists the moments.")]
 pub struct UndoArgs {
     #[command(flatten)]
     target: Target,
-    /// Collection, or NAME@MOMENT
-    #[arg(value_parser = with_moment)]
-    name: String,
+    #[command(flatten)]
+    name: CollectionName,
     /// Restore only the records that matched this filter at the moment, or match it now
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -112,7 +112,8 @@ impl UndoArgs {
     /// Counts the changes, and applies them if they are confirmed.
     pub async fn run(self) -> anyhow::Result<()> {
         let client = self.target.client().await?.with_long_timeout(UNDO_TIMEOUT);
-        let (name, moment) = split_moment(&self.name);
+        let name = with_moment(self.name.get()).map_err(anyhow::Error::msg)?;
+        let (name, moment) = split_moment(&name);
         let undo = Undo { to: moment.unwrap_or_default().to_owned(), filter: self.filter, dry_run: true };
         let UndoResponse { to, added, changed, removed, .. } = client.undo(name, undo.clone()).await?;
         let counts = format!("{added} added, {changed} changed, {removed} removed");

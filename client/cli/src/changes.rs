@@ -11,7 +11,7 @@ use flotilla_model::history::MOMENT_SEPARATOR;
 use futures::TryStreamExt as _;
 use serde_json::json;
 
-use crate::collection_name::with_moment;
+use crate::collection_name::{CollectionName, with_moment};
 use crate::output::SummaryArgs;
 use crate::target::Target;
 use crate::{filter_arg, json};
@@ -116,8 +116,8 @@ impl DiffArgs {
 Prints the changes like `flotilla diff`, until it is interrupted. Lines of the form {\"next\": TOKEN} mark the positions at
 which --next continues without a gap. The changes of a key arrive in order; several in quick succession can arrive as one.")]
 pub struct WatchArgs {
-    /// Collection to follow
-    name: String,
+    #[command(flatten)]
+    name: CollectionName,
     /// First print all present records as added
     #[arg(long, conflicts_with_all = ["since", "next"])]
     snapshot: bool,
@@ -135,13 +135,15 @@ impl WatchArgs {
     /// Prints changes until an error occurs.
     pub async fn run(self) -> anyhow::Result<()> {
         let client = self.changes.target.client().await?;
+        let name = self.name.get();
         let from = match self.since {
-            Some(moment) => with_moment(&format!("{}{MOMENT_SEPARATOR}{moment}", self.name))
-                .map_err(anyhow::Error::msg)?,
+            Some(moment) => {
+                with_moment(&format!("{name}{MOMENT_SEPARATOR}{moment}")).map_err(anyhow::Error::msg)?
+            }
             None if self.snapshot => String::new(),
-            None => self.name.clone(),
+            None => name.to_owned(),
         };
-        let watch = Changes::watch_from(&self.name, &from).after(self.next.unwrap_or_default());
+        let watch = Changes::watch_from(name, &from).after(self.next.unwrap_or_default());
         let mut pages = pin!(client.changes(self.changes.apply(watch)));
         let mut printed: Option<(Instant, String)> = None;
         while let Some(page) = pages.try_next().await? {

@@ -114,6 +114,7 @@ It also ends the history. The exit code is 1 if a node does not respond, or if a
         #[command(flatten)]
         target: Target,
         /// Name of the collection
+        #[arg(value_name = "OLD_NAME")]
         name: String,
         /// An unused name
         new_name: String,

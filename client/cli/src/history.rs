@@ -27,9 +27,13 @@ pub struct HistoryArgs {
     #[command(flatten)]
     target: Target,
     /// Name of the collection, which can be deleted
+    #[arg(group = "subject")]
     name: Option<String>,
+    /// Same as NAME
+    #[arg(long, value_name = "NAME", group = "subject")]
+    collection: Option<String>,
     /// Set how long the collection keeps its past: a duration up to 30d, or `off`. Initially 1h
-    #[arg(long, value_name = "DURATION", requires = "name", value_parser = parse_period)]
+    #[arg(long, value_name = "DURATION", requires = "subject", value_parser = parse_period)]
     keep: Option<u64>,
     /// Maximum number of events, 1 to 1,000
     #[arg(long, value_name = "N", default_value_t = 30)]
@@ -55,7 +59,7 @@ impl HistoryArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
         let client = self.target.client().await?;
-        let name = self.name.unwrap_or_default();
+        let name = self.name.or(self.collection).unwrap_or_default();
         if let Some(seconds) = self.keep {
             let annotations = [(HISTORY_ANNOTATION.to_owned(), seconds.to_string())].into();
             client.update_collection(&name, &CollectionChange { annotations, ..Default::default() }).await?;

@@ -22,11 +22,11 @@ mod unmapped;
 use std::ops::{Deref, Range};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
+use memmap2::{Advice, Mmap, MmapOptions, MmapRaw, UncheckedAdvice};
 
 use self::unmapped::UnmappedReader;
 use super::objects::{FileSource, ObjectFile};
@@ -275,6 +275,44 @@ unsafe impl stable_deref_trait::StableDeref for SegmentFile {}
 impl fmt::Debug for SegmentFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SegmentFile({} bytes)", self.len())
+    }
+}
+
+/// One number for each row of a segment, initially 0. Many of them need memory only for the written pages.
+#[derive(Debug)]
+pub enum SparseNumbers {
+    /// Few numbers, which are not worth a map.
+    Heap(Box<[AtomicU64]>),
+    /// An anonymous map.
+    Mapped(MmapRaw),
+}
+
+impl SparseNumbers {
+    const MAPPED_COUNT_MIN: usize = 8 << 10;
+
+    /// Returns this number of zeros.
+    pub fn new(count: usize) -> SparseNumbers {
+        let map =
+            (count >= Self::MAPPED_COUNT_MIN).then(|| MmapOptions::new().len(8 * count).map_anon().ok());
+        map.flatten().map_or_else(
+            || SparseNumbers::Heap((0..count).map(|_| AtomicU64::new(0)).collect()),
+            |map| SparseNumbers::Mapped(map.into()),
+        )
+    }
+}
+
+impl Deref for SparseNumbers {
+    type Target = [AtomicU64];
+
+    #[inline]
+    fn deref(&self) -> &[AtomicU64] {
+        match self {
+            SparseNumbers::Heap(numbers) => numbers,
+            // SAFETY: the map is aligned to a page, writable and initialized. All accesses use these atomics.
+            SparseNumbers::Mapped(map) => unsafe {
+                std::slice::from_raw_parts(map.as_mut_ptr().cast(), map.len() / 8)
+            },
+        }
     }
 }
 

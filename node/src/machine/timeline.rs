@@ -160,6 +160,11 @@ impl Timeline {
         self.forked_at != 0 && self.last_write == self.forked_at
     }
 
+    /// Returns the time of the last write or moment, in milliseconds since 1970.
+    pub fn last_time_ms(&self) -> u64 {
+        self.moments.back().map_or(0, |last| last.time_ms).max(self.last_write_ms)
+    }
+
     /// Whether a write with this stamp must be rejected.
     pub fn is_fenced(&self, epoch: Epoch) -> bool {
         self.fence.is_some_and(|(fence, _)| epoch <= fence)

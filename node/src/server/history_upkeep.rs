@@ -28,7 +28,8 @@ const REMOVED_COLLECTIONS_MAX: usize = 1_000;
 const TENANT_REMOVED_COLLECTIONS_MAX: usize = 100;
 /// A deleted collection counts once more for each part of its settings with this size, in bytes.
 const SETTINGS_PART_BYTES: usize = 64 << 10;
-/// While space is short, each pass removes or opens twice as many collections as the last one, up to this number.
+/// While space is short, each pass removes or opens twice as many collections as the last one, up to this
+/// number.
 const BATCH_MAX: usize = 64;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -166,7 +166,7 @@ fn displacement_from_wire(displaced: shard::Displacement) -> Result<Displacement
     Ok(Displacement {
         id: parse_id("displaced.collection_id", &displaced.collection_id)?,
         epoch: Some(Epoch(displaced.epoch)).filter(|epoch| epoch.0 > 0),
-        time_ms: clock::unix_millis(),
+        time_ms: displaced.time_ms.max(1),
         removal: displaced.removal.unwrap_or_default().encode_to_vec().into(),
     })
 }

@@ -20,6 +20,7 @@ use flotilla_env::{random, task};
 use flotilla_index::Progress;
 use flotilla_model::ids::LogIndex;
 use flotilla_storage::Fault;
+use flotilla_storage::Store;
 use flotilla_storage::store::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -142,6 +143,30 @@ impl ReclaimState {
 }
 
 impl Worker {
+    /// Commits a change of the store outside of the tracks. [`Worker::stop`] waits for it, because the folder
+    /// can be replaced afterwards.
+    pub async fn change_store(
+        &self,
+        change: impl FnOnce(&Store) -> Result<(), Fault> + Send + 'static,
+    ) -> Result<(), Fault> {
+        let state = self.state.clone();
+        let changing = state.changing.clone().lock_owned().await;
+        let changed = task::spawn_cpu(move || {
+            let _changing = changing;
+            if state.is_stopping.load(Ordering::SeqCst) {
+                return Err(Fault::Cancelled);
+            }
+            let result = change(&state.store);
+            match &result {
+                Ok(()) => state.notify_progress(),
+                Err(Fault::Io { is_full: true, .. }) => state.permits.resources.request_space(0),
+                Err(fault) => state.stop_for(fault, Track::Reclaiming),
+            }
+            result
+        });
+        changed.await.unwrap_or(Err(Fault::Cancelled))
+    }
+
     /// Starts a pass now.
     pub fn wake_reclaiming(&self) {
         self.state.reclaim.wake.notify_one();

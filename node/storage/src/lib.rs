@@ -188,6 +188,11 @@ pub trait SegmentView: Send + Sync {
     fn live(&self) -> u32;
     /// Whether the row is live. False for rows beyond [`SegmentView::rows`].
     fn is_live(&self, row: u32) -> bool;
+
+    /// Returns the other rows, in any order.
+    fn dead_rows(&self) -> Vec<u32> {
+        (0..self.rows()).filter(|row| !self.is_live(*row)).collect()
+    }
     /// Returns the row's key.
     fn key(&self, row: u32) -> Result<Key, Fault>;
     /// Returns the version of the row's record, which only the writes of users change.

@@ -188,7 +188,7 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
     }
 
     fn deleted_sum(&self, _: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
-        sum_of(self.not_shown.get_or_init(|| (0..self.rows()).filter(|row| !self.is_live(*row)).collect()))
+        sum_of(self.not_shown.get_or_init(|| self.dead_rows()))
     }
 
     fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {

@@ -16,7 +16,7 @@ use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
-use crate::io_context::IoContext;
+use crate::io_context::{IoContext, remove_folder};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{GraphEntry, SealedSegment};
 use crate::shape::Shapes;
@@ -133,5 +133,43 @@ impl PastSegment {
     /// Whether most of its rows are not needed.
     pub fn is_sparse(&self) -> bool {
         self.rows.len() * 2 < u64::from(self.segment.rows())
+    }
+}
+
+/// The effect of a change of segments on the history.
+#[derive(Default)]
+pub(super) struct PastChange {
+    pub added: Vec<Arc<PastSegment>>,
+    /// The numbers of the past segments that an added one replaces.
+    pub removed: Vec<u64>,
+    /// A lower bound for the start of the history.
+    pub start: LogIndex,
+}
+
+/// The history after a change.
+pub(super) struct NextHistory {
+    pub start: LogIndex,
+    pub segments: Vec<Arc<PastSegment>>,
+}
+
+impl PastChange {
+    /// Adds a past segment, or ends the history at `last_mark` if it could not be written.
+    pub fn add(&mut self, created: Result<PastSegment, Fault>, last_mark: LogIndex) {
+        match created {
+            Ok(past) => self.added.push(Arc::new(past)),
+            Err(fault) => {
+                tracing::warn!(%fault, "cannot keep deleted records: the history now starts after their deletion");
+                self.start = self.start.max(last_mark);
+            }
+        }
+    }
+
+    /// Removes the folders that no manifest will contain.
+    pub fn discard(&self) {
+        for past in self.added.iter().filter(|past| past.entry.is_packed) {
+            if let Err(fault) = remove_folder(past.segment.dir()) {
+                tracing::warn!(%fault, "cannot remove a past segment; the next start removes it");
+            }
+        }
     }
 }

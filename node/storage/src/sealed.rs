@@ -78,6 +78,7 @@ pub(super) use draft::{Draft, Source};
 pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
+use flotilla_env::segment_file::SparseNumbers;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
@@ -158,7 +159,7 @@ struct DeadRows {
 pub(super) struct SealedSegment {
     files: Arc<Files>,
     graphs: Vec<Option<(GraphEntry, AnyIndex)>>,
-    deleted_at: Arc<[AtomicU64]>,
+    deleted_at: Arc<SparseNumbers>,
     dead: Arc<DeadRows>,
     /// Also identifies the folder: all copies share it, even those with other `files`.
     stubs: Arc<Stubs>,
@@ -196,7 +197,7 @@ impl SealedSegment {
         let columns = (0..header.columns.len()).map(|ordinal| MappedColumn::open(dir, &header, ordinal));
         let columns = columns.collect::<Result<_, _>>()?;
         let payloads = PayloadIndex::open(&payload_dir(dir), &header.fields, header.rows, verify_mode)?;
-        let deleted_at = (0..header.rows).map(|_| AtomicU64::new(0)).collect();
+        let deleted_at = Arc::new(SparseNumbers::new(header.rows as usize));
         let files = Arc::new(Files {
             dir: dir.to_owned(),
             name: header.name(),
@@ -250,7 +251,7 @@ impl SealedSegment {
         SealedSegment { stubs: self.stubs.clone(), ..copy }
     }
 
-    fn new(files: Arc<Files>, deleted_at: Arc<[AtomicU64]>, dead: Arc<DeadRows>) -> SealedSegment {
+    fn new(files: Arc<Files>, deleted_at: Arc<SparseNumbers>, dead: Arc<DeadRows>) -> SealedSegment {
         assert_eq!(deleted_at.len(), files.header.rows as usize, "each row has one deletion mark");
         assert_eq!(files.columns.len(), files.header.shapes.len(), "opening rejects missing columns");
         let graphs = files.columns.iter().map(|_| None).collect();
@@ -415,7 +416,14 @@ impl SealedSegment {
         if self.dead.mark_max.load(Ordering::Relaxed) <= at {
             return self.rows().saturating_sub(dead);
         }
-        self.rows().saturating_sub(u32::try_from(self.deleted_rows_at(at).count()).unwrap_or(u32::MAX))
+        let logged = self.dead.log.split_at(at, |row| self.mark_of(row));
+        let dead = logged.map_or_else(|| self.deleted_rows_at(at).count(), |(count, _)| count);
+        self.rows().saturating_sub(u32::try_from(dead).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the rows that were deleted after `at`; `None` if that needs a pass over all rows.
+    pub fn rows_deleted_after(&self, at: LogIndex) -> Option<Vec<u32>> {
+        Some(self.dead.log.split_at(at, |row| self.mark_of(row))?.1)
     }
 
     /// Marks a live row as deleted at the log index `at`. Returns false if the row is not live.

@@ -3,6 +3,7 @@
 //! | name | meaning |
 //! |---|---|
 //! | `docs@2026-12-31T12:00:00Z`, `docs@1798718400000` | the state of `docs` at this time |
+//! | `docs@2026-12-31T12:00:00Z~3fa9c2d1` | the same for the collection with an id that ends so |
 //! | `docs@before-import` | a named moment: a read-only branch, which lists omit |
 //! | `docs@~1798718400000` | the collection that had the name until this time, and is kept for an undo |
 //!
@@ -48,8 +49,19 @@ pub fn is_label(moment: &str) -> bool {
     moment.starts_with(|first: char| first.is_ascii_alphabetic())
 }
 
-/// Parses a time in RFC 3339, or milliseconds since 1970.
+/// Formats a time that selects a moment of this collection, even if another one had its name then.
+pub fn format_time_of(collection: CollectionId, time_ms: u64) -> String {
+    format!("{}{REMOVED_PREFIX}{:08x}", format_time(time_ms), collection.as_u128() as u32)
+}
+
+/// Returns the end of the id in a result of [`format_time_of`].
+pub fn id_suffix(moment: &str) -> Option<&str> {
+    Some(moment.split_once(REMOVED_PREFIX)?.1)
+}
+
+/// Parses a time in RFC 3339, or milliseconds since 1970. Ignores an [`id_suffix`].
 pub fn parse_time_ms(moment: &str) -> Result<u64, Violation> {
+    let moment = moment.split(REMOVED_PREFIX).next().unwrap_or(moment);
     let from_text = || u64::try_from(datetime_text_micros(moment)? / 1_000).ok();
     moment.parse().ok().or_else(from_text).ok_or_else(|| {
         let reason =

@@ -142,7 +142,7 @@ pub struct TimelineRequest {
     /// For the first partition: `history_start` of all partitions. The response then contains the last moment before `before_ms`.
     #[prost(uint64, repeated, tag = "4")]
     pub starts: ::prost::alloc::vec::Vec<u64>,
-    /// with wait_ms: first wait for a later log index
+    /// with wait_ms: only wait for a later log index; `present` is then an empty message
     #[prost(uint64, tag = "5")]
     pub wait_after: u64,
     #[prost(uint32, tag = "6")]
@@ -276,6 +276,9 @@ pub struct Displacement {
     pub epoch: u64,
     #[prost(message, optional, tag = "3")]
     pub removal: ::core::option::Option<Removal>,
+    /// later than all moments of the collection
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitBranchRequest {
@@ -460,7 +463,7 @@ pub struct WriteResponse {
     /// replacement: see flotilla.v1.ReplaceResponse
     #[prost(uint64, tag = "9")]
     pub kept: u64,
-    /// of a destructive write to the only partition: the moment before it
+    /// of a destructive write to the only partition, or of a repeated one: the moment before it
     #[prost(uint64, tag = "10")]
     pub undo_ms: u64,
 }

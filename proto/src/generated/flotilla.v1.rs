@@ -4868,6 +4868,9 @@ pub struct DescribeRequest {
     /// return only those with these names or aliases, at most 10,000; empty: all
     #[prost(string, repeated, tag = "4")]
     pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// also the deleted collections and the named moments, if the caller may see all collections
+    #[prost(bool, tag = "5")]
+    pub with_hidden: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeResponse {

@@ -35,8 +35,8 @@ struct Endpoint {
     authenticator: Option<Arc<dyn Authenticator>>,
 }
 
-/// Returns the routes `/mcp`, `/mcp/read-only` and `/mcp/branch/NAME`. `json_calls` contains the routes below `/v1/`, which check
-/// the rights.
+/// Returns the routes `/mcp`, `/mcp/read-only` and `/mcp/branch/NAME`. `json_calls` contains the routes below
+/// `/v1/`, which check the rights.
 pub fn routes(json_calls: axum::Router, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
     axum::Router::new()
         .route(PATH, any(serve))

@@ -10,6 +10,7 @@ use crate::call::RestCall;
 use crate::failure::Failure;
 
 const NODES_ONLY: v1::DescribeRequest = v1::DescribeRequest {
+    with_hidden: false,
     without_collections: true,
     accepts_parts: false,
     known_epoch: 0,

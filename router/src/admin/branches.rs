@@ -150,13 +150,12 @@ async fn try_create(
     };
     let prepared = async {
         let partitions = fork.prepare(is_present, deadline).await?;
-        if let Some(replaced) = &replaced {
-            fence(router, replaced, None, deadline).await?;
-        }
-        Ok(partitions)
+        let Some(replaced) = &replaced else { return Ok((partitions, None)) };
+        let time_ms = fence(router, replaced, None, deadline).await?;
+        Ok((partitions, Some(displacement(replaced, "undo", time_ms))))
     };
-    let partitions = match prepared.await {
-        Ok(partitions) => partitions,
+    let (partitions, displaced) = match prepared.await {
+        Ok(prepared) => prepared,
         Err(error) => {
             fork.discard().await;
             return Err(error);
@@ -184,7 +183,6 @@ async fn try_create(
     };
     let mut schema = fork.schema.clone();
     schema.aliases = predecessor.map(|id| lineage::removal(map, id).aliases).unwrap_or_default();
-    let displaced = replaced.as_ref().map(|replaced| displacement(replaced, "undo"));
     let request = shard::CommitBranchRequest {
         collection_id: fork.id.to_string(),
         schema: Some(schema),
@@ -363,13 +361,13 @@ impl Fork<'_> {
 }
 
 /// Makes all partitions reject the writes with the present epoch. With `since`, fails if a user has written
-/// after these log indexes. Lifts the fence after a failure.
+/// after these log indexes. Lifts the fence after a failure. Returns a time after all moments.
 async fn fence(
     router: &Router,
     placement: &PinnedPlacement,
     since: Option<&[LogIndex]>,
     deadline: Deadline,
-) -> Result<(), CallError> {
+) -> Result<u64, CallError> {
     let calls = placement.partitions.iter().enumerate().map(|(ordinal, partition)| {
         let since = since.map_or(LogIndex::MAX, |since| since.get(ordinal).copied().unwrap_or(0));
         moments::step(router, placement, partition.id, Step::Fence(since), deadline)
@@ -378,7 +376,7 @@ async fn fence(
     if fenced.is_err() {
         lift_fence(router, placement.id).await;
     }
-    fenced.map(drop)
+    Ok(fenced?.into_iter().flatten().fold(now_ms(), u64::max) + 1)
 }
 
 /// If this fails, the next write lifts the fence after some seconds.
@@ -390,7 +388,7 @@ async fn lift_fence(router: &Router, id: CollectionId) {
         .await;
 }
 
-fn displacement(placement: &PinnedPlacement, operation: &str) -> shard::Displacement {
+fn displacement(placement: &PinnedPlacement, operation: &str, time_ms: u64) -> shard::Displacement {
     let removal = shard::Removal {
         operation: operation.to_owned(),
         caller: current_caller(),
@@ -400,6 +398,7 @@ fn displacement(placement: &PinnedPlacement, operation: &str) -> shard::Displace
         collection_id: placement.id.to_string(),
         epoch: placement.epoch.0,
         removal: Some(removal),
+        time_ms,
     }
 }
 
@@ -479,15 +478,16 @@ pub(crate) async fn promote(
             );
             return Err(ApiError::FailedPrecondition(reason).into());
         }
+        let mut displaced = None;
         if let Some(parent) = &parent {
+            origin.predecessors = lineage::predecessors_after(map, parent.id);
             let since = ancestor.filter(|_| !request.force).map(|ancestor| &ancestor.log_indexes[..]);
             match fence(router, parent, since, deadline).await {
-                Ok(()) => origin.predecessors = lineage::predecessors_after(map, parent.id),
+                Ok(time_ms) => displaced = Some(displacement(parent, "promote", time_ms)),
                 Err(CallError::StalePlacement) => continue,
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
-        let displaced = parent.as_ref().map(|parent| displacement(parent, "promote"));
         let change = shard::SetNameRequest {
             collection_id: branch.id.to_string(),
             name: name.to_owned(),
@@ -519,7 +519,8 @@ pub(super) async fn hide(
     {
         return Ok(None);
     }
-    let displaced = Some(shard::Displacement { epoch: 0, ..displacement(placement, "delete_collection") });
+    let displaced =
+        Some(shard::Displacement { epoch: 0, ..displacement(placement, "delete_collection", now_ms() + 1) });
     match set_name(router, shard::SetNameRequest { displaced, ..Default::default() }, None, deadline).await {
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         result => result.map(|()| Some(moment_before_removal(router, Some(placement.id)))),

@@ -8,7 +8,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flotilla_model::Violation;
-use flotilla_model::history::{format_time, is_label, parse_time_ms, removed_at_ms, split_moment};
+use flotilla_model::history::{
+    format_time, format_time_of, id_suffix, is_label, parse_time_ms, removed_at_ms, split_moment,
+};
 use flotilla_model::ids::{CollectionId, PartitionId};
 use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -31,7 +33,7 @@ use crate::request::scope::current_caller;
 
 /// A write waits at most this long for the moment before it.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A time may be this far ahead of the router's clock, in milliseconds.
+/// A time may be this far ahead of the router's clock and of the last write, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// A time rounds down by at most this number of milliseconds.
 const ROUNDING_MS_MAX: u64 = 4_000;
@@ -195,12 +197,12 @@ pub(crate) async fn take_before(
 /// Formats the time of a moment for an undo. It never selects a collection that had the name before.
 pub(crate) fn undo_text(placement: &PinnedPlacement, time_ms: Option<u64>) -> String {
     let Some(time_ms) = time_ms else { return String::new() };
-    let removals = placement
-        .map()
-        .collections
-        .hidden_of(&placement.spec.name)
-        .filter_map(|other| removed_at_ms(&other.spec.name));
-    format_time(removals.fold(time_ms, u64::max))
+    let name = &placement.spec.name;
+    if holder_at(placement.map(), name, time_ms) == name {
+        format_time(time_ms)
+    } else {
+        format_time_of(placement.id, time_ms)
+    }
 }
 
 /// Records a change of the schema, so that later moments have the new one.
@@ -271,19 +273,21 @@ pub(crate) async fn resolve(
         });
     }
     let time_ms = parse_time_ms(moment).map_err(invalid)?;
-    if time_ms > now_ms() + CLOCK_SKEW_MS_MAX {
-        return Err(invalid(Violation::new(
-            "moment",
-            format!("is in the future: it is now {}", format_time(now_ms())),
-        )));
-    }
-    let holder = holder_at(&map, base, time_ms);
+    let holder = match id_suffix(moment) {
+        None => holder_at(&map, base, time_ms),
+        Some(suffix) => {
+            let mut line =
+                map.collection(base).into_iter().chain(map.collections.hidden_of(base).map(|other| &**other));
+            let found = line.find(|collection| collection.id.to_string().ends_with(suffix));
+            &found.ok_or_else(|| ApiError::NotFound("moment", name.to_owned()))?.spec.name
+        }
+    };
     let id = map.collection(holder).ok_or_else(|| ApiError::NotFound("collection", base.to_owned()))?.id;
     let mut placements = router.placement.sequence_of(id, deadline).await?;
     loop {
         let placement = placements.next().await?;
         // The last millisecond before a removal selects all writes, whatever the clocks of their leaders are.
-        if removed_at_ms(holder) == Some(time_ms + 1) {
+        if removed_at_ms(holder) == Some(time_ms.saturating_add(1)) {
             return Ok(CollectionState { placement, moment: None });
         }
         match moment_at(router, &placement, time_ms, deadline).await {
@@ -308,6 +312,11 @@ async fn moment_at(
     let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX);
     let request = shard::TimelineRequest { events: 1, before_ms, ..Default::default() };
     let partitions = timelines(router, placement, &request, deadline).await?;
+    let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms(), u64::max);
+    if time_ms > now + CLOCK_SKEW_MS_MAX {
+        let reason = format!("is in the future: it is now {}", format_time(now));
+        return Err(CallError::Failed(invalid(Violation::new("moment", reason))));
+    }
     let mut found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
     let is_latest = partitions.iter().all(|partition| partition.value.last_write_ms <= time_ms);
     let has_all_writes = found.moment.as_ref().is_some_and(|moment| {

@@ -43,7 +43,7 @@ const CHANGES_MAX: usize = 1_000;
 /// A page ends after this many bytes of read records.
 const PAGE_BYTES: usize = 4 << 20;
 const TOKEN_BYTES_MAX: usize = 1 << 20;
-/// A watch asks for the leaders again after this time, because its node may be cut off from the others.
+/// A watch looks up the leaders again after this time, because its node may be cut off from the others.
 const WAIT_STEP: Duration = Duration::from_secs(5);
 
 /// Selects the changes, and how they are found.
@@ -58,7 +58,7 @@ pub(crate) struct Comparison<'a> {
 pub(crate) struct Difference {
     pub old: Option<Record>,
     pub new: Option<Record>,
-    /// What the change is for a reader of the filter.
+    /// The effect on the records that match the filter.
     pub kind: v1::ChangeKind,
 }
 

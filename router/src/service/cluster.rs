@@ -1,6 +1,7 @@
 //! `flotilla.v1.Cluster`.
 
 use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
 use flotilla_proto::access::AuthorizedCall;
 use flotilla_proto::api_error::invalid;
@@ -31,6 +32,8 @@ impl Cluster for PublicApi {
                     .map_err(invalid)?;
                 let visible = if request.without_collections || !request.collections.is_empty() {
                     scope.map_of(&map, &request.collections)
+                } else if request.with_hidden && scope.can_see_all() {
+                    PlacementMap { collections: map.collections.clone(), ..scope.visible_map(&map) }
                 } else {
                     scope.visible_map(&map)
                 };

@@ -43,7 +43,11 @@ impl PartitionMachine {
                 }
                 (Some(HistoryStep::Fence(_)), _) => {
                     timeline.fence = timeline.fence.max(Some((stamp.epoch, stamp.time_ms)));
-                    0
+                    return Ok(Reply::Written {
+                        affected: timeline.last_time_ms(),
+                        inserted: 0,
+                        log_index: index,
+                    });
                 }
                 _ if stamp.kind == Some(EventKind::Replace) => {
                     let applied =

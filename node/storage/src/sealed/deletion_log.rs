@@ -59,6 +59,19 @@ impl DeletionLog {
         deletions.rows.get(..count).filter(|_| at >= deletions.ordered_from).map(<[u32]>::to_vec)
     }
 
+    /// Returns the number of rows that are deleted at `at`, and the later ones; `None` if they are no suffix.
+    pub(super) fn split_at(
+        &self,
+        at: LogIndex,
+        mark_of: impl Fn(u32) -> LogIndex,
+    ) -> Option<(usize, Vec<u32>)> {
+        let deletions = self.0.lock();
+        (at >= deletions.ordered_from).then(|| {
+            let count = deletions.rows.partition_point(|row| mark_of(*row) <= at);
+            (count, deletions.rows[count..].to_vec())
+        })
+    }
+
     /// Returns the sum over the `count` deleted rows of a view at `at`. `all_rows` returns them, ascending.
     pub(super) fn sum(
         &self,

@@ -81,16 +81,10 @@ impl SealedView {
         Some(index)
     }
 
-    /// Returns the deleted rows in any order.
-    fn unsorted_dead_rows(&self) -> Vec<u32> {
-        let logged = self.sealed.dead.log.rows(self.at, (self.rows() - self.live) as usize);
-        logged.unwrap_or_else(|| self.sealed.deleted_rows_at(self.at).collect())
-    }
-
     fn dead(&self) -> Option<&Bitset> {
         let rows = self.rows();
         (self.live < rows)
-            .then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, self.unsorted_dead_rows())))
+            .then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, self.dead_rows())))
     }
 
     /// Returns the slots of `rows`, or of the live rows; `None` for all slots.
@@ -285,6 +279,11 @@ impl SegmentView for SealedView {
 
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
         Ok(self.sealed.expires_at_ms(row))
+    }
+
+    fn dead_rows(&self) -> Vec<u32> {
+        let logged = self.sealed.dead.log.rows(self.at, (self.rows() - self.live) as usize);
+        logged.unwrap_or_else(|| self.sealed.deleted_rows_at(self.at).collect())
     }
 
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {

@@ -8,11 +8,11 @@ use flotilla_env::{fs, task};
 use flotilla_index::{Clusters, Progress};
 use flotilla_model::ids::LogIndex;
 
-use super::history::{NextHistory, PastChange};
 use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
 use crate::io_context::{IoContext, remove_folder};
 use crate::manifest::{Manifest, SegmentEntry};
+use crate::past::{NextHistory, PastChange};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
 use crate::sealed::{Draft, DraftOptions, IndexBuild, SealedSegment, Source};
@@ -214,7 +214,8 @@ impl Store {
         };
         let removed = claim.segments.iter().map(|segment| segment.number()).collect();
         let sources: Vec<Source> = claim.segments.iter().cloned().map(Source::Sealed).collect();
-        let past = self.keep_dead_rows(&sources, &[], floor, &Shapes::default());
+        let shapes = Arc::clone(&self.state.lock().durable_shapes);
+        let past = self.keep_dead_rows(&sources, &[], floor, &shapes);
         drop(sources);
         self.clean_up_if_failed(number, self.commit_change(SegmentChange { removed, added, past }))?;
         // The claim refers to the sources, and would keep their folders.

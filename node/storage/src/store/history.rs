@@ -17,7 +17,7 @@ use super::{DurableMachine, State, Store, segment_dir};
 use crate::Fault;
 use crate::io_context::remove_folder;
 use crate::manifest::Manifest;
-use crate::past::{HistoryEntry, PastSegment};
+use crate::past::{HistoryEntry, NextHistory, PastChange, PastSegment};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
 use crate::shape::Shapes;
@@ -37,22 +37,6 @@ pub struct HistorySize {
     /// The time at which the oldest part became history, in milliseconds since 1970, and the log index from
     /// which on it is not needed. `None` if the history needs no space.
     pub oldest: Option<(u64, LogIndex)>,
-}
-
-/// The effect of a change of segments on the history.
-#[derive(Default)]
-pub(super) struct PastChange {
-    pub added: Vec<Arc<PastSegment>>,
-    /// The numbers of the past segments that an added one replaces.
-    pub removed: Vec<u64>,
-    /// A lower bound for the start of the history.
-    pub start: LogIndex,
-}
-
-/// The history after a change.
-pub(super) struct NextHistory {
-    pub start: LogIndex,
-    pub segments: Vec<Arc<PastSegment>>,
 }
 
 impl Store {
@@ -248,28 +232,6 @@ fn select_for_packing(segments: &[Arc<PastSegment>]) -> Vec<Arc<PastSegment>> {
     }
     // Packing one dense segment would change nothing.
     if matches!(&selected[..], [past] if !past.is_sparse()) { Vec::new() } else { selected }
-}
-
-impl PastChange {
-    /// Adds a past segment, or ends the history at `last_mark` if it could not be written.
-    fn add(&mut self, created: Result<PastSegment, Fault>, last_mark: LogIndex) {
-        match created {
-            Ok(past) => self.added.push(Arc::new(past)),
-            Err(fault) => {
-                tracing::warn!(%fault, "cannot keep deleted records: the history now starts after their deletion");
-                self.start = self.start.max(last_mark);
-            }
-        }
-    }
-
-    /// Removes the folders that no manifest will contain.
-    pub fn discard(&self) {
-        for past in self.added.iter().filter(|past| past.entry.is_packed) {
-            if let Err(fault) = remove_folder(past.segment.dir()) {
-                tracing::warn!(%fault, "cannot remove a past segment; the next start removes it");
-            }
-        }
-    }
 }
 
 impl State {

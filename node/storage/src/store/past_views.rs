@@ -65,8 +65,16 @@ impl RowSource {
             return Ok(Bitset::new(0));
         }
         let mut rows = Bitset::new(self.source.rows() as usize);
-        meter::charge(4 * self.source.rows() as usize);
-        for row in 0..self.source.rows() {
+        let deleted = match &self.source {
+            // Only deletions can distinguish the states.
+            Source::Sealed(segment) if state.hidden == base.hidden && *writes.end() <= older => {
+                segment.rows_deleted_after(older)
+            }
+            _ => None,
+        };
+        let all = 0..if deleted.is_some() { 0 } else { self.source.rows() };
+        meter::charge(4 * deleted.as_ref().map_or(all.len(), Vec::len));
+        for row in deleted.into_iter().flatten().chain(all) {
             if !self.is_visible(row, base)? && self.is_visible(row, state)? {
                 rows.insert(row);
             }
@@ -288,10 +296,8 @@ impl View {
                 .segments()
                 .find(|other| name_of(*other).is_some_and(|name| name_of(segment) == Some(name)));
             let mut rows = Bitset::new(segment.rows() as usize);
-            if shared.is_some_and(|shared| shared.live() == shared.rows()) {
-                return Ok(rows);
-            }
-            for row in segment.live_rows().filter(|row| shared.is_none_or(|shared| !shared.is_live(*row))) {
+            let candidates = shared.map_or_else(|| segment.live_rows().collect(), SegmentView::dead_rows);
+            for row in candidates.into_iter().filter(|row| segment.is_live(*row)) {
                 let index = segment.write_index(row);
                 let found = if index <= shared_until { base.find(&segment.key(row)?)? } else { None };
                 if found.and_then(|(ordinal, row)| Some(base.segment(ordinal)?.write_index(row)))

@@ -76,7 +76,8 @@ impl Tool for PatchRecords {
     }
 }
 
-/// Deletes records by their keys. Only an administrator can undo this. find_records returns the keys for a filter.
+/// Deletes records by their keys. Only an administrator can undo this. find_records returns the keys for a
+/// filter.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteRecords {

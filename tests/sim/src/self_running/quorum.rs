@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::META_GROUP;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::PlacementMap;
 use flotilla_node::meta::catalogue::moves::Move;
@@ -117,6 +118,7 @@ impl QuorumOracle {
                 node.moves().iter().try_for_each(|queued| self.check_move(queued))?;
             }
         }
+        self.groups.retain(|id, _| *id == META_GROUP || self.map.partition(*id).is_some());
         Ok(())
     }
 
