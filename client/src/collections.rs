@@ -27,7 +27,7 @@ pub struct Collection {
     /// Only from [`Client::create_collection`]: for example, that the collection has fewer replicas because a
     /// node is down.
     pub warnings: Vec<String>,
-    /// Only from a [`Client::update_collection`] that drops or replaces vectors: the moment before it.
+    /// Only from a [`Client::update_collection`] with a drop or a new model: the moment before it.
     pub undo: String,
 }
 

@@ -59,6 +59,7 @@ use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
+use flotilla_meta::HISTORY_COMMAND_SET;
 use flotilla_model::history::removed_at_ms;
 use flotilla_model::ids::{CollectionId, LogIndex, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
@@ -292,6 +293,10 @@ impl Replica {
 
     /// Applies a newer placement of the collection.
     pub fn apply_placement(&self, placement: &CollectionPlacement) {
+        // The placement can drop a vector of a replica that has had no write of a user yet.
+        if self.version_gate().is_active(HISTORY_COMMAND_SET) {
+            self.store.allow_history();
+        }
         self.ownership.apply(Ownership::of(placement, self.id));
     }
 

@@ -110,6 +110,7 @@ async fn mistakes_are_undone_after_a_kill() {
         let hits = client.search(api::search(&moment, unit_vector(5, DIMS), 1)).await.unwrap().hits;
         assert_eq!(hits[0].record.as_ref().unwrap().key, Some(api::number_key(5)));
         assert_eq!(database.diff(&format!("{moment} docs")), [10, 10, 600]);
+        assert_eq!(database.json(&format!("collections describe {moment}"))["status"]["records"], 1_000);
         let events = database.json("history docs")["events"].clone();
         assert_eq!(
             (&events[1]["operation"], &events[1]["records"]),
@@ -127,6 +128,10 @@ async fn mistakes_are_undone_after_a_kill() {
         let undo = database.destroy("collections update docs --drop-vector default --yes");
         database.ok(&format!("{undo} --yes"));
         assert_eq!(client.search(api::search("docs", unit_vector(5, DIMS), 1)).await.unwrap().hits.len(), 1);
+
+        database.write("docs", 0..1, "third").await;
+        database.ok("collections update docs --field text:keyword");
+        assert_eq!(database.json("undo docs --yes")["changed"], 0);
 
         database.ok("aliases set live docs");
         database.destroy("collections delete docs --yes");
@@ -162,11 +167,13 @@ async fn branch_is_independent_also_in_a_copied_folder() {
     database.ok("collections update try --field text:keyword");
     database.ok("grow try --partitions 3");
     database.ok("branch try again");
+    database.ok("history try --keep off");
     database.write("docs", 0..1, "third").await;
     assert_eq!(database.diff("docs try"), [100, 101, 0]);
     database.assert_fails("promote try", "has changed since the branch");
     let undo = database.destroy("promote try --force");
     assert_eq!(database.diff("docs again"), [0, 0, 0]);
+    assert_eq!(database.json("history docs")["keep_seconds"], 3_600);
     database.ok(&format!("{undo} --yes"));
     assert_eq!(database.count("docs").await, 1_000);
     database.ok("collections rename again kept");
@@ -179,7 +186,7 @@ async fn branch_is_independent_also_in_a_copied_folder() {
     std::fs::remove_dir_all(dir.path().join("data")).unwrap();
     let database = Database { server: start(dir.path(), "copy"), dir };
     assert_eq!(database.count("kept").await, 1_100);
-    database.ok("verify kept --deep");
+    database.ok("verify --collection kept --deep");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,4 +277,17 @@ fn history_page_works_as_written() {
     {
         assert!(output.contains(text), "{text:?} is missing in:\n{output}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropped_vector_of_a_restored_collection_returns() {
+    let database = Database::new(3).await;
+    let backups = database.dir.path().join("backups");
+    database.ok(&format!("backup create --into {}", backups.display()));
+    database.ok(&format!("restore --from {} --as copy", backups.display()));
+    let undo = database.destroy("collections update copy --drop-vector default --yes");
+    database.ok("collections update copy --vector default:4");
+    database.ok("undo copy --filter n<0 --yes");
+    database.ok(&format!("{undo} --yes"));
+    assert_eq!(database.diff("docs copy"), [0, 0, 0]);
 }

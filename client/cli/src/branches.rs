@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::collection_name::{CollectionName, with_moment};
 use crate::filter_arg;
 use crate::output::{self, OutputFormat};
+use crate::read_args::print_warnings;
 use crate::target::Target;
 
 /// The preview of an undo, and an undo with a filter, read all changed records.
@@ -115,17 +116,33 @@ impl UndoArgs {
         let name = with_moment(self.name.get()).map_err(anyhow::Error::msg)?;
         let (name, moment) = split_moment(&name);
         let undo = Undo { to: moment.unwrap_or_default().to_owned(), filter: self.filter, dry_run: true };
-        let UndoResponse { to, added, changed, removed, .. } = client.undo(name, undo.clone()).await?;
-        let counts = format!("{added} added, {changed} changed, {removed} removed");
+        let preview = client.undo(name, undo.clone()).await?;
+        let to = preview.to.clone();
+        let state = format!("{name}{MOMENT_SEPARATOR}{to}");
+        if let Some(filter) = &undo.filter {
+            print_warnings(&client.count(&state, Some(filter)).await?.coverage);
+        }
         ensure!(
             self.yes,
-            "this would return `{name}` to {to} (records: {counts}); to confirm, use `{name}{MOMENT_SEPARATOR}{to}` with --yes"
+            "this would return to `{state}` (records: {}); to confirm, use this moment with --yes",
+            counts(&preview)
         );
+        let has_filter = undo.filter.is_some();
         let response = client.undo(name, Undo { to: to.clone(), dry_run: false, ..undo }).await?;
+        let counted = if has_filter { &response } else { &preview };
+        let UndoResponse { added, changed, removed, .. } = counted;
         let document =
             json!({"name": name, "to": to, "added": added, "changed": changed, "removed": removed});
-        output::print(self.output, &format!("returned `{name}` to {to} (records: {counts})"), &document)?;
+        output::print(
+            self.output,
+            &format!("returned to `{state}` (records: {})", counts(counted)),
+            &document,
+        )?;
         self.target.print_undo(name, &response.undo);
         Ok(())
     }
+}
+
+fn counts(UndoResponse { added, changed, removed, .. }: &UndoResponse) -> String {
+    format!("{added} added, {changed} changed, {removed} removed")
 }

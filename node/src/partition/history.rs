@@ -59,7 +59,7 @@ impl Replica {
         }
         let (schema_hash, schema) = ownership.schema.clone().unwrap_or_default();
         Some(Stamp {
-            time_ms: clock::unix_millis(),
+            time_ms: clock::unix_millis().max(ownership.after_ms.saturating_add(1)),
             epoch: ownership.epoch,
             keep_ms: ownership.history.as_millis() as u64,
             caller: ownership.caller.chars().take(CALLER_CHARS_MAX).collect(),

@@ -56,6 +56,8 @@ pub struct Ownership {
     pub schema: Option<(u64, Bytes)>,
     /// The name of a write's caller, for the history.
     pub caller: String,
+    /// The time of the moment before a write, in milliseconds since 1970, or 0.
+    pub after_ms: u64,
     /// The earlier state that a read requests.
     pub past: Option<Arc<PastRead>>,
 }
@@ -103,6 +105,7 @@ impl Ownership {
                 .filter(|first| first.id == partition)
                 .map(|_| encode_schema(&placement.spec, &placement.slots)),
             caller: String::new(),
+            after_ms: 0,
             past: None,
         }
     }

@@ -308,15 +308,18 @@ impl shard_server::Shard for ShardService {
     async fn write(&self, mut request: Request<shard::WriteRequest>) -> RpcResult<shard::WriteResponse> {
         let timeout = time_left(&request);
         let checked = request.extensions_mut().remove::<CheckedRecords>();
-        let shard::WriteRequest { target, request, content_hash, command, caller } = request.into_inner();
+        let shard::WriteRequest { target, request, content_hash, command, caller, after_ms } =
+            request.into_inner();
         let request = request.filter(|r| r.client != 0);
         let request = request.map(|r| RequestId { content_hash, ..RequestId::new(r.client, r.serial) });
         let epoch = Epoch(target.as_ref().map_or(0, |target| target.epoch));
         let timer = self.start_timer("write", target.as_ref());
         let response = with_timeout(timeout, async {
             let (replica, mut ownership) = self.target(target, timeout).await?;
-            if !caller.is_empty() {
-                Arc::make_mut(&mut ownership).caller = caller;
+            if !caller.is_empty() || after_ms > 0 {
+                let ownership = Arc::make_mut(&mut ownership);
+                ownership.caller = caller;
+                ownership.after_ms = after_ms;
             }
             self.lift_abandoned_fence(&replica, &ownership, timeout).await?;
             flotilla_port::schedule::prepare(command.as_ref().map_or(0, super::write::work)).await;

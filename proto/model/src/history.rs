@@ -87,6 +87,14 @@ impl CollectionSpec {
         let seconds = self.annotations.get(HISTORY_ANNOTATION).and_then(|seconds| seconds.parse().ok());
         Duration::from_secs(seconds.unwrap_or(HISTORY_SECONDS_DEFAULT))
     }
+
+    /// Sets the length of the history to that of another collection.
+    pub fn copy_history_of(&mut self, other: &CollectionSpec) {
+        match other.annotations.get(HISTORY_ANNOTATION) {
+            Some(seconds) => self.annotations.insert(HISTORY_ANNOTATION.to_owned(), seconds.clone()),
+            None => self.annotations.remove(HISTORY_ANNOTATION),
+        };
+    }
 }
 
 #[cfg(test)]

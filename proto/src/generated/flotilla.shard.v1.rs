@@ -64,6 +64,9 @@ pub struct WriteRequest {
     /// for the history
     #[prost(string, tag = "13")]
     pub caller: ::prost::alloc::string::String,
+    /// the time of the moment before the write; its event is later, whatever the clocks are
+    #[prost(uint64, tag = "15")]
+    pub after_ms: u64,
     #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 14")]
     pub command: ::core::option::Option<write_request::Command>,
 }

@@ -1264,7 +1264,7 @@ pub struct UpdateCollectionRequest {
 pub struct UpdateCollectionResponse {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
-    /// if vectors were dropped or replaced: the moment before the call, for Undo
+    /// after a drop or a change of a model: the moment before the call, for Undo
     #[prost(string, tag = "2")]
     pub undo: ::prost::alloc::string::String,
 }

@@ -15,7 +15,7 @@ use flotilla_model::Violation;
 use flotilla_model::history::{format_time, is_hidden, is_label, removed_at_ms, split_moment};
 use flotilla_model::ids::{CollectionId, Epoch, KeyRule, LogIndex, NodeId};
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::schema::{HISTORY_ANNOTATION, VectorSlot, check_name};
+use flotilla_model::schema::{VectorSlot, check_name};
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::check_collection;
 use flotilla_proto::api_error::{ApiError, RetryAction, invalid, retry_action};
@@ -179,7 +179,7 @@ async fn try_create(
         ancestors: lineage::ancestors_at(map, placement.id, &moment),
         predecessors: predecessor.map(|id| lineage::predecessors_after(map, id)).unwrap_or_default(),
         first_index: partitions.first().map_or(0, |start| start.log_index),
-        time_ms: moment.time_ms,
+        time_ms: if moment.time_ms == 0 { now_ms() } else { moment.time_ms },
     };
     let mut schema = fork.schema.clone();
     schema.aliases = predecessor.map(|id| lineage::removal(map, id).aliases).unwrap_or_default();
@@ -227,13 +227,7 @@ fn branch_schema(
     // These settings protect the records, so no moment takes them back.
     let present = &replaced.unwrap_or(source).spec;
     spec.replication_factor = present.replication_factor;
-    spec.annotations.remove(HISTORY_ANNOTATION);
-    spec.annotations.extend(
-        present
-            .annotations
-            .get_key_value(HISTORY_ANNOTATION)
-            .map(|(key, value)| (key.clone(), value.clone())),
-    );
+    spec.copy_history_of(present);
     let tenancy = target.tenancy.clone().or_else(|| source.tenancy.as_ref().map(tenancy_to_wire));
     Ok(v1::CollectionSchema { tenancy, ..schema_to_wire(&spec, &slots) })
 }

@@ -202,26 +202,25 @@ pub(crate) async fn update(
         }
     }
     let name = request.name.clone();
-    let mut undo = String::new();
-    let is_destructive =
-        !change.drop_vectors.is_empty() || change.embeddings.values().any(|vector| vector.replaces.is_some());
-    if is_destructive && !is_template(&name) {
-        let placement = router.placement.pinned(&name, deadline).await?;
-        undo = moments::undo_text(
-            &placement,
-            moments::take_before(router, &placement, Duration::ZERO, deadline).await,
-        );
-    }
     // No moment takes these two settings back.
     let mut recorded = CollectionChange { replication_factor: None, ..change.clone() };
     recorded.annotations.remove(HISTORY_ANNOTATION);
-    let is_recorded = recorded != CollectionChange::default();
+    let is_recorded = recorded != CollectionChange::default() && !is_template(&name);
+    let is_destructive = !change.drop_vectors.is_empty()
+        || !change.drop_fields.is_empty()
+        || change.embeddings.values().any(|vector| vector.replaces.is_some());
+    let mut undo = String::new();
+    if is_recorded {
+        let placement = router.placement.pinned(&name, deadline).await?;
+        let time_ms = moments::take_before(router, &placement, Duration::ZERO, deadline).await;
+        undo = moments::undo_text(&placement, time_ms.filter(|_| is_destructive));
+    }
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
-    if is_recorded && !is_template(&name) {
+    if is_recorded {
         moments::record_schema(router, &name, deadline).await;
     }
     Ok(v1::UpdateCollectionResponse { undo, ..response })

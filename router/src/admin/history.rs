@@ -81,7 +81,9 @@ pub(crate) async fn history(
             response.oldest_ms = oldest_ms;
         }
     }
-    response.events.retain(|event| event.time_ms < before_ms);
+    response.events.retain(|event| {
+        event.time_ms < before_ms && (!name.is_empty() || event.operation == "delete_collection")
+    });
     response.events.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
     response.events.truncate(limit);
     for event in response.events.iter_mut().filter(|event| event.operation != "branch") {

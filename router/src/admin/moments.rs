@@ -268,7 +268,7 @@ pub(crate) async fn resolve(
     if is_label(moment) || removed_at_ms(name).is_some() {
         let placement = PinnedPlacement::new(map.clone(), &format!("{base}@{moment}"));
         return Ok(CollectionState {
-            placement: placement.ok_or(ApiError::NotFound("collection", name.to_owned()))?,
+            placement: placement.ok_or(ApiError::NotFound("moment", name.to_owned()))?,
             moment: None,
         });
     }

@@ -115,7 +115,8 @@ fn decode_token(router: &Router, request: &v1::ChangesRequest) -> Result<shard::
     check_max("next", "bytes", TOKEN_BYTES_MAX, request.next.len()).map_err(invalid)?;
     let bytes = URL_SAFE_NO_PAD.decode(&request.next).ok();
     let cursor = bytes.and_then(|bytes| shard::ChangeCursor::decode(&bytes[..]).ok());
-    let rejection = || invalid(Violation::new("next", "is not a token of these collections"));
+    let rejection =
+        || invalid(Violation::new("next", "is not a token of these collections, or one of them was renamed"));
     let cursor = cursor.filter(|cursor| cursor.from.is_some()).ok_or_else(rejection)?;
     let map = router.placement.map().unwrap_or_default();
     let names = [&request.collection, &request.from].map(|name| {

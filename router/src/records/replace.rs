@@ -536,6 +536,7 @@ impl Replacement {
                     content_hash: 0,
                     command,
                     caller: current_caller(),
+                    after_ms: 0,
                 };
                 shard.write(call, message)
             });

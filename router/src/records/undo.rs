@@ -75,8 +75,15 @@ pub(crate) async fn undo(
         None => branches::revert(router, name, &source, deadline).await?,
         Some(filter) => {
             let check = check_no_record_entered(router, name, compared, &filter, deadline);
-            Box::pin(restore_matching(router, name, source, &filter, &entered, check.boxed(), deadline))
-                .await?
+            let restored = restore_matching(router, name, source, &filter, &entered, check.boxed(), deadline);
+            let v1::ReplaceResponse { written, inserted, removed, undo, .. } = Box::pin(restored).await?;
+            response = v1::UndoResponse {
+                added: inserted,
+                changed: written.saturating_sub(inserted),
+                removed,
+                ..response
+            };
+            undo
         }
     };
     Ok(response)
@@ -84,8 +91,14 @@ pub(crate) async fn undo(
 
 async fn last_destructive_call(router: &Router, name: &str, deadline: Deadline) -> Result<String, Status> {
     let request = v1::HistoryRequest { name: name.to_owned(), limit: 1_000, before_ms: 0 };
-    let mut events = history::history(router, request, |_| false, deadline).await?.events.into_iter();
-    let last = events.find(|event| !["upsert", "patch", "branch"].contains(&event.operation.as_str()));
+    let history = history::history(router, request, |_| false, deadline).await?;
+    if history.keep_seconds == 0 {
+        return Err(ApiError::FailedPrecondition(format!("collection `{name}` keeps no history")).into());
+    }
+    let last = history
+        .events
+        .into_iter()
+        .find(|event| !["upsert", "patch", "branch"].contains(&event.operation.as_str()));
     last.map(|event| event.undo).filter(|undo| !undo.is_empty()).ok_or_else(|| {
         ApiError::FailedPrecondition(format!(
             "the history of collection `{name}` has no recent destructive call: name a moment"
@@ -145,8 +158,8 @@ async fn check_no_record_entered(
     }
 }
 
-/// Replaces the matching records by those of the moment. Returns the moment before that. `check` runs when
-/// the replacement has begun, from which on it keeps the writes of others.
+/// Replaces the matching records by those of the moment. `check` runs when the replacement has begun,
+/// from which on it keeps the writes of others.
 async fn restore_matching(
     router: &Arc<Router>,
     name: &str,
@@ -155,7 +168,7 @@ async fn restore_matching(
     entered: &[Key],
     check: BoxFuture<'_, Result<(), Status>>,
     deadline: Deadline,
-) -> Result<String, Status> {
+) -> Result<v1::ReplaceResponse, Status> {
     // The replacement would otherwise delete the records that did not match at the moment.
     let keys = entered.chunks(FILTER_VALUES_MAX).map(|keys| Filter::Keys(keys.to_vec()));
     let filter = Arc::new(Filter::Any([filter.clone()].into_iter().chain(keys).collect()));
@@ -190,7 +203,5 @@ async fn restore_matching(
     });
     let hash = Some(ReplacementHash::new(&filter_to_wire(&filter)));
     let first = RecordRequest::new(name, Some(filter), ReplaceBatch { hash, ..Default::default() });
-    Ok(replace::replace(router, futures::stream::iter([Ok(first)]).chain(batches.try_flatten()).boxed())
-        .await?
-        .undo)
+    replace::replace(router, futures::stream::iter([Ok(first)]).chain(batches.try_flatten()).boxed()).await
 }

@@ -245,7 +245,8 @@ pub(super) async fn apply(
     let CheckedWrite { is_plain, has_stored_keys, mut warnings, records } = checked;
     let Write { id, sent_hash, has_computed_vectors, embed_until, .. } = request.action;
     let request_id = router.ids.acquire(id).map_err(invalid)?;
-    let mut context = WriteContext { router, id: request_id.id, deadline, content_hash: 0, records };
+    let mut context =
+        WriteContext { router, id: request_id.id, deadline, content_hash: 0, records, after_ms: 0 };
     if request_id.is_from_client() {
         context.content_hash = content_hash(&request.action.change, sent_hash, is_plain).map_err(invalid)?;
     }
@@ -277,6 +278,7 @@ pub(super) async fn apply(
             Box::pin(moments::take_before(router, placement, Duration::ZERO, deadline)).await
         }
     };
+    context.after_ms = undo_ms.unwrap_or(0);
     let mut acknowledged = Acknowledgements::default();
     let mut placements = router.placement.sequence_after(placement, deadline);
     let mut placement = placement.clone();
@@ -342,6 +344,8 @@ struct WriteContext<'a> {
     content_hash: u64,
     /// The decoded records, for a node in this process.
     records: Option<CheckedRecords>,
+    /// The time of the moment before the write, or 0.
+    after_ms: u64,
 }
 
 impl WriteContext<'_> {
@@ -373,6 +377,7 @@ impl WriteContext<'_> {
                     content_hash,
                     command,
                     caller: caller.clone(),
+                    after_ms: self.after_ms,
                 };
                 shard.write_batched(call, write, self.records.as_ref())
             }))

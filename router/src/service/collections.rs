@@ -1,12 +1,15 @@
 //! `flotilla.v1.Collections`.
 
+use flotilla_model::action::Count;
+use flotilla_model::history::is_hidden;
 use flotilla_proto::v1;
 use flotilla_proto::v1::collections_server::Collections;
 use tonic::Request;
 
 use super::{PublicApi, Reply};
 use crate::admin::{collections, compaction};
-use crate::records::read::restricted_status;
+use crate::records::read::{count, restricted_status};
+use crate::request::record_request::RecordRequest;
 use crate::request::router::Operation;
 use crate::request::tenant::TenantIdentity;
 
@@ -31,7 +34,15 @@ impl Collections for PublicApi {
                 if let Some(restriction) = scope.restriction() {
                     return restricted_status(&self.0, &message.name, restriction, deadline).await;
                 }
-                crate::records::fill::status_with_refusals(&self.0, &message.name, deadline).await
+                let mut response =
+                    crate::records::fill::status_with_refusals(&self.0, &message.name, deadline).await?;
+                // The other figures of a time are those of the present files.
+                if is_hidden(&message.name) {
+                    let all = RecordRequest::new(&message.name, None, Count);
+                    response.status.get_or_insert_default().records =
+                        count(&self.0, all, deadline).await?.count;
+                }
+                Ok(response)
             });
         response.await
     }

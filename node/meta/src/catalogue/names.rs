@@ -111,6 +111,13 @@ impl Catalogue {
         if is_repeated {
             return Ok(Outcome::Epoch(self.map.epoch));
         }
+        // A promotion must not shorten the history of the name.
+        let former = change.displaced.as_ref().and_then(|displaced| self.map.collection_by_id(displaced.id));
+        if let Some(((id, _), former)) = change.renamed.as_ref().zip(former)
+            && let Some(mut promoted) = next.map.collections.by_id_mut(*id)
+        {
+            promoted.spec.copy_history_of(&former.spec);
+        }
         let aliases = change.displaced.map(|displaced| next.displace(displaced)).transpose()?;
         if let Some((id, name)) = change.renamed {
             let former = next.collection_with_id(id)?.spec.name;
