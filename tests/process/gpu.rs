@@ -134,7 +134,7 @@ async fn results_equal_those_without_a_gpu() {
     assert_eq!(gpu.hits(&tied, "exact").await, plain.hits(&tied, "exact").await);
     assert_eq!(gpu.metric(r#"gpu_fallbacks_total{reason="ties"}"#), 1);
 
-    gpu.client.delete_collection("c").await.unwrap();
+    gpu.client.clone().with_permanent_deletes(true).delete_collection("c").await.unwrap();
     let freed = eventually("the segment has left the device", TIMEOUT, async || {
         (gpu.metric(r#"vector_tier_bytes{tier="hot"}"#) == 0).then_some(())
     });

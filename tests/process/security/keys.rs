@@ -47,11 +47,17 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Watch", ALL),
     ("flotilla.v1.Collections/Analyze", ALL),
     ("flotilla.v1.Collections/ListModels", ALL),
+    ("flotilla.v1.Collections/Branch", ADMIN),
+    ("flotilla.v1.Collections/Changes", ALL),
     ("flotilla.v1.Collections/Compact", ADMIN),
     ("flotilla.v1.Collections/Create", ADMIN),
     ("flotilla.v1.Collections/Delete", ADMIN),
     ("flotilla.v1.Collections/Get", ALL),
+    ("flotilla.v1.Collections/History", ALL),
     ("flotilla.v1.Collections/List", ALL),
+    ("flotilla.v1.Collections/Promote", ADMIN),
+    ("flotilla.v1.Collections/Rename", ADMIN),
+    ("flotilla.v1.Collections/Undo", ADMIN),
     ("flotilla.v1.Collections/Update", ADMIN),
     ("flotilla.v1.Collections/UpdateAliases", ADMIN),
     ("flotilla.v1.Records/Aggregate", ALL),
@@ -125,6 +131,10 @@ fn request_message(method: &str) -> Vec<u8> {
         "flotilla.v1.Collections/Create" => {
             let spec = Some(api::collection("docs", 4, vec![]));
             v1::CreateCollectionRequest { spec }.encode_to_vec()
+        }
+        // Both requests consist of two names. Equal ones change nothing.
+        "flotilla.v1.Collections/Branch" | "flotilla.v1.Collections/Rename" => {
+            v1::RenameRequest { name: "docs".to_owned(), to: "docs".to_owned() }.encode_to_vec()
         }
         // No such alias exists.
         "flotilla.v1.Collections/UpdateAliases" => {

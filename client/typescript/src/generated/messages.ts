@@ -1128,6 +1128,8 @@ export type DescribeRequest = {
    * as in WatchRequest
    */
   known_epoch?: Int64;
+  /** also the deleted collections and the named moments, if the caller may see all collections */
+  with_hidden?: boolean;
   /** return only the nodes; otherwise, more than 10,000 collections need `accepts_parts` */
   without_collections?: boolean;
 };
@@ -4258,7 +4260,7 @@ export type UpdateCollectionRequest = {
 
 export type UpdateCollectionResponse = {
   collection?: Collection;
-  /** if vectors were dropped or replaced: the moment before the call, for Undo */
+  /** after a drop or a change of a model: the moment before the call, for Undo */
   undo: string;
 };
 
