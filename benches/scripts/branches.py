@@ -25,16 +25,17 @@ CHANGED_ROWS = 100
 BRANCHES = 1_000
 WATCHED_WRITES = 300
 HISTORY_ROUNDS = 3
+USAGES = ("disk", "memory", "anonymous_memory")
 
 
 def usage(cluster):
-    """Returns the bytes on the disks and in memory."""
+    """Returns the bytes for each of USAGES."""
     blocks = {}
     for path in cluster.options.folder.glob("[0-9]*/**/*"):
         with contextlib.suppress(FileNotFoundError):
             status = path.stat()
             blocks[status.st_ino] = status.st_blocks
-    return np.array([sum(blocks.values()) * 512, cluster.counter("smaps_rollup", "Pss") * 1024])
+    return np.array([sum(blocks.values()) * 512, *(cluster.counter("smaps_rollup", name) * 1024 for name in ("Pss", "Pss_Anon"))])
 
 
 def cpu_s(cluster):
@@ -50,14 +51,17 @@ def timed(cluster, work):
 
 
 def branch(cluster, workload, db):
+    """The CPU time includes the following 10 s, less that of 10 s without a branch."""
     workload.search(workload.queries)
-    before, before_s = usage(cluster), cpu_s(cluster)
-    _, seconds, _ = timed(cluster, lambda: db.branch("c", "b").search(workload.queries[0], fields=[]))
-    time.sleep(10)
-    spent_s = cpu_s(cluster) - before_s
+    cluster.wait_for_rest()
+    idle_s = timed(cluster, lambda: time.sleep(10))[2]
+    before = usage(cluster)
+    _, seconds, spent_s = timed(cluster, lambda: db.branch("c", "b").search(workload.queries[0], fields=[]))
+    spent_s += timed(cluster, lambda: time.sleep(10))[2] - idle_s
+    added = lambda: dict(zip(USAGES, np.round((usage(cluster) - before) / 1e6, 1).tolist()))  # noqa: E731
+    report("branch", searchable_s=seconds, cpu_s=round(spent_s, 3), mb_before=dict(zip(USAGES, (before // 10**6).tolist())), added_mb=added())
     recall = workload.recall([db["b"].search(query, limit=10, fields=[]) for query in workload.queries])
-    disk, memory = np.round(100 * (usage(cluster) / before - 1), 3).tolist()
-    report("branch", searchable_s=seconds, cpu_s_with_10_s_after=round(spent_s, 3), recall=recall, disk_percent=disk, memory_percent=memory, bytes=before.tolist())
+    report("searched branch", recall=recall, added_mb=added())
     db.delete_collection("b", permanent=True)
 
 
@@ -67,11 +71,10 @@ def diff(cluster, workload, db):
     moment = copy.delete(keys[:1].tolist()).undo
     copy.upsert({"key": keys[1:], "vector": workload.draw(CHANGED_ROWS - 1, 1 << 42)})
     for old in ("c", f"d@{moment}"):
-        count, seconds, spent_s = timed(cluster, lambda: len(list(db.diff(old, "d", with_vectors=True))))
+        count, seconds, spent_s = timed(cluster, lambda: len(list(db.diff(old, "d"))))
         report("diff", of="a branch" if old == "c" else "a moment", changes=count, seconds=seconds, cpu_s=spent_s)
-    for with_vectors in (True, False):
-        count, seconds, spent_s = timed(cluster, lambda: sum(1 for _ in copy.scan(with_vectors=with_vectors)))
-        report("scan", with_vectors=with_vectors, records=count, seconds=seconds, cpu_s=spent_s)
+    count, seconds, spent_s = timed(cluster, lambda: sum(1 for _ in copy.scan()))
+    report("scan without vectors", records=count, seconds=seconds, cpu_s=spent_s)
     db.delete_collection("d", permanent=True)
 
 
@@ -98,7 +101,7 @@ def many(cluster, workload, db):
     before = usage(cluster)
     _, seconds, spent_s = timed(cluster, lambda: [db.branch("c", f"m{number}") for number in range(BRANCHES)])
     time.sleep(60)
-    disk_mb, memory_mb = ((usage(cluster) - before) // 10**6).tolist()
+    disk_mb, memory_mb, _ = ((usage(cluster) - before) // 10**6).tolist()
     report("branches", count=BRANCHES, seconds=seconds, cpu_s=spent_s, disk_mb=disk_mb, memory_mb=memory_mb)
     for number in range(BRANCHES):
         db.delete_collection(f"m{number}", permanent=True)
@@ -142,7 +145,8 @@ def main():
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--dims", type=int, default=768)
     parser.add_argument("--phases", default="branch,diff,watch,many,backup")
-    parser.set_defaults(bytes=False, quiet_seconds=None)
+    parser.add_argument("--quiet-seconds", type=int, help="the time without work after which the cluster is at rest")
+    parser.set_defaults(bytes=False)
     options = parser.parse_args()
     options.folder.mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:

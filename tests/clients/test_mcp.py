@@ -344,7 +344,7 @@ async def test_agent_is_confined_to_a_branch(owner, transport):
     async with owner.connect(transport, branch="note") as agent:
         assert [each["name"] for each in (await agent.call("list_collections"))["collections"]] == ["note"]
         assert await agent.call("delete_records", collection="note", keys=[1]) == {"deleted": 1}
-        for tool, arguments in [("delete_records", {"keys": [1]}), ("describe_collection", {}), ("create_collection", {})]:
+        for tool, arguments in [("delete_records", {"keys": [1]}), ("describe_collection", {}), ("create_collection", {"model": "words64"})]:
             assert "confined to the collection `note`" in await agent.error(tool, collection="notes", **arguments)
     [change] = owner.api("collections/changes", collection="note", **{"from": "notes"})["changes"]
     assert (change["kind"], change["record"]["key"]) == ("removed", 1)

@@ -16,7 +16,6 @@ import {
   formatDuration,
   formatTime,
   Loaded,
-  sentence,
   TableCard,
 } from "../../ui";
 import { BranchDialog, PromoteDialog, UndoDialog } from "./history-dialogs";
@@ -32,7 +31,10 @@ interface Selection {
 
 const EVENT_COLUMNS: Column<v1.HistoryEvent>[] = [
   { header: "Time", cell: ({ time_ms }) => formatTime(time_ms) },
-  { header: "Operation", cell: ({ operation }) => sentence(operation.replace("_", " ")) },
+  {
+    header: "Operation",
+    cell: ({ operation }) => operation[0]!.toUpperCase() + operation.slice(1).replace("_", " "),
+  },
   { header: "Records", numeric: true, cell: ({ records }) => (records ? formatCount(records) : "") },
   { header: "Caller", wide: true, cell: ({ caller }) => formatCaller(caller) },
 ];
