@@ -129,7 +129,7 @@ def test_answers_equal_those_from_the_disk_and_no_object_remains(store):
         assert not before & store.objects(), "objects with erased records remain"
         assert docs.get([5])[0].payload["text"] == TEXTS[5] and docs.count() == ROWS - 3
         wait_until(store.objects, "the new segment is uploaded")
-        client.delete_collection("docs")
+        client.delete_collection("docs", permanent=True)
         wait_until(lambda: not store.objects(), "the objects of the collection are deleted")
 
 
@@ -158,7 +158,7 @@ def test_backup_into_the_same_bucket_copies_within_the_store(store):
             item.put(Body=bytes(item.size))
         assert "is damaged" in store.run("backup", "create", "--resend", "--into", repository).stdout
 
-        client.delete_collection("docs")
+        client.delete_collection("docs", permanent=True)
         wait_until(lambda: not store.objects(), "the objects of the collection are deleted")
         assert store.run("backup", "create", "--into", repository).returncode == 0
         first = min(item.key for item in stored("backups")).rpartition("/")[2]
@@ -170,6 +170,21 @@ def test_backup_into_the_same_bucket_copies_within_the_store(store):
     assert f"{copy.key} is damaged" in store.command("backup", "verify", first, "--from", repository).stdout
     assert store.command("backup", "delete", first, "--from", repository).returncode == 0
     assert not stored("copies")
+
+
+def test_branch_shares_the_objects_and_survives_its_parent(store):
+    with store.server() as client:
+        expected = answers(store.load(client))
+        objects = store.objects()
+        client.branch("docs", "branch")
+        client.delete_collection("docs", permanent=True)
+    with store.server() as client:
+        assert (answers(client["branch"]), store.objects()) == (expected, objects)
+        moment = client["branch"].delete(filter="n >= 0").undo
+        client.undo("branch", moment)
+        assert answers(client["branch"]) == expected
+        client.delete_collection("branch", permanent=True)
+        wait_until(lambda: not store.objects(), "the objects of all collections are deleted")
 
 
 def test_small_segments_arrive_together(store):
@@ -243,7 +258,7 @@ def test_other_clusters_and_old_copies_change_nothing(store):
     objects = store.objects()
     with store.server("copy") as client:
         assert client["docs"].get([5])[0].payload["n"] == 5
-        client.delete_collection("docs")
+        client.delete_collection("docs", permanent=True)
         warnings = lambda: (store.folder / "copy/server.log").read_text().count("another copy of this cluster")
         wait_until(lambda: warnings() > 3, "the copy has passed its pause after the start")
         assert store.metric("object_store_read_only") == 1

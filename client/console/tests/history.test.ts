@@ -14,7 +14,7 @@ consoleTest("the timeline undoes a delete, and a branch is promoted", async ({ p
   await event.getByRole("button", { name: "Undo" }).click();
   await waitForText(page, "Records that return");
   await clickButton(page, "Return to moment");
-  await waitForText(page, "3 records");
+  await page.getByText(/^3 records/).waitFor();
 
   await clickButton(page, "New branch");
   await clickButton(page, "Create branch");

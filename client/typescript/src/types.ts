@@ -165,11 +165,11 @@ export interface ChangePage<P> extends Omit<v1.ChangesResponse, "changes"> {
 
 export type DiffOptions = Pick<v1.ChangesRequest, "filter" | "with_vectors" | "with_previous"> & CallOptions;
 
-export interface WatchOptions extends DiffOptions {
+export type WatchOptions = DiffOptions & {
   /** Starts with all records as additions. */
   snapshot?: boolean;
   /** Starts at this moment. */
   since?: string;
   /** Continues after a page. Fails if the history has ended there. */
   next?: string;
-}
+};
