@@ -492,6 +492,29 @@ def new_partitions(g):
     yield grpc("Records/Upsert", upsert(NONCE, {}, 1000))
 
 
+@attack(connections=8, streams=1, is_sequence=True)
+def branches(g):
+    for form in [grpc, http]:
+        yield form("Collections/Branch", {"source": g.collection(data.rows), "name": NONCE})
+        yield form("Collections/Branch", {"source": NONCE, "name": f"{NONCE}-a"})
+        yield form("Collections/Branch", {"source": NONCE, "name": f"{NONCE}@start"})
+        yield form("Collections/Rename", {"name": f"{NONCE}-a", "to": f"{NONCE}-b"})
+        yield form("Records/Delete", {"collection": f"{NONCE}-b", "filter": {"all": []}})
+        yield form("Collections/Promote", {"name": f"{NONCE}-b"})
+        yield form("Collections/Undo", {"name": NONCE, "to": "start", "dry_run": True})
+        yield form("Collections/Undo", {"name": NONCE, "to": "start"})
+        for name in [f"{NONCE}@start", NONCE]:
+            yield form("Collections/Delete", {"name": name, "permanent": True})
+
+
+@attack()
+def changes(g):
+    name = g.collection(data.rows)
+    yield from native("Collections/History", {"name": name, "limit": 1000})
+    yield from native("Collections/Changes", {"collection": name, "with_vectors": True})
+    yield from native("Collections/Changes", {"collection": name, "from": g.collection(data.partitioned), "with_previous": True})
+
+
 @attack()
 def compactions(g):
     name = g.collection(data.rows)

@@ -230,6 +230,8 @@ async fn apply_restricted(
     checked.is_plain = false;
     let mut outcome = apply(router, placement, request, checked, deadline).await?;
     rules.apply(&mut outcome.conflicts, restriction, context).await?;
+    // The caller cannot use the moment, and its time is that of a write to any record.
+    outcome.undo.clear();
     Ok(outcome)
 }
 
