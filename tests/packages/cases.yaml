@@ -183,6 +183,16 @@ cases:
     alias:
       - {call: collections/update_aliases, with: {changes: [{alias: current, collection: $vms}]}}
       - {call: records/count, with: {collection: current}, returns: 3}
+    branch and undo:
+      - {call: collections/branch, with: {source: $vms, name: new}}
+      - {call: collections/rename, with: {name: new, to: trial}}
+      - {call: records/delete, with: {collection: trial, keys: [1]}}
+      - {call: collections/changes, with: {from: $vms, collection: trial}, returns: [1]}
+      - {call: collections/history, with: {name: trial}, returns: [delete, branch]}
+      - {call: collections/promote, with: {name: trial}}
+      - {<<: *count, returns: 2}
+      - {call: collections/undo, with: {name: $vms}}
+      - {<<: *count, returns: 3}
     compact and verify:
       # The Python client repeats the call until nothing is pending.
       - {call: collections/compact, with: {name: $vms}, attempts_max: 500}

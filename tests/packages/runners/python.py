@@ -67,6 +67,18 @@ def call_collections(db, method, request):
             return wait(db[request["collection"]].analyze(request["text"], request["field"]))
         case "collections/delete":
             return wait(db.delete_collection(request["name"]))
+        case "collections/branch":
+            return wait(db.branch(request["source"], request["name"])).name
+        case "collections/rename":
+            return wait(db.rename_collection(request["name"], request["to"]))
+        case "collections/promote":
+            return wait(db.promote(request["name"]))
+        case "collections/undo":
+            return wait(db.undo(request["name"])).to
+        case "collections/history":
+            return [event.operation for event in wait(db.history(request["name"])).events]
+        case "collections/changes":
+            return [change.record.key for change in iterate(db.diff(request["from"], request["collection"]))]
     raise ValueError(f"unknown method {method}")
 
 

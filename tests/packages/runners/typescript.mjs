@@ -48,6 +48,19 @@ const METHODS = {
   "collections/compact": ({ name }) => db.collection(name).compact(),
   "collections/analyze": ({ collection, field, text }) => db.collection(collection).analyze(text, field),
   "collections/delete": ({ name }) => db.deleteCollection(name),
+  "collections/branch": async ({ source, name }) => (await db.collection(source).branch(name)).name,
+  "collections/rename": ({ name, to }) => db.renameCollection(name, to),
+  "collections/promote": ({ name }) => db.collection(name).promote(),
+  "collections/undo": ({ name }) => db.collection(name).undo(),
+  "collections/history": async ({ name }) =>
+    (await db.collection(name).history()).events.map(({ operation }) => operation),
+  "collections/changes": async ({ from, collection }) => {
+    const keys = [];
+    for await (const { record } of db.collection(collection).diff(from)) {
+      keys.push(record.key);
+    }
+    return keys;
+  },
   "records/upsert": ({ collection, records, ...rest }) => db.collection(collection).upsert(records, rest),
   "records/get": ({ collection, keys, ...rest }) => db.collection(collection).get(keys, rest),
   "records/delete": ({ collection, keys, filter }) => db.collection(collection).delete(keys ?? { filter }),

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use flotilla_client::{
-    Aggregate, AliasChange, Client, CollectionChange, Error, ErrorKind, Get, Query, Result,
+    Aggregate, AliasChange, Changes, Client, CollectionChange, Error, ErrorKind, Get, Query, Result, Undo,
 };
 use flotilla_proto::v1;
 use flotilla_proto::v1::stage_request::Step;
@@ -43,6 +43,16 @@ pub async fn collections(client: &Client, method: &str, request: &Json) -> Resul
             array(&analysis.await?.tokens, |token| json!({"term": token.term, "position": token.position}))
         }
         "delete" => json!(client.delete_collection(name).await.map(drop)?),
+        "branch" => json!(client.branch(text(&request["source"]), name).await?.time_ms),
+        "rename" => json!(client.rename_collection(name, text(&request["to"])).await?),
+        "promote" => json!(client.promote(name, false).await?.name),
+        "undo" => json!(client.undo(name, Undo::default()).await?.to),
+        "history" => array(&client.history(name, 0).await?.events, |event| json!(event.operation)),
+        "changes" => {
+            let diff = Changes::between(text(&request["from"]), text(&request["collection"]));
+            let changes = client.changes(diff).map_ok(|page| page.changes).try_concat().await?;
+            array(&changes, |change| responses::key(&change.record.key))
+        }
         _ => panic!("unknown method `{method}`"),
     })
 }

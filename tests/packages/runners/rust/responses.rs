@@ -33,7 +33,7 @@ pub fn error(error: &Error) -> Json {
     json
 }
 
-fn key(key: &Key) -> Json {
+pub fn key(key: &Key) -> Json {
     match key {
         Key::Number(number) => json!(number),
         Key::Text(text) => json!(text),
