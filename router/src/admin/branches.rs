@@ -179,7 +179,11 @@ async fn try_create(
         ancestors: lineage::ancestors_at(map, placement.id, &moment),
         predecessors: predecessor.map(|id| lineage::predecessors_after(map, id)).unwrap_or_default(),
         first_index: partitions.first().map_or(0, |start| start.log_index),
-        time_ms: if moment.time_ms == 0 { now_ms() } else { moment.time_ms },
+        time_ms: match &displaced {
+            Some(displaced) => displaced.time_ms,
+            None if moment.time_ms == 0 => now_ms(),
+            None => moment.time_ms,
+        },
     };
     let mut schema = fork.schema.clone();
     schema.aliases = predecessor.map(|id| lineage::removal(map, id).aliases).unwrap_or_default();
@@ -482,6 +486,7 @@ pub(crate) async fn promote(
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
+        origin.time_ms = displaced.as_ref().map_or(origin.time_ms, |displaced| displaced.time_ms);
         let change = shard::SetNameRequest {
             collection_id: branch.id.to_string(),
             name: name.to_owned(),

@@ -43,6 +43,11 @@ pub(super) fn predecessors_after(map: &PlacementMap, id: CollectionId) -> Vec<St
     [id.to_string()].into_iter().chain(origin(map, id).predecessors).take(RELATIVES_MAX).collect()
 }
 
+/// Returns the time at which a collection has replaced its predecessor, in milliseconds since 1970, or 0.
+pub(super) fn named_at_ms(map: &PlacementMap, id: CollectionId) -> u64 {
+    Some(origin(map, id)).filter(|origin| !origin.predecessors.is_empty()).map_or(0, |origin| origin.time_ms)
+}
+
 /// Iterates over all branches and named moments.
 pub(crate) fn branches(map: &PlacementMap) -> impl Iterator<Item = (&CollectionPlacement, shard::Origin)> {
     map.entries_with_prefix(COLLECTION_ENTRY_PREFIX).filter_map(|(name, entry)| {

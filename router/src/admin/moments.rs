@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::backups::brief_cut;
+use super::lineage::named_at_ms;
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::{Deadline, now_ms};
@@ -198,7 +199,9 @@ pub(crate) async fn take_before(
 pub(crate) fn undo_text(placement: &PinnedPlacement, time_ms: Option<u64>) -> String {
     let Some(time_ms) = time_ms else { return String::new() };
     let name = &placement.spec.name;
-    if holder_at(placement.map(), name, time_ms) == name {
+    if holder_at(placement.map(), name, time_ms) == name
+        && time_ms >= named_at_ms(placement.map(), placement.id)
+    {
         format_time(time_ms)
     } else {
         format_time_of(placement.id, time_ms)
@@ -289,6 +292,15 @@ pub(crate) async fn resolve(
         // The last millisecond before a removal selects all writes, whatever the clocks of their leaders are.
         if removed_at_ms(holder) == Some(time_ms.saturating_add(1)) {
             return Ok(CollectionState { placement, moment: None });
+        }
+        // The predecessor is removed. This collection can have a moment at that time, but under another name.
+        let named_ms = named_at_ms(&map, id);
+        if time_ms < named_ms && id_suffix(moment).is_none() {
+            let [time, oldest] = [time_ms, named_ms].map(format_time);
+            let reason = format!(
+                "the history of collection `{base}` does not contain {time}: its oldest moment is {oldest}"
+            );
+            return Err(ApiError::FailedPrecondition(reason).into());
         }
         match moment_at(router, &placement, time_ms, deadline).await {
             Ok(moment) => return Ok(CollectionState { placement, moment: Some(moment) }),
