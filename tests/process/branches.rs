@@ -291,3 +291,14 @@ async fn dropped_vector_of_a_restored_collection_returns() {
     database.ok(&format!("{undo} --yes"));
     assert_eq!(database.diff("docs copy"), [0, 0, 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rename_leaves_a_deleted_collection_its_name() {
+    let database = Database::new(1).await;
+    database.ok("collections delete docs --yes");
+    database.ok("collections create docs");
+    database.ok("collections rename docs other");
+    database.ok("undo docs --yes");
+    assert_eq!(database.count("docs").await, 1_000);
+    assert_eq!(database.json("history other")["events"], json!([]));
+}

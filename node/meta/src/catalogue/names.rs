@@ -9,6 +9,8 @@ use flotilla_model::ids::{CollectionId, Epoch, NodeId};
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::{TenantLimit, check_collection, split_qualified_name};
+use flotilla_proto::shard::Origin;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::restore::RestoredCollection;
@@ -142,11 +144,13 @@ impl Catalogue {
         // The predecessors of a promoted branch belong to another line of history than those of its parent.
         let is_promoted =
             self.map.collections.hidden_of(name).any(|other| removed_at_ms(&other.spec.name).is_some());
-        let hidden = self
-            .map
-            .collections
-            .hidden_of(former)
-            .filter(|other| !is_promoted || removed_at_ms(&other.spec.name).is_none());
+        // An unrelated collection that had the name keeps it, so that an undo can bring it back.
+        let origin = self.map.entries.get(&entry_name(id, "origin"));
+        let origin = origin.and_then(|entry| Origin::decode(&entry[..]).ok()).unwrap_or_default();
+        let hidden = self.map.collections.hidden_of(former).filter(|other| {
+            removed_at_ms(&other.spec.name).is_none()
+                || !is_promoted && origin.predecessors.contains(&other.id.to_string())
+        });
         let hidden: Vec<(CollectionId, String)> =
             hidden.map(|other| (other.id, other.spec.name.replacen(former, name, 1))).collect();
         let aliases: Vec<String> = self.map.aliases.of(former).cloned().collect();
