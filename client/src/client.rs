@@ -60,6 +60,7 @@ pub struct Client {
     /// Parent trace set by [`Client::with_traceparent`].
     trace: Option<Hop>,
     pub(crate) deletes_permanently: bool,
+    pub(crate) sync_term: u64,
 }
 
 /// A server that runs in this process and is owned by its clients. It may stop when the last client is
@@ -151,6 +152,7 @@ impl Client {
             pipelines: None,
             trace: None,
             deletes_permanently: false,
+            sync_term: 0,
         }
     }
 

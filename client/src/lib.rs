@@ -63,6 +63,7 @@ mod request_id;
 mod search;
 mod services;
 mod session;
+mod syncs;
 mod write;
 
 pub use aggregate::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};

@@ -79,6 +79,7 @@ pub struct ReadOptions {
     consistency: Option<Consistency>,
     allow_partial: Option<bool>,
     tokens: Tokens,
+    postgres_lsn: Option<String>,
 }
 
 impl ReadOptions {
@@ -105,6 +106,13 @@ impl ReadOptions {
         self
     }
 
+    /// Waits until the sync of the collection has applied the commits of PostgreSQL up to a position such as
+    /// `0/16B3748`. The read is then linearizable.
+    pub fn postgres_lsn(mut self, position: impl Into<String>) -> ReadOptions {
+        self.postgres_lsn = Some(position.into());
+        self
+    }
+
     /// Allows partial answers if some partitions do not respond in time; the coverage of the answer lists
     /// them. By default the call fails instead.
     pub fn allow_partial(mut self, is_allowed: bool) -> ReadOptions {
@@ -117,6 +125,7 @@ impl ReadOptions {
         self.preference = self.preference.or(other.preference);
         self.consistency = self.consistency.or(other.consistency);
         self.allow_partial = self.allow_partial.or(other.allow_partial);
+        self.postgres_lsn = self.postgres_lsn.or_else(|| other.postgres_lsn.clone());
         self.after(&other.tokens)
     }
 
@@ -156,6 +165,7 @@ impl ReadOptions {
                 _ => self.tokens.iter().map(token_to_wire).collect(),
             },
             partial: partial.into(),
+            postgres_lsn: self.postgres_lsn.clone().unwrap_or_default(),
         }
     }
 }

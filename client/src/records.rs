@@ -301,6 +301,7 @@ impl Client {
             target: Some(target),
             request: Some(reserved.id),
             permanent: self.deletes_permanently,
+            sync_term: self.sync_term,
         };
         let response = self.call(message, rpc!(services::records, delete)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);

@@ -100,7 +100,8 @@ impl Client {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
-        let message = passed::UpsertRequest { mode: mode.into(), ttl_ms, ..request };
+        let message =
+            passed::UpsertRequest { mode: mode.into(), ttl_ms, sync_term: self.sync_term, ..request };
         let response =
             self.call_despite_overload(message, waits, rpc!(services::encoded_records, upsert)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);

@@ -379,6 +379,11 @@ impl Node {
         self.meta.group().is_leader()
     }
 
+    /// Returns the syncs from PostgreSQL if this node leads the meta group, and otherwise none.
+    pub fn led_syncs(&self) -> Vec<flotilla_proto::v1::TableSync> {
+        if self.leads_cluster() { self.meta.syncs() } else { Vec::new() }
+    }
+
     /// Passes the calls for the backup repository to `runner` while it exists. Ignores a second runner.
     pub fn set_backup_runner(&self, runner: &Arc<impl BackupRunner + 'static>) {
         let runner = Arc::downgrade(runner);

@@ -20,6 +20,7 @@ mod grpc;
 pub mod legacy_text;
 pub mod passed;
 pub mod server_files;
+pub mod syncs;
 pub mod traffic;
 mod vector_message;
 

@@ -40,6 +40,9 @@ pub struct UpsertRequest {
     /// An existing record is replaced only if it matches.
     #[prost(message, optional, tag = "6")]
     pub condition: Option<v1::Filter>,
+    /// The term of a sync's runner; 0: none.
+    #[prost(uint64, tag = "7")]
+    pub sync_term: u64,
 }
 
 /// [`v1::ReplaceRequest`].

@@ -16,13 +16,14 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "flotilla/v1/record.proto",
     "flotilla/v1/history.proto",
     "flotilla/v1/collections.proto",
     "flotilla/v1/aggregate.proto",
     "flotilla/v1/records.proto",
     "flotilla/v1/search.proto",
+    "flotilla/v1/syncs.proto",
     "flotilla/v1/cluster.proto",
     "flotilla/v1/backups.proto",
     "flotilla/shard/v1/shard.proto",

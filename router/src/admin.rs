@@ -15,4 +15,5 @@ pub(crate) mod partitions;
 pub(crate) mod requests;
 pub(crate) mod status;
 pub(crate) mod summary;
+pub(crate) mod syncs;
 pub(crate) mod usage;

@@ -17,5 +17,6 @@ pub(crate) mod scope;
 pub(crate) mod server_files;
 pub(crate) mod slow_queries;
 pub(crate) mod steps;
+mod synced;
 pub(crate) mod tenant;
 pub(crate) mod unknown_fields;

@@ -279,6 +279,29 @@ cases:
       - connect: {api_key: tenant}
       - {call: cluster/list_keys, returns: {keys: []}}
       - {call: cluster/revoke_key, with: {id: $key_id}, fails: {kind: not_found}}
+    syncs from PostgreSQL:
+      - &count_at_lsn
+        call: records/count
+        with: {collection: $vms, read: {postgres_lsn: 0/16B3748}}
+        fails: {kind: fix_request, message: {contains: postgres_lsn}}
+      - call: cluster/update_sync
+        with: &definition
+          action: define
+          sync:
+            name: shop
+            spec: {source: "postgres://app@127.0.0.1:1/shop", slot: shop, tables: [{table: vms, collection: $vms}]}
+        returns: {term: $term}
+      - {call: cluster/update_sync, with: *definition, fails: {kind: fix_request}}
+      - {call: cluster/list_syncs, returns: [{name: shop, term: $term}]}
+      # Without a runner, the collection never reaches the position.
+      - connect: {timeout_ms: 300}
+      - {<<: *count_at_lsn, attempts_max: 10, fails: {kind: retry}}
+      - connect: {}
+      - {call: cluster/update_sync, with: {action: remove, sync: {name: shop, term: $term}}}
+      - {call: cluster/list_syncs, returns: []}
+      - connect: {api_key: tenant}
+      - {call: cluster/list_syncs, fails: {kind: denied}}
+      - {call: cluster/update_sync, with: *definition, fails: {kind: denied}}
     tenant limits:
       - connect: {api_key: tenant}
       - *create
@@ -327,6 +350,7 @@ cases:
       - {call: search/search, with: {collection: $vms, vector: [1, 0]}, faults: *lost, attempts: [a, a]}
       - {call: collections/list, faults: *lost, attempts: [a, a]}
       - {call: cluster/nodes, faults: *lost, attempts: [a, a]}
+      - {call: cluster/list_syncs, faults: *lost, attempts: [a, a]}
       - {call: backups/cut, faults: *lost, attempts: [a, a]}
     streams and changes without a request id are sent once:
       - {<<: *create, faults: *lost, fails: {kind: retry}}
@@ -340,6 +364,7 @@ cases:
       - {<<: *once, call: cluster/apply, with: {plan: *goal}}
       - {<<: *once, call: cluster/control, with: {control: resume}}
       - {<<: *once, call: cluster/scale, with: {}}
+      - {<<: *once, call: cluster/update_sync, with: *definition}
       - {<<: [*replace, *once]}
       - {<<: [*upsert_stream, *once]}
       - {<<: [*scan, *once]}

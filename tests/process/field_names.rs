@@ -176,7 +176,13 @@ async fn api_warns_about_unknown_fields_and_changes_only_matching_records() {
     let unknown = || api::equal("stadtt", api::text("Rom"));
 
     let target = Some(v1::delete_request::Target::Filter(unknown()));
-    let request = v1::DeleteRequest { permanent: false, collection: "c".to_owned(), target, request: None };
+    let request = v1::DeleteRequest {
+        permanent: false,
+        sync_term: 0,
+        collection: "c".to_owned(),
+        target,
+        request: None,
+    };
     let deleted = client.delete(request).await.unwrap();
     let warnings = deleted.coverage.unwrap().warnings;
     assert_eq!((deleted.deleted, warnings.len()), (0, 1), "{warnings:?}");

@@ -22,6 +22,7 @@ fn delete(key: &str, request: v1::RequestId) -> v1::DeleteRequest {
     let keys = vec![api::key(key)];
     v1::DeleteRequest {
         permanent: false,
+        sync_term: 0,
         collection: COLLECTION.to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys })),
         request: Some(request),

@@ -43,8 +43,13 @@ async fn fill(client: &Api) {
     let deleted = (0..ROWS).step_by(13).map(|row| record(row).key.unwrap()).collect();
     client.delete_keys(COLLECTION, deleted).await.unwrap();
     let target = Some(v1::delete_request::Target::Filter(api::equal("cpu", api::int(7))));
-    let request =
-        v1::DeleteRequest { permanent: false, collection: COLLECTION.into(), target, request: None };
+    let request = v1::DeleteRequest {
+        permanent: false,
+        sync_term: 0,
+        collection: COLLECTION.into(),
+        target,
+        request: None,
+    };
     client.delete(request).await.unwrap();
 }
 

@@ -237,8 +237,13 @@ impl Api {
     /// Returns the server's error status, or a connection error.
     pub async fn delete_keys(&self, collection: &str, keys: Vec<v1::Key>) -> Result<u64, Status> {
         let target = Some(v1::delete_request::Target::Keys(v1::KeyList { keys }));
-        let request =
-            v1::DeleteRequest { permanent: false, collection: collection.to_owned(), target, request: None };
+        let request = v1::DeleteRequest {
+            permanent: false,
+            sync_term: 0,
+            collection: collection.to_owned(),
+            target,
+            request: None,
+        };
         Ok(self.delete(request).await?.deleted)
     }
 

@@ -583,6 +583,14 @@ def operator_cluster(g):
 
 
 @attack(caller="operator")
+def operator_syncs(g):
+    tables = [{"table": f"t{n}", "collection": f"c{n}"} for n in range(g.size(100_000, 65))]
+    spec = {"source": "postgres://app@127.0.0.1:1/shop", "slot": "shop", "tables": tables}
+    yield from native("Cluster/UpdateSync", {"action": "define", "sync": {"name": "shop", "spec": spec}}, allowed=("invalid",))
+    yield from native("Cluster/ListSyncs", {})
+
+
+@attack(caller="operator")
 def operator_backups(g):
     selection = {"collections": [g.collection(data.archive, "operator")]}
     g.server.ask("Backups/Create", **selection)

@@ -157,6 +157,11 @@ export class Client {
     return (await this.call("collections/list_models", {}, options)).models;
   }
 
+  /** Returns the syncs from PostgreSQL, ordered by name. Requires the admin role for the whole cluster. */
+  async syncs(options?: CallOptions): Promise<v1.TableSync[]> {
+    return (await this.call("cluster/list_syncs", {}, options)).syncs;
+  }
+
   /**
    * Deletes a collection with all its records and aliases. Unless it is `permanent`,
    * {@link Collection.undo} brings it back until its history ends.

@@ -127,7 +127,9 @@ export class Dispatcher {
       if (rule === "write" && message.collection) {
         collections.add(message.collection);
       }
-      return stringify(rule === "read" ? this.#completeRead(method, message, preference) : message);
+      return stringify(
+        rule === "read" ? this.#completeRead(method, message, preference, options.postgresLsn) : message,
+      );
     };
     const responses = this.connection.send({
       method,
@@ -177,26 +179,27 @@ export class Dispatcher {
     return { timeoutMs, attemptTimeoutMs };
   }
 
-  /** Adds the read preference and the tokens of the session to each read in a request. */
-  #completeRead(method: Method, request: RequestFields, fallback: ReadPreference): object {
+  /** Adds the read preference, the LSN and the tokens of the session to each read in a request. */
+  #completeRead(method: Method, request: RequestFields, fallback: ReadPreference, lsn?: string): object {
     if (method === "records/pipeline") {
       const entries = Object.entries(request).map(([name, value]) => {
         const inner = name === "search_batch" ? "search/search_batch" : "search/search";
         return [
           name,
-          value && typeof value === "object" ? this.#completeRead(inner, value, fallback) : value,
+          value && typeof value === "object" ? this.#completeRead(inner, value, fallback, lsn) : value,
         ];
       });
       return Object.fromEntries(entries);
     }
     if (method === "search/search_batch") {
       const searches = request.searches?.map((search) =>
-        this.#completeRead("search/search", search, fallback),
+        this.#completeRead("search/search", search, fallback, lsn),
       );
       return { ...request, searches };
     }
     checkObject("read", request.read ?? {});
     const read = { ...request.read };
+    read.postgres_lsn ??= lsn;
     const preference = preferenceOf(request, fallback);
     read.preference ??= preference === "master" ? "leader" : preference;
     // Only the master serves linearizable reads. They contain all acknowledged writes without tokens.

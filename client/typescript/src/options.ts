@@ -20,6 +20,8 @@ export interface CallOptions {
   timeoutMs?: number;
   /** Overrides the read preference of the client. */
   readPreference?: ReadPreference;
+  /** A read waits until the collection's sync has reached this PostgreSQL position, such as `0/16B3748`. */
+  postgresLsn?: string;
   /** Parses the response instead of `parseJson`. With `parseExactJson`, `1.0` and `1` remain different. */
   parse?: (text: string) => unknown;
 }
@@ -67,7 +69,14 @@ export interface OpenOptions extends ClientOptions {
   signal?: AbortSignal;
 }
 
-export const CALL_OPTIONS = ["signal", "timeoutMs", "readPreference", "parse", "vectorEncoding"];
+export const CALL_OPTIONS = [
+  "signal",
+  "timeoutMs",
+  "readPreference",
+  "postgresLsn",
+  "parse",
+  "vectorEncoding",
+];
 export const CLIENT_OPTIONS = ["timeoutMs", "attemptTimeoutMs", "readPreference", "onWarning"];
 export const TIMEOUT_MS_MAX = 99_999_999;
 
@@ -104,6 +113,6 @@ export function checkOptions(options: ClientOptions, known: string[]): void {
 /** Separates the fields of a request from the options of its call. The server rejects unknown fields. */
 export function splitOptions<T extends CallOptions>(options: T): [Omit<T, keyof CallOptions>, CallOptions] {
   checkObject("options", options);
-  const { signal, timeoutMs, readPreference, parse, ...fields } = options;
-  return [fields, { signal, timeoutMs, readPreference, parse }];
+  const { signal, timeoutMs, readPreference, postgresLsn, parse, ...fields } = options;
+  return [fields, { signal, timeoutMs, readPreference, postgresLsn, parse }];
 }

@@ -227,7 +227,7 @@ pub enum Change {
         name: String,
         /// `None` if the entry must not exist.
         expected: Option<Bytes>,
-        /// The new value.
+        /// The new value. An empty one removes the entry.
         value: Bytes,
     },
     /// Creates a collection from replicas that nodes have forked.

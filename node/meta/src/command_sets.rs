@@ -16,6 +16,7 @@ use bytes::Bytes;
 use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::TenantClass;
+use flotilla_proto::syncs::SYNC_ENTRY_PREFIX;
 
 use crate::catalogue::encoding::Extended as _;
 use crate::catalogue::{Change, restore};
@@ -36,7 +37,7 @@ pub(crate) const TENANTS_COMMAND_SET: u32 = 10;
 pub const SHARED_SEGMENTS_COMMAND_SET: u32 = 11;
 /// The first command set with segments in an object store.
 pub const OBJECTS_COMMAND_SET: u32 = 12;
-/// The first command set with the history, with branches and with renames.
+/// The first command set with the history, with branches, with renames and with syncs.
 pub const HISTORY_COMMAND_SET: u32 = 13;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
@@ -82,6 +83,7 @@ impl Change {
         let (target_recalls, text_settings, annotations, embeddings) = self.extension();
         match self {
             Change::RaiseCommandSet { command_set, .. } => *command_set,
+            Change::SwapEntry { name, .. } if name.starts_with(SYNC_ENTRY_PREFIX) => HISTORY_COMMAND_SET,
             Change::SwapEntry { .. } => OBJECTS_COMMAND_SET,
             Change::Branch(..) | Change::SetName(_) | Change::RenewEpoch(_) => HISTORY_COMMAND_SET,
             _ if self.needs_tenants_set() => TENANTS_COMMAND_SET,

@@ -22,6 +22,7 @@ mod machine;
 pub mod plan;
 pub mod replication;
 pub mod stopped;
+mod syncs;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -76,6 +77,7 @@ pub struct MetaGroup {
     checkpointed: AtomicU64,
     leases: RateLeases,
     token_leases: RateLeases,
+    sync_reports: syncs::SyncReports,
     reopening: tokio::sync::Mutex<()>,
     is_over: watch::Sender<bool>,
     report: Mutex<LeaderReport>,
@@ -102,6 +104,7 @@ impl MetaGroup {
             checkpointed,
             leases: RateLeases::new(TenantLimit::Requests),
             token_leases: RateLeases::new(TenantLimit::ModelTokens),
+            sync_reports: Default::default(),
             reopening: tokio::sync::Mutex::new(()),
             is_over: watch::Sender::new(false),
             report: Mutex::default(),

@@ -24,7 +24,7 @@
 //! | 10 | | templates, further tenant classes, stored keys |
 //! | 11 | steps of shared segments | templates complete their fills at once |
 //! | 12 | steps of objects | the claim and the keys of the object store |
-//! | 13 | stamps, steps of the history | branches, changes of names |
+//! | 13 | stamps, steps of the history | branches, changes of names, syncs |
 
 mod long_words;
 

@@ -305,6 +305,28 @@ impl meta_server::Meta for MetaService {
         Ok(Response::new(shard::UpdateKeyResponse { epoch: epoch.0 }))
     }
 
+    async fn list_syncs(&self, request: Request<v1::ListSyncsRequest>) -> RpcResult<v1::ListSyncsResponse> {
+        with_timeout(time_left(&request), self.node.meta.read_fence()).await?;
+        let name = request.into_inner().name;
+        let mut syncs = self.node.meta.syncs();
+        syncs.retain(|sync| name.is_empty() || sync.name == name);
+        Ok(Response::new(v1::ListSyncsResponse { syncs }))
+    }
+
+    async fn update_sync(
+        &self,
+        request: Request<v1::UpdateSyncRequest>,
+    ) -> RpcResult<v1::UpdateSyncResponse> {
+        let timeout = time_left(&request);
+        let request = request.into_inner();
+        let update = self.node.meta.update_sync(request.action(), request.sync.unwrap_or_default());
+        Ok(Response::new(v1::UpdateSyncResponse { term: with_timeout(timeout, update).await? }))
+    }
+
+    async fn await_position(&self, request: Request<shard::SyncPosition>) -> RpcResult<shard::SyncPosition> {
+        respond(time_left(&request), self.node.meta.await_position(request.into_inner())).await
+    }
+
     async fn update_aliases(
         &self,
         request: Request<v1::UpdateAliasesRequest>,

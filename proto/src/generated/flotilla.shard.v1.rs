@@ -314,6 +314,16 @@ pub struct SetNameResponse {
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
 }
+/// The LSN of PostgreSQL up to which a collection contains all commits.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncPosition {
+    #[prost(string, tag = "1")]
+    pub sync: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub position: u64,
+}
 /// The content of ChangesResponse.next: the position in the changes from one state to another.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeCursor {
@@ -2096,6 +2106,32 @@ pub mod meta_client {
                 .unary("/flotilla.shard.v1.Meta/UpdateKey", request.into_request())
                 .await
         }
+        ///Only the leader answers these three calls, because it has the reports of the runners.
+        pub async fn list_syncs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::super::super::v1::ListSyncsRequest>,
+        ) -> CallResult<super::super::super::v1::ListSyncsResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/ListSyncs", request.into_request())
+                .await
+        }
+        pub async fn update_sync(
+            &mut self,
+            request: impl tonic::IntoRequest<super::super::super::v1::UpdateSyncRequest>,
+        ) -> CallResult<super::super::super::v1::UpdateSyncResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/UpdateSync", request.into_request())
+                .await
+        }
+        ///Returns when the collection has reached the position, or after 500 ms.
+        pub async fn await_position(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SyncPosition>,
+        ) -> CallResult<super::SyncPosition> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/AwaitPosition", request.into_request())
+                .await
+        }
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -2241,6 +2277,20 @@ pub mod meta_server {
             &self,
             request: tonic::Request<super::UpdateKeyRequest>,
         ) -> CallResult<super::UpdateKeyResponse>;
+        ///Only the leader answers these three calls, because it has the reports of the runners.
+        async fn list_syncs(
+            &self,
+            request: tonic::Request<super::super::super::v1::ListSyncsRequest>,
+        ) -> CallResult<super::super::super::v1::ListSyncsResponse>;
+        async fn update_sync(
+            &self,
+            request: tonic::Request<super::super::super::v1::UpdateSyncRequest>,
+        ) -> CallResult<super::super::super::v1::UpdateSyncResponse>;
+        ///Returns when the collection has reached the position, or after 500 ms.
+        async fn await_position(
+            &self,
+            request: tonic::Request<super::SyncPosition>,
+        ) -> CallResult<super::SyncPosition>;
         async fn delete(
             &self,
             request: tonic::Request<super::super::super::v1::DeleteCollectionRequest>,
@@ -2369,6 +2419,18 @@ pub mod meta_server {
                 }
                 "/flotilla.shard.v1.Meta/UpdateKey" => {
                     call.unary(service, |service, request| service.update_key(request))
+                }
+                "/flotilla.shard.v1.Meta/ListSyncs" => {
+                    call.unary(service, |service, request| service.list_syncs(request))
+                }
+                "/flotilla.shard.v1.Meta/UpdateSync" => {
+                    call.unary(service, |service, request| service.update_sync(request))
+                }
+                "/flotilla.shard.v1.Meta/AwaitPosition" => {
+                    call.unary(
+                        service,
+                        |service, request| service.await_position(request),
+                    )
                 }
                 "/flotilla.shard.v1.Meta/Delete" => {
                     call.unary(service, |service, request| service.delete(request))

@@ -436,6 +436,10 @@ pub struct ReadOptions {
     pub tokens: ::prost::alloc::vec::Vec<PartitionIndex>,
     #[prost(enumeration = "PartialResults", tag = "5")]
     pub partial: i32,
+    /// A position of PostgreSQL, such as 0/16B3748. The read waits until the sync of the collection has applied all commits up to it,
+    /// or fails with DEADLINE_EXCEEDED. It is then linearizable. Returns FAILED_PRECONDITION for a collection without a sync.
+    #[prost(string, tag = "6")]
+    pub postgres_lsn: ::prost::alloc::string::String,
 }
 /// A further field of an order. Its values sort like those of ScanRequest.order_by.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3840,6 +3844,9 @@ pub struct UpsertRequest {
     /// replace an existing record only if it matches; other existing records are conflicts
     #[prost(message, optional, tag = "6")]
     pub condition: ::core::option::Option<Filter>,
+    /// only for runners: fail unless the sync of the collection has this TableSync.term
+    #[prost(uint64, tag = "7")]
+    pub sync_term: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpsertResponse {
@@ -3932,6 +3939,9 @@ pub struct DeleteRequest {
     /// warnings name the branches and the named moments that still contain deleted records.
     #[prost(bool, tag = "5")]
     pub permanent: bool,
+    /// as in UpsertRequest
+    #[prost(uint64, tag = "6")]
+    pub sync_term: u64,
     #[prost(oneof = "delete_request::Target", tags = "2, 3")]
     pub target: ::core::option::Option<delete_request::Target>,
 }
@@ -4677,6 +4687,256 @@ pub mod records_server {
     impl<T> tonic::server::NamedService for RecordsServer<T> {
         const NAME: &'static str = "flotilla.v1.Records";
     }
+}
+/// Keeps collections equal to tables of PostgreSQL. A runner does the work: the command `flotilla sync`, or a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableSync {
+    /// 1 to 40 of a-z 0-9 _
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<SyncSpec>,
+    #[prost(message, optional, tag = "3")]
+    pub status: ::core::option::Option<SyncStatus>,
+    /// increases with each definition, and with each start of a runner
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncSpec {
+    /// postgres://USER@HOST:PORT/DATABASE, without a password
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// 1 to 64
+    #[prost(message, repeated, tag = "2")]
+    pub tables: ::prost::alloc::vec::Vec<SyncTable>,
+    /// the name of the replication slot
+    #[prost(string, tag = "3")]
+    pub slot: ::prost::alloc::string::String,
+    /// the leader of the meta group is the runner
+    #[prost(bool, tag = "4")]
+    pub stored: bool,
+    /// interval of the automatic comparisons; 0: none
+    #[prost(uint64, tag = "5")]
+    pub verify_seconds: u64,
+    /// another value makes the runner compare and repair all tables
+    #[prost(uint64, tag = "6")]
+    pub repairs: u64,
+    /// runners end, so that the slot can be dropped
+    #[prost(bool, tag = "7")]
+    pub removing: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncTable {
+    /// as in SQL, such as shop."Items"
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub collection: ::prost::alloc::string::String,
+    /// in addition to those of the key; empty: all, including later ones
+    #[prost(string, repeated, tag = "3")]
+    pub columns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// an SQL condition that selects the rows; empty: all
+    #[prost(string, tag = "4")]
+    pub condition: ::prost::alloc::string::String,
+    /// types such as text:english, by path; override those of the table's indexes
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub fields: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// such as cosine, by column; override those of the table's indexes
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub distances: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncStatus {
+    /// output only: a runner has reported within 15 s, without an error
+    #[prost(bool, tag = "1")]
+    pub running: bool,
+    /// why the last attempt has failed; empty: no problem is known
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// describes the process
+    #[prost(string, tag = "3")]
+    pub runner: ::prost::alloc::string::String,
+    /// the changes up to this LSN are applied, or left to a copy or a repair
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    /// age of the oldest commit that is not applied
+    #[prost(uint64, tag = "5")]
+    pub lag_ms: u64,
+    /// the WAL that PostgreSQL keeps for the slot
+    #[prost(uint64, tag = "6")]
+    pub retained_wal_bytes: u64,
+    #[prost(message, repeated, tag = "7")]
+    pub tables: ::prost::alloc::vec::Vec<SyncTableStatus>,
+    #[prost(uint32, tag = "8")]
+    pub publication_oid: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncTableStatus {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "sync_table_status::Phase", tag = "3")]
+    pub phase: i32,
+    /// the collection contains all commits up to this LSN; 0 unless it is following
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    #[prost(uint64, tag = "5")]
+    pub copied_rows: u64,
+    /// from the statistics of PostgreSQL; 0: unknown
+    #[prost(uint64, tag = "6")]
+    pub estimated_rows: u64,
+    /// why a row is not stored, by its key; at most 100
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub rejected: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// further rejections since the last comparison
+    #[prost(uint64, tag = "8")]
+    pub unlisted_rejections: u64,
+    /// end of the last copy or comparison, in milliseconds since 1970
+    #[prost(uint64, tag = "9")]
+    pub verified_ms: u64,
+    /// rows that the last automatic comparison had to repair
+    #[prost(uint64, tag = "10")]
+    pub differing_rows: u64,
+    /// identifies the table's definition and files; empty: it needs a repair
+    #[prost(string, tag = "11")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// the definition of the key, and its values in the last copied row
+    #[prost(string, repeated, tag = "12")]
+    pub copy_cursor: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `SyncTableStatus`.
+pub mod sync_table_status {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        Copying = 0,
+        /// after a change that PostgreSQL does not send
+        Repairing = 1,
+        Following = 2,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Copying => "PHASE_COPYING",
+                Self::Repairing => "PHASE_REPAIRING",
+                Self::Following => "PHASE_FOLLOWING",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PHASE_COPYING" => Some(Self::Copying),
+                "PHASE_REPAIRING" => Some(Self::Repairing),
+                "PHASE_FOLLOWING" => Some(Self::Following),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSyncsRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSyncsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub syncs: ::prost::alloc::vec::Vec<TableSync>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateSyncRequest {
+    /// with the present term, or 0 for a new sync; at most 1 MiB
+    #[prost(message, optional, tag = "1")]
+    pub sync: ::core::option::Option<TableSync>,
+    #[prost(enumeration = "update_sync_request::Action", tag = "2")]
+    pub action: i32,
+}
+/// Nested message and enum types in `UpdateSyncRequest`.
+pub mod update_sync_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// invalid
+        Unspecified = 0,
+        /// creates the sync or replaces its spec, and begins a term
+        Define = 1,
+        /// stores the status, and begins a term: no write of an earlier one is applied afterwards
+        Claim = 2,
+        /// stores the status
+        Save = 3,
+        /// keeps the status in memory
+        Report = 4,
+        /// keeps the collections, and does not drop the slot
+        Remove = 5,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ACTION_UNSPECIFIED",
+                Self::Define => "ACTION_DEFINE",
+                Self::Claim => "ACTION_CLAIM",
+                Self::Save => "ACTION_SAVE",
+                Self::Report => "ACTION_REPORT",
+                Self::Remove => "ACTION_REMOVE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+                "ACTION_DEFINE" => Some(Self::Define),
+                "ACTION_CLAIM" => Some(Self::Claim),
+                "ACTION_SAVE" => Some(Self::Save),
+                "ACTION_REPORT" => Some(Self::Report),
+                "ACTION_REMOVE" => Some(Self::Remove),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateSyncResponse {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {
@@ -6279,6 +6539,21 @@ pub mod cluster_client {
         ) -> CallResult<super::RevokeKeyResponse> {
             self.0.unary("/flotilla.v1.Cluster/RevokeKey", request.into_request()).await
         }
+        ///Returns the syncs from PostgreSQL, sorted by name. Requires the admin role for the whole cluster, like UpdateSync.
+        pub async fn list_syncs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSyncsRequest>,
+        ) -> CallResult<super::ListSyncsResponse> {
+            self.0.unary("/flotilla.v1.Cluster/ListSyncs", request.into_request()).await
+        }
+        ///One step of `flotilla sync` or of a runner. Returns FAILED_PRECONDITION if the sync has another term, or if one of its
+        ///collections has another id. A cluster has at most 64 syncs.
+        pub async fn update_sync(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateSyncRequest>,
+        ) -> CallResult<super::UpdateSyncResponse> {
+            self.0.unary("/flotilla.v1.Cluster/UpdateSync", request.into_request()).await
+        }
     }
 }
 /// The server of `flotilla.v1.Cluster`.
@@ -6402,6 +6677,17 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::RevokeKeyRequest>,
         ) -> CallResult<super::RevokeKeyResponse>;
+        ///Returns the syncs from PostgreSQL, sorted by name. Requires the admin role for the whole cluster, like UpdateSync.
+        async fn list_syncs(
+            &self,
+            request: tonic::Request<super::ListSyncsRequest>,
+        ) -> CallResult<super::ListSyncsResponse>;
+        ///One step of `flotilla sync` or of a runner. Returns FAILED_PRECONDITION if the sync has another term, or if one of its
+        ///collections has another id. A cluster has at most 64 syncs.
+        async fn update_sync(
+            &self,
+            request: tonic::Request<super::UpdateSyncRequest>,
+        ) -> CallResult<super::UpdateSyncResponse>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -6505,6 +6791,12 @@ pub mod cluster_server {
                 }
                 "/flotilla.v1.Cluster/RevokeKey" => {
                     call.unary(service, |service, request| service.revoke_key(request))
+                }
+                "/flotilla.v1.Cluster/ListSyncs" => {
+                    call.unary(service, |service, request| service.list_syncs(request))
+                }
+                "/flotilla.v1.Cluster/UpdateSync" => {
+                    call.unary(service, |service, request| service.update_sync(request))
                 }
                 _ => call.reject(),
             }

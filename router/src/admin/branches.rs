@@ -377,6 +377,22 @@ async fn fence(
     Ok(fenced?.into_iter().flatten().fold(now_ms(), u64::max) + 1)
 }
 
+/// Makes all partitions reject the writes that are under way. Their routers check and send them again.
+pub(super) async fn end_epoch(router: &Router, name: &str, deadline: Deadline) -> Result<(), Status> {
+    for _ in 0..ATTEMPTS_MAX {
+        let placement = named(current_map(router, deadline).await?, name)?;
+        match fence(router, &placement, None, deadline).await {
+            Ok(_) => {
+                lift_fence(router, placement.id).await;
+                return Ok(());
+            }
+            Err(CallError::Failed(status)) => return Err(status),
+            Err(CallError::StalePlacement) => {}
+        }
+    }
+    Err(changing(name))
+}
+
 /// If this fails, the next write lifts the fence after some seconds.
 async fn lift_fence(router: &Router, id: CollectionId) {
     let request = shard::SetNameRequest { collection_id: id.to_string(), ..Default::default() };

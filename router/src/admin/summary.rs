@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::{Partition, PlacementMap, ReplicaLayout};
 use flotilla_proto::convert::node_to_wire;
+use flotilla_proto::syncs::SYNC_ENTRY_PREFIX;
 use flotilla_proto::v1::{self, MoveState};
 use tonic::Status;
 
@@ -33,9 +34,10 @@ pub(crate) async fn summary(
     let map = router.placement.wait_for_map(deadline).await?;
     // Read before the calls, so that the reports contain all traffic up to this time.
     let time_ms = now_ms();
-    let (mut summary, reports) = tokio::join!(
+    let (mut summary, reports, syncs) = tokio::join!(
         summarize_collections(router, scope, &map, deadline),
-        router.reports.nodes(&map, deadline)
+        router.reports.nodes(&map, deadline),
+        request_syncs(router, &map, deadline)
     );
     summary.time_ms = time_ms;
     summary.slow_queries = history::slow_queries(&reports, scope);
@@ -48,6 +50,7 @@ pub(crate) async fn summary(
         let backups = reports.all().filter_map(|report| report.backup);
         summary.backup = backups.max_by_key(|backup| backup.last_success_ms);
         summary.traffic = history::traffic(&reports, time_ms);
+        summary.notices.extend(syncs.iter().flat_map(|list| &list.syncs).filter_map(notices::sync_notice));
     }
     summary.notices = notices::decide(&summary);
     summary.moves.truncate(MOVES_MAX);
@@ -88,6 +91,16 @@ async fn summarize_collections(
         epoch: map.epoch.0,
         ..Default::default()
     }
+}
+
+async fn request_syncs(
+    router: &Router,
+    map: &PlacementMap,
+    deadline: Deadline,
+) -> Option<v1::ListSyncsResponse> {
+    map.entries_with_prefix(SYNC_ENTRY_PREFIX).next()?;
+    let deadline = report_deadline(deadline);
+    deadline.enforce(super::syncs::list(router, Default::default(), deadline)).await.ok()
 }
 
 async fn request_moves(router: &Router, deadline: Deadline) -> Option<v1::MovesResponse> {

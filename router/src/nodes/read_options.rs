@@ -9,6 +9,7 @@ use flotilla_model::ids::{LogIndex, PartitionId};
 use flotilla_model::limits::{LAG_MS_MAX, TOKENS_MAX};
 use flotilla_model::restriction::Restriction;
 use flotilla_model::schema::check_max;
+use flotilla_proto::syncs::parse_lsn;
 use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use flotilla_proto::{shard, v1};
 use smart_default::SmartDefault;
@@ -32,6 +33,8 @@ pub struct ReadOptions {
     at_least: BTreeMap<PartitionId, LogIndex>,
     /// Whether the response may be incomplete because a partition is unavailable.
     pub allows_partial: bool,
+    /// The position of PostgreSQL that the collection must reach first.
+    pub(crate) postgres_lsn: Option<u64>,
     /// The caller's restriction. The router sets it when it accepts the request.
     pub(crate) restriction: Option<Arc<Restriction>>,
 }
@@ -64,7 +67,16 @@ impl ReadOptions {
             let newest = at_least.entry(PartitionId(token.partition)).or_insert(0);
             *newest = token.log_index.max(*newest);
         }
-        Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, allows_partial, restriction: None })
+        let linearizable = ReadOptions { allows_partial, ..ReadOptions::default() };
+        if read.postgres_lsn.is_empty() {
+            return Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, ..linearizable });
+        }
+        let position = parse_lsn(&read.postgres_lsn).ok_or_else(|| {
+            let reason = format!("must have the form 0/16B3748, got `{:.40}`", read.postgres_lsn);
+            Violation::new("read.postgres_lsn", reason)
+        })?;
+        // Only the leaders are sure to have applied the writes of the sync.
+        Ok(ReadOptions { postgres_lsn: Some(position), ..linearizable })
     }
 
     /// Options for statistics: any consistency, the leader first, unavailable partitions are left out.

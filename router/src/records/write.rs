@@ -80,6 +80,8 @@ pub struct Write {
     /// Present if earlier writes of the same request are applied. The write then leaves a text to the
     /// background fill if its model has failed, or has no result at this time.
     pub embed_until: Option<Instant>,
+    /// The term of the sync that sends the write, or 0.
+    pub sync_term: u64,
 }
 
 impl Write {
@@ -92,6 +94,7 @@ impl Write {
             allows_zero_vectors: false,
             has_computed_vectors: false,
             embed_until: None,
+            sync_term: 0,
         }
     }
 }
@@ -245,7 +248,7 @@ pub(super) async fn apply(
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
     let CheckedWrite { is_plain, has_stored_keys, mut warnings, records } = checked;
-    let Write { id, sent_hash, has_computed_vectors, embed_until, .. } = request.action;
+    let Write { id, sent_hash, has_computed_vectors, embed_until, sync_term, .. } = request.action;
     let request_id = router.ids.acquire(id).map_err(invalid)?;
     let mut context =
         WriteContext { router, id: request_id.id, deadline, content_hash: 0, records, after_ms: 0 };
@@ -286,6 +289,9 @@ pub(super) async fn apply(
     let mut placement = placement.clone();
     let mut parts = pending.split(&placement)?;
     loop {
+        if sync_term != 0 {
+            Box::pin(router.check_sync_term(&placement, sync_term, deadline)).await?;
+        }
         let sent = context.send(&placement, &pending, parts, &mut acknowledged).await;
         // A failed write can be applied too.
         moments::request(router, &placement);

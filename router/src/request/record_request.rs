@@ -109,6 +109,10 @@ impl<T: Action> ScopedRequest for RecordRequest<T> {
         Some(&mut self.collection)
     }
 
+    fn awaited_position(&self) -> Option<(&str, u64)> {
+        Some((&self.collection, self.read.postgres_lsn?))
+    }
+
     fn filter(&self) -> Option<&Arc<Filter>> {
         self.filter.as_ref()
     }

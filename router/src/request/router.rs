@@ -433,7 +433,7 @@ impl Router {
                 _ => None,
             };
             let mut query = self.slow_queries.observe(scope.label_request(name, &message), started);
-            let _permit = query.check(self.admit(scope, class, deadline).await)?;
+            let mut _permit = query.check(self.admit(scope, class, deadline).await)?;
             RequestAccount::set_stage("decode");
             let (mut request, _memory) = query
                 .check(decode(message, scope.restriction()))
@@ -442,6 +442,12 @@ impl Router {
             RequestAccount::set_stage("execute");
             query.check(self.bind(scope, &mut request, deadline).await)?;
             query.check(self.create_if_missing(scope, &request, deadline).await)?;
+            if let Some((name, position)) = request.awaited_position() {
+                // Other requests must not wait for a sync that lags.
+                drop(_permit);
+                query.check(Box::pin(self.await_position(name, position, deadline)).await)?;
+                _permit = query.check(self.admission.acquire_as(Arrival::Admitted, class, deadline).await)?;
+            }
             // Boxed: each future around it would otherwise copy it once or twice.
             let mut result = deadline.enforce(Box::pin(work(self, request, deadline))).await;
             query.finish(&mut result);

@@ -8,6 +8,7 @@ use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::MapParts;
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_server::Cluster;
+use flotilla_proto::v1::update_sync_request::Action;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::watch;
@@ -15,7 +16,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{PublicApi, Reply};
 use crate::Router;
-use crate::admin::{cluster, keys, requests};
+use crate::admin::{cluster, keys, requests, syncs};
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
@@ -88,6 +89,23 @@ impl Cluster for PublicApi {
             keys::list(&self.0, &scope, deadline)
         });
         response.await
+    }
+
+    async fn list_syncs(&self, request: Request<v1::ListSyncsRequest>) -> Reply<v1::ListSyncsResponse> {
+        self.0.run(Operation::system("list_syncs"), request, syncs::list).await
+    }
+
+    async fn update_sync(
+        &self,
+        mut request: Request<v1::UpdateSyncRequest>,
+    ) -> Reply<v1::UpdateSyncResponse> {
+        if !matches!(request.get_ref().action(), Action::Save | Action::Report) {
+            return self.0.run(Operation::change("update_sync"), request, syncs::update).await;
+        }
+        // A runner reports up to 100 times per second, which would flood the audit log.
+        self.0.scope(&request)?.authorize(request.get_mut())?;
+        let deadline = self.0.deadline(request.metadata());
+        deadline.enforce(syncs::update(&self.0, request.into_inner(), deadline)).await.map(Response::new)
     }
 
     async fn revoke_key(&self, request: Request<v1::RevokeKeyRequest>) -> Reply<v1::RevokeKeyResponse> {

@@ -117,7 +117,8 @@ impl Decode<Write> for passed::UpsertRequest {
         let filter = filters.decode_for_hash(self.condition.as_mut())?;
         let sent_hash = self.condition.as_ref().map_or(0, hash_message);
         let write = Write::new(Change::Upsert { records: self.records, mode, ttl_ms: self.ttl_ms });
-        Ok(RecordRequest::new(self.collection, filter, Write { id: self.request, sent_hash, ..write }))
+        let write = Write { id: self.request, sent_hash, sync_term: self.sync_term, ..write };
+        Ok(RecordRequest::new(self.collection, filter, write))
     }
 }
 
@@ -136,7 +137,7 @@ impl Decode<Write> for v1::DeleteRequest {
                 (filter, hash_message(&sent), Change::DeleteMatching)
             }
         };
-        let write = Write { id: self.request, sent_hash, ..Write::new(change) };
+        let write = Write { id: self.request, sent_hash, sync_term: self.sync_term, ..Write::new(change) };
         Ok(RecordRequest::new(self.collection, filter, write))
     }
 }

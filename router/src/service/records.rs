@@ -153,6 +153,9 @@ impl Records for PublicApi {
             scope.label_request("scan_stream", &message);
             self.0.enter_tenant(&scope, deadline).await?;
             let (request, filter_memory) = accept(message, scope.restriction())?;
+            if let Some(position) = request.read.postgres_lsn {
+                self.0.await_position(&request.collection, position, deadline).await?;
+            }
             Ok((scan::scan_stream(self.0.clone(), request).await?, filter_memory))
         };
         let result = self.0.metrics.measure("scan_stream", work).await;

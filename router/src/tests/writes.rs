@@ -64,7 +64,8 @@ async fn text_key_that_is_written_as_number_is_that_number() {
     assert_eq!(found, [key(3), key_to_wire(&"003".into()), key(42)]);
 
     let target = Some(v1::delete_request::Target::Keys(v1::KeyList { keys: vec![get.keys[0].clone()] }));
-    let delete = v1::DeleteRequest { permanent: false, collection: "vms".into(), target, request: None };
+    let delete =
+        v1::DeleteRequest { permanent: false, sync_term: 0, collection: "vms".into(), target, request: None };
     assert_eq!(harness.records.delete(delete).await.unwrap().into_inner().deleted, 1);
     let left = harness.records.get(get).await.unwrap().into_inner().records;
     assert_eq!(left.len(), 2);

@@ -136,12 +136,16 @@ def call(db, method, request):
             return list(iterate(db.stream(method, request)))
         case "cluster", "watch":
             return next(iterate(db.stream(method, request)))
+        case "cluster", "list_syncs":
+            return wait(db.syncs())
         case "backups", "read":
             return len(base64.b64decode(wait(db.call(method, request))["data"]))
         case ("cluster" | "backups", _) | ("records", "upsert_stream"):
             return wait(db.call(method, request))
         case "collections", _:
             return call_collections(db, method, request)
+    if "read" in request:
+        db = db.with_options(**request.pop("read"))
     return call_records(db[request.pop("collection")], method, request)
 
 

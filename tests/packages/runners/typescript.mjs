@@ -76,12 +76,14 @@ const METHODS = {
     (await all(db.collection(collection).pages(rest))).map((page) => page.records),
   "records/scan_stream": async (request) =>
     (await all(db.stream("records/scan_stream", request))).flatMap((page) => page.records),
-  "records/count": ({ collection, filter }) => db.collection(collection).count(filter),
+  "records/count": ({ collection, filter, read }) =>
+    db.collection(collection).count(filter, { postgresLsn: read?.postgres_lsn }),
   "records/aggregate": ({ collection, aggregations }) => db.collection(collection).aggregate(aggregations),
   "records/pipeline": (reads) => all(db.stream("records/pipeline", reads)),
   "search/search": ({ collection, ...rest }) => db.collection(collection).search(rest),
   "search/search_batch": ({ searches }) => db.collection(searches[0].collection).searchBatch(searches),
   "search/query": ({ collection, ...rest }) => db.collection(collection).query(rest),
+  "cluster/list_syncs": () => db.syncs(),
   "cluster/watch": (request) => first(db.stream("cluster/watch", request)),
   "cluster/verify": (request) => all(db.stream("cluster/verify", request)),
   "backups/read": async (request) => atob((await db.call("backups/read", request)).data).length,

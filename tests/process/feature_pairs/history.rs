@@ -113,6 +113,7 @@ pub async fn past_read(run: &mut Run) -> Activity {
     let filter = run.random_filter();
     let request = run.request(Write::DeleteMatching(filter.clone()));
     let message = v1::DeleteRequest {
+        sync_term: 0,
         collection: request.collection.clone(),
         target: Some(v1::delete_request::Target::Filter(requests::filter_to_wire(&filter))),
         request: Some(request.id),

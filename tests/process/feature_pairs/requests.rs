@@ -58,7 +58,15 @@ impl WriteRequest {
                 let records = records.iter().map(record_to_wire).collect();
                 let condition = condition.as_ref().map(filter_to_wire);
                 let mode = (*mode).into();
-                let upsert = v1::UpsertRequest { collection, records, request, mode, ttl_ms: 0, condition };
+                let upsert = v1::UpsertRequest {
+                    collection,
+                    records,
+                    request,
+                    mode,
+                    ttl_ms: 0,
+                    condition,
+                    sync_term: 0,
+                };
                 let response = client.upsert(upsert).await?;
                 Ok(counts(
                     &[("written", response.upserted), ("inserted", response.inserted)],
@@ -100,8 +108,13 @@ impl WriteRequest {
 
     async fn delete(&self, client: &Api, target: v1::delete_request::Target) -> Result<Counts, Status> {
         let collection = self.collection.clone();
-        let delete =
-            v1::DeleteRequest { permanent: false, collection, target: Some(target), request: Some(self.id) };
+        let delete = v1::DeleteRequest {
+            permanent: false,
+            sync_term: 0,
+            collection,
+            target: Some(target),
+            request: Some(self.id),
+        };
         Ok(counts(&[("removed", client.delete(delete).await?.deleted)], &[]))
     }
 

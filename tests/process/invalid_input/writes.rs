@@ -104,6 +104,7 @@ fn upsert_key(key: v1::Key) -> Request {
 fn delete(target: Option<v1::delete_request::Target>) -> Request {
     Request::Delete(v1::DeleteRequest {
         permanent: false,
+        sync_term: 0,
         collection: OPEN.to_owned(),
         target,
         request: None,
@@ -298,6 +299,7 @@ fn deletes() -> Vec<InvalidCase> {
     let many = (0..1_001).map(api::number_key).collect();
     let unknown_collection = Request::Delete(v1::DeleteRequest {
         permanent: false,
+        sync_term: 0,
         collection: "nope".to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys: vec![api::key("a")] })),
         request: None,

@@ -118,8 +118,13 @@ impl Writer {
         let client_filter = api::equal("client", api::int(self.id as i64));
         let filter = api::all(vec![client_filter, api::equal("bucket", api::int(chosen_bucket as i64))]);
         let target = Some(v1::delete_request::Target::Filter(filter));
-        let request =
-            v1::DeleteRequest { permanent: false, collection: COLLECTION.into(), target, request: None };
+        let request = v1::DeleteRequest {
+            permanent: false,
+            sync_term: 0,
+            collection: COLLECTION.into(),
+            target,
+            request: None,
+        };
         let response = client.delete(request).await.map_err(|e| format!("delete by filter: {e}"))?;
         self.acknowledge(response.deleted, existing_count, states)
     }

@@ -33,6 +33,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Identify", ALL),
     ("flotilla.v1.Cluster/ListKeys", ADMIN),
     ("flotilla.v1.Cluster/ListRequests", ALL),
+    ("flotilla.v1.Cluster/ListSyncs", ADMIN),
     ("flotilla.v1.Cluster/Moves", ALL),
     ("flotilla.v1.Cluster/Nodes", ALL),
     ("flotilla.v1.Cluster/Operate", ADMIN),
@@ -42,6 +43,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Scale", ADMIN),
     ("flotilla.v1.Cluster/Status", ALL),
     ("flotilla.v1.Cluster/Summary", ALL),
+    ("flotilla.v1.Cluster/UpdateSync", ADMIN),
     ("flotilla.v1.Cluster/Usage", ALL),
     ("flotilla.v1.Cluster/Verify", ADMIN),
     ("flotilla.v1.Cluster/Watch", ALL),
@@ -113,10 +115,12 @@ const CLUSTER_METHODS: &[&str] = &[
     "flotilla.v1.Cluster/Control",
     "flotilla.v1.Cluster/CreateKey",
     "flotilla.v1.Cluster/ListKeys",
+    "flotilla.v1.Cluster/ListSyncs",
     "flotilla.v1.Cluster/Operate",
     "flotilla.v1.Cluster/Plan",
     "flotilla.v1.Cluster/RevokeKey",
     "flotilla.v1.Cluster/Scale",
+    "flotilla.v1.Cluster/UpdateSync",
 ];
 
 /// Returns a request that concerns the collection `docs` and changes nothing.

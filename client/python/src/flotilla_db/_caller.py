@@ -28,7 +28,7 @@ _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch veri
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit list jobs",
     cluster="describe plan moves status nodes summary partitions operate usage identify list_requests "
-    "list_keys revoke_key",
+    "list_keys revoke_key list_syncs",
     collections="get list list_models analyze history changes",
 )
 TIMEOUT_S_MAX = 99_999
@@ -45,6 +45,7 @@ class Options:
     consistency: Consistency | None = None
     max_lag_ms: int | None = None
     allow_partial: bool = False
+    postgres_lsn: str = ""
 
     def __post_init__(self) -> None:
         for name, seconds in [("timeout", self.timeout), ("attempt_timeout", self.attempt_timeout)]:
@@ -66,6 +67,8 @@ class Options:
             read["consistency"] = self.consistency
         if self.allow_partial:
             read["partial"] = "allow"
+        if self.postgres_lsn:
+            read["postgres_lsn"] = self.postgres_lsn
         return read
 
 

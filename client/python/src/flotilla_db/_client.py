@@ -259,6 +259,10 @@ class AsyncClient:
         """Returns the sorted names of the models that the server allows for embeddings and reranking."""
         return [model["name"] for model in (await self._caller.call("collections/list_models", {}))["models"]]
 
+    async def syncs(self) -> list[dict[str, Any]]:
+        """Returns `name`, `spec` and `status` of each sync from PostgreSQL. Only for cluster admins."""
+        return (await self._caller.call("cluster/list_syncs", {}))["syncs"]
+
     async def aliases(self) -> dict[str, str]:
         """Returns the name of the collection of each alias."""
         return (await self._list(""))[1]
@@ -284,6 +288,7 @@ class AsyncClient:
         consistency: Consistency | None = None,
         max_lag_ms: int | None = None,
         allow_partial: bool | None = None,
+        postgres_lsn: str | None = None,
     ) -> AsyncClient:
         """Returns a client with other options, and the same connections and session. See also `connect`.
 
@@ -291,6 +296,8 @@ class AsyncClient:
             consistency: Default: linearizable for reads from the master, else bounded.
             max_lag_ms: A bounded read includes all writes older than this. Default: 5,000 ms.
             allow_partial: Reads omit partitions that do not answer, with a `FlotillaWarning`.
+            postgres_lsn: Reads wait up to `timeout` until the sync of their collection has reached this
+                position of PostgreSQL, such as `0/16B3748`.
         """
         changes = present(
             timeout=timeout,
@@ -299,6 +306,7 @@ class AsyncClient:
             consistency=consistency,
             max_lag_ms=max_lag_ms,
             allow_partial=allow_partial,
+            postgres_lsn=postgres_lsn,
         )
         options = dataclasses.replace(self._caller.options, **changes)
         return AsyncClient(dataclasses.replace(self._caller, options=options))
@@ -401,6 +409,7 @@ class Client:
     watch = converted(AsyncClient.watch, _blocking_pages)
     collections = blocking(AsyncClient.collections)
     models = blocking(AsyncClient.models)
+    syncs = blocking(AsyncClient.syncs)
     aliases = blocking(AsyncClient.aliases)
     update_aliases = blocking(AsyncClient.update_aliases)
     session = converted(AsyncClient.session, _blocking_client)

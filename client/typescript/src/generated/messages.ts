@@ -1094,6 +1094,10 @@ export type DeleteRequest = {
   permanent?: boolean;
   /** optional; recognizes retries */
   request?: RequestId;
+  /**
+   * as in UpsertRequest
+   */
+  sync_term?: Int64;
 };
 
 export type DeleteResponse = {
@@ -2012,6 +2016,14 @@ export type ListRequestsRequest = { [key: string]: never };
 export type ListRequestsResponse = {
   /** Oldest first. Each router reports at most 500, in equal parts for its tenants or keys. */
   requests: RunningRequest[];
+};
+
+export type ListSyncsRequest = {
+  name?: string;
+};
+
+export type ListSyncsResponse = {
+  syncs: TableSync[];
 };
 
 export type ListValue = Value[];
@@ -2993,6 +3005,11 @@ export type ReadOptions = {
    */
   max_lag_ms?: Int64;
   partial?: PartialResults;
+  /**
+   * A position of PostgreSQL, such as 0/16B3748. The read waits until the sync of the collection has applied all commits up to it,
+   * or fails with DEADLINE_EXCEEDED. It is then linearizable. Returns FAILED_PRECONDITION for a collection without a sync.
+   */
+  postgres_lsn?: string;
   preference?: ReadPreference;
   /** Commit tokens, at most 1,024: the read includes the writes that returned them in Coverage.indexes, on any replica. */
   tokens?: PartitionIndexInput[];
@@ -3920,6 +3937,227 @@ export type SummaryResponse = {
   version: string;
 };
 
+export type SyncSpec = {
+  /** runners end, so that the slot can be dropped */
+  removing: boolean;
+  /**
+   * another value makes the runner compare and repair all tables
+   */
+  repairs: Int64;
+  /** the name of the replication slot */
+  slot: string;
+  /** postgres://USER@HOST:PORT/DATABASE, without a password */
+  source: string;
+  /** the leader of the meta group is the runner */
+  stored: boolean;
+  /** 1 to 64 */
+  tables: SyncTable[];
+  /**
+   * interval of the automatic comparisons; 0: none
+   */
+  verify_seconds: Int64;
+};
+
+export type SyncSpecInput = {
+  /** runners end, so that the slot can be dropped */
+  removing?: boolean;
+  /**
+   * another value makes the runner compare and repair all tables
+   */
+  repairs?: Int64;
+  /** the name of the replication slot */
+  slot?: string;
+  /** postgres://USER@HOST:PORT/DATABASE, without a password */
+  source?: string;
+  /** the leader of the meta group is the runner */
+  stored?: boolean;
+  /** 1 to 64 */
+  tables?: SyncTableInput[];
+  /**
+   * interval of the automatic comparisons; 0: none
+   */
+  verify_seconds?: Int64;
+};
+
+export type SyncStatus = {
+  /** why the last attempt has failed; empty: no problem is known */
+  error: string;
+  /**
+   * age of the oldest commit that is not applied
+   */
+  lag_ms: Int64;
+  /**
+   * the changes up to this LSN are applied, or left to a copy or a repair
+   */
+  position: Int64;
+  publication_oid: number;
+  /**
+   * the WAL that PostgreSQL keeps for the slot
+   */
+  retained_wal_bytes: Int64;
+  /** describes the process */
+  runner: string;
+  /** output only: a runner has reported within 15 s, without an error */
+  running: boolean;
+  tables: SyncTableStatus[];
+};
+
+export type SyncStatusInput = {
+  /** why the last attempt has failed; empty: no problem is known */
+  error?: string;
+  /**
+   * age of the oldest commit that is not applied
+   */
+  lag_ms?: Int64;
+  /**
+   * the changes up to this LSN are applied, or left to a copy or a repair
+   */
+  position?: Int64;
+  publication_oid?: number;
+  /**
+   * the WAL that PostgreSQL keeps for the slot
+   */
+  retained_wal_bytes?: Int64;
+  /** describes the process */
+  runner?: string;
+  /** output only: a runner has reported within 15 s, without an error */
+  running?: boolean;
+  tables?: SyncTableStatusInput[];
+};
+
+export type SyncTable = {
+  collection: string;
+  /** in addition to those of the key; empty: all, including later ones */
+  columns: string[];
+  /** an SQL condition that selects the rows; empty: all */
+  condition: string;
+  /** such as cosine, by column; override those of the table's indexes */
+  distances: {
+    [key: string]: string;
+  };
+  /** types such as text:english, by path; override those of the table's indexes */
+  fields: {
+    [key: string]: string;
+  };
+  /** as in SQL, such as shop."Items" */
+  table: string;
+};
+
+export type SyncTableInput = {
+  collection?: string;
+  /** in addition to those of the key; empty: all, including later ones */
+  columns?: string[];
+  /** an SQL condition that selects the rows; empty: all */
+  condition?: string;
+  /** such as cosine, by column; override those of the table's indexes */
+  distances?: {
+    [key: string]: string;
+  };
+  /** types such as text:english, by path; override those of the table's indexes */
+  fields?: {
+    [key: string]: string;
+  };
+  /** as in SQL, such as shop."Items" */
+  table?: string;
+};
+
+export type SyncTableStatus = {
+  collection: string;
+  collection_id: string;
+  copied_rows: Int64;
+  /** the definition of the key, and its values in the last copied row */
+  copy_cursor: string[];
+  /**
+   * rows that the last automatic comparison had to repair
+   */
+  differing_rows: Int64;
+  /**
+   * from the statistics of PostgreSQL; 0: unknown
+   */
+  estimated_rows: Int64;
+  /** identifies the table's definition and files; empty: it needs a repair */
+  fingerprint: string;
+  phase: SyncTableStatusPhase;
+  /**
+   * the collection contains all commits up to this LSN; 0 unless it is following
+   */
+  position: Int64;
+  /** why a row is not stored, by its key; at most 100 */
+  rejected: {
+    [key: string]: string;
+  };
+  /**
+   * further rejections since the last comparison
+   */
+  unlisted_rejections: Int64;
+  /**
+   * end of the last copy or comparison, in milliseconds since 1970
+   */
+  verified_ms: Int64;
+};
+
+/** - `repairing`: after a change that PostgreSQL does not send */
+export type SyncTableStatusPhase = "copying" | "repairing" | "following";
+
+export type SyncTableStatusInput = {
+  collection?: string;
+  collection_id?: string;
+  copied_rows?: Int64;
+  /** the definition of the key, and its values in the last copied row */
+  copy_cursor?: string[];
+  /**
+   * rows that the last automatic comparison had to repair
+   */
+  differing_rows?: Int64;
+  /**
+   * from the statistics of PostgreSQL; 0: unknown
+   */
+  estimated_rows?: Int64;
+  /** identifies the table's definition and files; empty: it needs a repair */
+  fingerprint?: string;
+  phase?: SyncTableStatusPhase;
+  /**
+   * the collection contains all commits up to this LSN; 0 unless it is following
+   */
+  position?: Int64;
+  /** why a row is not stored, by its key; at most 100 */
+  rejected?: {
+    [key: string]: string;
+  };
+  /**
+   * further rejections since the last comparison
+   */
+  unlisted_rejections?: Int64;
+  /**
+   * end of the last copy or comparison, in milliseconds since 1970
+   */
+  verified_ms?: Int64;
+};
+
+/** Keeps collections equal to tables of PostgreSQL. A runner does the work: the command `flotilla sync`, or a node. */
+export type TableSync = {
+  /** 1 to 40 of a-z 0-9 _ */
+  name: string;
+  spec?: SyncSpec;
+  status?: SyncStatus;
+  /**
+   * increases with each definition, and with each start of a runner
+   */
+  term: Int64;
+};
+
+/** Keeps collections equal to tables of PostgreSQL. A runner does the work: the command `flotilla sync`, or a node. */
+export type TableSyncInput = {
+  /** 1 to 40 of a-z 0-9 _ */
+  name?: string;
+  spec?: SyncSpecInput;
+  status?: SyncStatusInput;
+  /**
+   * increases with each definition, and with each start of a runner
+   */
+  term?: Int64;
+};
+
 /** The tenant that owns a collection. */
 export type Tenancy = {
   /** selects the limits */
@@ -4264,6 +4502,24 @@ export type UpdateCollectionResponse = {
   undo: string;
 };
 
+export type UpdateSyncRequest = {
+  action?: UpdateSyncRequestAction;
+  /** with the present term, or 0 for a new sync; at most 1 MiB */
+  sync?: TableSyncInput;
+};
+
+/** - `unspecified`: invalid
+ * - `define`: creates the sync or replaces its spec, and begins a term
+ * - `claim`: stores the status, and begins a term: no write of an earlier one is applied afterwards
+ * - `save`: stores the status
+ * - `report`: keeps the status in memory
+ * - `remove`: keeps the collections, and does not drop the slot */
+export type UpdateSyncRequestAction = "unspecified" | "define" | "claim" | "save" | "report" | "remove";
+
+export type UpdateSyncResponse = {
+  term: Int64;
+};
+
 export type UpsertRequest = {
   collection?: string;
   /** replace an existing record only if it matches; other existing records are conflicts */
@@ -4285,6 +4541,10 @@ export type UpsertRequest = {
       };
   /** optional; recognizes retries */
   request?: RequestId;
+  /**
+   * only for runners: fail unless the sync of the collection has this TableSync.term
+   */
+  sync_term?: Int64;
   /**
    * Time to live in milliseconds, at most 100 years, for records without expires_at_ms. 0: they do not expire.
    */

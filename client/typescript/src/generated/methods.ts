@@ -138,6 +138,13 @@ export interface Methods {
     response: v1.ListRequestsResponse;
     isResponseStream: false;
   };
+  /** Returns the syncs from PostgreSQL, sorted by name. Requires the admin role for the whole cluster, like UpdateSync. */
+  "cluster/list_syncs": {
+    request: v1.ListSyncsRequest;
+    isRequestStream: false;
+    response: v1.ListSyncsResponse;
+    isResponseStream: false;
+  };
   /** Returns the queued, the running and the most recently finished moves. */
   "cluster/moves": {
     request: v1.MovesRequest;
@@ -201,6 +208,14 @@ export interface Methods {
     request: v1.SummaryRequest;
     isRequestStream: false;
     response: v1.SummaryResponse;
+    isResponseStream: false;
+  };
+  /** One step of `flotilla sync` or of a runner. Returns FAILED_PRECONDITION if the sync has another term, or if one of its
+   * collections has another id. A cluster has at most 64 syncs. */
+  "cluster/update_sync": {
+    request: v1.UpdateSyncRequest;
+    isRequestStream: false;
+    response: v1.UpdateSyncResponse;
     isResponseStream: false;
   };
   /** Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all. */

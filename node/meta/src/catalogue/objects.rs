@@ -17,7 +17,11 @@ impl Catalogue {
         if self.map.entries.get(&name) != expected {
             return Outcome::Epoch(self.map.epoch);
         }
-        self.map.entries.insert(name, value);
+        if value.is_empty() {
+            self.map.entries.remove(&name);
+        } else {
+            self.map.entries.insert(name, value);
+        }
         Outcome::Epoch(self.next_epoch())
     }
 

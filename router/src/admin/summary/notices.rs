@@ -97,6 +97,18 @@ pub(super) fn decide(summary: &v1::SummaryResponse) -> Vec<Notice> {
     notices
 }
 
+pub(super) fn sync_notice(sync: &v1::TableSync) -> Option<Notice> {
+    let name = &sync.name;
+    let remedy = format!("Run `flotilla sync status {name}`.");
+    if !sync.status.as_ref().is_some_and(|status| status.running) {
+        let text = format!("The sync `{name}` does not run, and PostgreSQL keeps its WAL until it does.");
+        return Some(notice(Warning, "sync_stopped", &text, &remedy));
+    }
+    let table = sync.table_statuses().iter().find(|table| table.rejected_rows() > 0)?;
+    let text = format!("Collection `{}` cannot store some rows of its table.", table.collection);
+    Some(notice(Warning, "sync_rejected_rows", &text, &remedy))
+}
+
 fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<Notice> {
     let Some((node, status)) = entry.node.as_ref().zip(entry.status.as_ref()) else { return Vec::new() };
     let id = node.id;

@@ -36,6 +36,11 @@ pub(crate) trait ScopedRequest: Send + Sync {
         None
     }
 
+    /// The collection of a decoded read, and the position of PostgreSQL that it must reach first.
+    fn awaited_position(&self) -> Option<(&str, u64)> {
+        None
+    }
+
     /// The filter of a decoded request, if it has one.
     fn filter(&self) -> Option<&Arc<Filter>> {
         None
@@ -97,7 +102,7 @@ impl_scoped_response!(
     AnalyzeResponse, ListModelsResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
     BranchResponse, ChangesResponse, RenameResponse, UndoResponse,
-    CreateKeyResponse, ListKeysResponse, RevokeKeyResponse,
+    CreateKeyResponse, ListKeysResponse, RevokeKeyResponse, ListSyncsResponse, UpdateSyncResponse,
     StatusResponse, SummaryResponse, UpdateAliasesResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
 );
@@ -250,6 +255,7 @@ impl_scoped_request!(Visible unless AnalyzeRequest.collection, HistoryRequest.na
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
 impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
+impl_scoped_request!(Cluster: ListSyncsRequest, UpdateSyncRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, ListModelsRequest, MovesRequest);
 impl_scoped_request!(Visible: CreateKeyRequest, ListKeysRequest, RevokeKeyRequest);
 impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest);

@@ -167,6 +167,27 @@ impl Meta for FakeNode {
         Err(Status::unimplemented("the fake node has no API keys"))
     }
 
+    async fn list_syncs(
+        &self,
+        _: Request<v1::ListSyncsRequest>,
+    ) -> Result<Response<v1::ListSyncsResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no syncs"))
+    }
+
+    async fn update_sync(
+        &self,
+        _: Request<v1::UpdateSyncRequest>,
+    ) -> Result<Response<v1::UpdateSyncResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no syncs"))
+    }
+
+    async fn await_position(
+        &self,
+        _: Request<shard::SyncPosition>,
+    ) -> Result<Response<shard::SyncPosition>, Status> {
+        Err(Status::unimplemented("the fake node has no syncs"))
+    }
+
     async fn update_aliases(
         &self,
         _: Request<v1::UpdateAliasesRequest>,

@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use flotilla_client::{
-    Aggregate, AliasChange, Changes, Client, CollectionChange, Error, ErrorKind, Get, Query, Result, Undo,
+    Aggregate, AliasChange, Changes, Client, CollectionChange, Error, ErrorKind, Get, Query, ReadOptions,
+    Result, Undo,
 };
 use flotilla_proto::v1;
 use flotilla_proto::v1::stage_request::Step;
@@ -108,6 +109,10 @@ pub async fn records(client: &Client, method: &str, request: &Json) -> Result<Js
         "scan_stream" => {
             let records: Vec<_> = client.scan_all(name, requests::scan(request)).await?.try_collect().await?;
             array(&records, responses::record)
+        }
+        "count" if request["read"].is_object() => {
+            let read = ReadOptions::new().postgres_lsn(text(&request["read"]["postgres_lsn"]));
+            json!(client.clone().with_read(read).count(name, filter.as_ref()).await?.count)
         }
         "count" => json!(client.count(name, filter.as_ref()).await?.count),
         "aggregate" => {
@@ -223,6 +228,11 @@ pub async fn cluster(client: &Client, method: &str, request: &Json) -> Result<Js
             json!({"keys": array(&keys, |key| json!({"id": key.id, "is_revoked": key.is_revoked}))})
         }
         "revoke_key" => json!(client.revoke_key(text(&request["id"])).await?),
+        "list_syncs" => array(&client.list_syncs("").await?, |s| json!({"name": s.name, "term": s.term})),
+        "update_sync" => {
+            let (action, sync) = requests::sync_update(request);
+            json!({"term": client.update_sync(action, sync).await?})
+        }
         "usage" => {
             let tenants = client.usage(request["tenant"].as_str()).await?;
             json!({"tenants": array(&tenants, |t| json!({"tenant": t.tenant, "collections": t.collections}))})

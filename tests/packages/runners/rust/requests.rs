@@ -181,3 +181,21 @@ pub fn plan(json: &Json) -> v1::PlanRequest {
     };
     v1::PlanRequest { goal: Some(v1::plan_request::Goal::AddPartitions(goal)) }
 }
+
+pub fn sync_update(json: &Json) -> (v1::update_sync_request::Action, v1::TableSync) {
+    let action = format!("ACTION_{}", text(&json["action"]).to_uppercase());
+    let action = v1::update_sync_request::Action::from_str_name(&action).expect("an action");
+    let sync = &json["sync"];
+    let spec = sync.get("spec").map(|spec| v1::SyncSpec {
+        source: text(&spec["source"]).to_owned(),
+        slot: text(&spec["slot"]).to_owned(),
+        tables: list(&spec["tables"], |table| v1::SyncTable {
+            table: text(&table["table"]).to_owned(),
+            collection: text(&table["collection"]).to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+    let name = text(&sync["name"]).to_owned();
+    (action, v1::TableSync { name, spec, status: None, term: number(&sync["term"]) })
+}

@@ -1,0 +1,47 @@
+//! Passes the calls for syncs from PostgreSQL to the meta group, and fences the writes of former runners.
+
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::syncs::{SYNC_BYTES_MAX, SYNC_NAME_BYTES_MAX, SYNCS_MAX};
+use flotilla_proto::v1;
+use flotilla_proto::v1::update_sync_request::Action;
+use prost::Message as _;
+use tonic::Status;
+
+use super::branches;
+use super::cluster::current_map;
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_client::rpc;
+
+/// See `Cluster.ListSyncs`.
+pub(crate) async fn list(
+    router: &Router,
+    request: v1::ListSyncsRequest,
+    deadline: Deadline,
+) -> Result<v1::ListSyncsResponse, Status> {
+    check_max("name", "bytes", SYNC_NAME_BYTES_MAX, request.name.len()).map_err(invalid)?;
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(list_syncs)).await
+}
+
+/// See `Cluster.UpdateSync`.
+pub(crate) async fn update(
+    router: &Router,
+    request: v1::UpdateSyncRequest,
+    deadline: Deadline,
+) -> Result<v1::UpdateSyncResponse, Status> {
+    let tables = request.sync.as_ref().map_or(&[][..], v1::TableSync::table_statuses);
+    check_max("sync.status.tables", "tables", SYNCS_MAX, tables.len()).map_err(invalid)?;
+    check_max("sync", "bytes", SYNC_BYTES_MAX, request.encoded_len()).map_err(invalid)?;
+    if matches!(request.action(), Action::Save | Action::Report) {
+        return router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(update_sync)).await;
+    }
+    let response =
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request.clone(), rpc!(update_sync)).await?;
+    current_map(router, deadline).await?;
+    for table in tables.iter().filter(|_| request.action() == Action::Claim) {
+        branches::end_epoch(router, &table.collection, deadline).await?;
+    }
+    Ok(response)
+}
