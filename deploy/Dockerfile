@@ -11,7 +11,7 @@ COPY . .
 # The final image does not contain this stage. The caches speed up the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked -p flotilla --features operator,gpu,onnx,mcp,documents \
+    cargo build --profile dist --locked -p flotilla --features operator,gpu,onnx,mcp,documents,postgres \
     && cp target/dist/flotilla /flotilla
 
 FROM debian:bookworm-slim AS root

@@ -84,6 +84,7 @@ const ACYCLIC: &[&str] = &[
     "client/cli/src",
     "client/documents/src",
     "client/formats/src",
+    "client/postgres/src",
 ];
 
 /// Crates that must not depend on each other: (crate, forbidden names).

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use crate::{
     aggregate, aliases, analyze, branches, changes, collections, ctl, delete, export, grow, history, import,
-    ingest, keys, models, patch, plan, query, scan, search, status, target, tenants, top, verify,
+    ingest, keys, models, patch, plan, query, scan, search, status, sync, target, tenants, top, verify,
 };
 
 /// A user command.
@@ -20,6 +20,8 @@ pub enum Command {
     Import(Box<import::ImportArgs>),
     /// Stores the documents of a folder for searches by meaning, and keeps them current
     Ingest(ingest::IngestArgs),
+    /// Copies tables of PostgreSQL into collections, and follows their changes
+    Sync(Box<sync::SyncArgs>),
     /// Exports the records of a collection to a file
     Export(export::ExportArgs),
     /// Changes fields of existing records
@@ -78,6 +80,7 @@ impl Command {
             Command::Ctl(args) => target::run(1, args.run()),
             Command::Import(args) => target::run(0, args.run()),
             Command::Ingest(args) => target::run(1, args.run()),
+            Command::Sync(args) => target::run(1, args.run()),
             Command::Export(args) => target::run(0, args.run()),
             Command::Patch(args) => target::run(0, args.run()),
             Command::Delete(args) => target::run(0, args.run()),

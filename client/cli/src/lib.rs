@@ -39,6 +39,7 @@ pub mod record_selector;
 pub mod scan;
 pub mod search;
 pub mod status;
+pub mod sync;
 pub mod table;
 pub mod target;
 pub mod tenants;

@@ -55,11 +55,17 @@ pub struct ReadArgs {
     /// Return partial results if some partitions do not respond; the output lists them
     #[arg(long)]
     pub allow_partial: bool,
+    /// Wait until the sync of the collection has reached this position of PostgreSQL, such as 0/16B3748
+    #[arg(long, value_name = "LSN")]
+    postgres_lsn: Option<String>,
 }
 
 impl ReadArgs {
     fn read(&self) -> ReadOptions {
         let mut options = ReadOptions::new().allow_partial(self.allow_partial);
+        if let Some(position) = &self.postgres_lsn {
+            options = options.postgres_lsn(position);
+        }
         if let Some(preference) = self.prefer {
             options = options.preference(match preference {
                 PreferenceArg::Leader => ReadPreference::Master,

@@ -270,6 +270,7 @@ impl Embedded {
         };
         let private_router = PrivateRouter { node: node.clone(), options: private_router };
         let backups = backup::schedule::start(options.backup, private_router.clone(), &page)?;
+        let syncs = crate::syncs::start(private_router.clone(), &page)?;
         let node_channel = private_router.node_channel();
         let router_options = flotilla_router::Options { memory_bytes, ..options.router };
         let router = Router::start(router_options, Some(node_channel), page)?;
@@ -293,9 +294,11 @@ impl Embedded {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;
             backups.iter().for_each(JoinHandle::abort);
-            fill.abort();
-            // The task holds the node, and with it the lock of the data folder.
-            let _ = fill.await;
+            for task in [fill, syncs] {
+                task.abort();
+                // The task holds the node, and with it the lock of the data folder.
+                let _ = task.await;
+            }
             node.stop().await;
             drop(options.security);
             if let Some(telemetry) = options.telemetry {

@@ -67,6 +67,7 @@ pub mod router;
 pub mod security;
 mod server_args;
 mod snapshots;
+mod syncs;
 pub mod telemetry;
 pub mod up;
 

@@ -309,6 +309,7 @@ async fn serve(
     };
     let router = PrivateRouter { node: node.clone(), options: router };
     let fill = crate::fill::start(router.clone());
+    let syncs = crate::syncs::start(router.clone(), &port.page)?;
     let backups = backup::schedule::start(config.backup.schedule(), router, &port.page)?;
     let config_watcher = tokio::spawn(
         watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.port_limits())),
@@ -341,6 +342,7 @@ async fn serve(
     tracing::info!("draining");
     config_watcher.abort();
     fill.abort();
+    syncs.abort();
     policy_updater.iter().chain(&backups).for_each(tokio::task::JoinHandle::abort);
     port.set_readiness(Readiness::Draining).await;
     node.transfer_leaderships(LEADERSHIP_TRANSFER_TIMEOUT).await;

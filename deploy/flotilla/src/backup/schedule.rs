@@ -5,14 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_backup::{BackupJobs, Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMetrics};
-use flotilla_client::Client;
 use flotilla_node::partition::backup_runner::BackupRunner;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE};
 use flotilla_proto::{shard, v1};
-use flotilla_router::server;
 use flotilla_trace::MetricsPage;
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::private_router::PrivateRouter;
@@ -75,12 +72,7 @@ impl ScheduleHost for HostNode {
     }
 
     fn connect(&self) -> anyhow::Result<Connection> {
-        let router = self.router.start()?;
-        let (stop, stopped) = oneshot::channel();
-        let (channel, _) =
-            server::in_process_until(router, server::Options::default(), async { drop(stopped.await) });
-        let client = Client::from_channel(channel).with_owned_server(Arc::new(RouterGuard { _stop: stop }));
-        Ok(Connection::new(client, TIMEOUT))
+        Ok(Connection::new(self.router.connect()?, TIMEOUT))
     }
 
     fn router_keys(&self) -> RouterKeys {
@@ -89,17 +81,5 @@ impl ScheduleHost for HostNode {
             Some(folder) if !folder.join(ROUTER_SETTINGS_FILE).exists() => RouterKeys::Unknown,
             _ => RouterKeys::NotUsed,
         }
-    }
-}
-
-/// Stops the router when its last client is dropped.
-#[derive(Debug)]
-struct RouterGuard {
-    _stop: oneshot::Sender<()>,
-}
-
-impl flotilla_client::OwnedServer for RouterGuard {
-    fn close(&self) -> futures::future::BoxFuture<'_, flotilla_client::Result<()>> {
-        Box::pin(std::future::ready(Ok(())))
     }
 }

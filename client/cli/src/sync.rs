@@ -1,0 +1,160 @@
+//! `flotilla sync`: follows tables of PostgreSQL. The crate `flotilla_postgres` does the work.
+
+#![cfg_attr(not(feature = "postgres"), allow(dead_code))]
+
+#[cfg(feature = "postgres")]
+mod pages;
+#[cfg(feature = "postgres")]
+mod remove;
+#[cfg(feature = "postgres")]
+mod start;
+mod status;
+#[cfg(feature = "postgres")]
+mod verify;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use flotilla_client::FieldType;
+
+use crate::field_arg::{self, FieldList};
+use crate::models::EmbeddingArgs;
+use crate::output::OutputFormat;
+use crate::target::Target;
+
+/// The error of a build without the feature.
+pub const NOT_BUILT: &str =
+    "this build cannot read PostgreSQL: use a package or the image, or build with `--features postgres`";
+
+/// Arguments of `flotilla sync`.
+#[derive(Args, Debug)]
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "Examples:
+  flotilla sync postgres://app@db/shop --table products
+  flotilla sync postgres://app@db/shop --table products --embed title,description --model small --store
+  flotilla sync status
+
+The password is PGPASSWORD, or a line in the file PGPASSFILE or ~/.pgpass. Repeat the command to continue a sync, to change the
+options of its tables, or with --name to add tables. PostgreSQL keeps WAL for a stopped sync until `flotilla sync remove`."
+)]
+pub struct SyncArgs {
+    #[command(subcommand)]
+    action: Option<SyncAction>,
+    #[command(flatten)]
+    start: SyncStartArgs,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args, Debug)]
+struct SyncStartArgs {
+    /// The database, as postgres://USER@HOST:PORT/DATABASE
+    #[arg(required = true, value_name = "URL")]
+    source: Option<String>,
+    /// A table, written as in SQL; can be repeated
+    #[arg(long = "table", value_name = "TABLE", required = true)]
+    tables: Vec<String>,
+    /// Name of the sync [default: that of the first collection]
+    #[arg(long)]
+    name: Option<String>,
+    /// Name of the collection of a single table [default: that of the table]
+    #[arg(long)]
+    collection: Option<String>,
+    /// Copy only these columns and the key, separated by commas [default: all, including later ones]
+    #[arg(long, value_parser = field_arg::list)]
+    columns: Vec<FieldList>,
+    /// Copy only the rows that satisfy this SQL condition on their columns
+    #[arg(long = "where", value_name = "SQL")]
+    condition: Option<String>,
+    /// Declares a field, such as description:text; can be repeated [default: from the indexes of the table]
+    #[arg(long = "field", value_name = "PATH:TYPE", value_parser = field_arg::parse_declaration)]
+    fields: Vec<(String, FieldType)>,
+    /// Distance of a vector column, such as embedding:dot [default: that of its index, or cosine]
+    #[arg(long = "distance", value_name = "COLUMN:DISTANCE")]
+    distances: Vec<String>,
+    #[command(flatten)]
+    embedding: EmbeddingArgs,
+    /// Name of the vector of --embed
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    vector_name: String,
+    /// Interval of the automatic comparison and repair [default: 1d]
+    #[arg(long, value_name = "DURATION", value_parser = crate::datetime::span)]
+    verify_every: Option<Duration>,
+    /// Let the server run the sync, instead of this command
+    #[arg(long)]
+    store: bool,
+    /// Accept a collection with other records, and delete those without a row
+    #[arg(long)]
+    overwrite: bool,
+}
+
+#[derive(Subcommand, Debug)]
+enum SyncAction {
+    /// Shows the progress, the lag, the errors and the rejected rows
+    #[command(after_help = "Examples:\n  flotilla sync status products --output json")]
+    Status {
+        /// Name of the sync [default: all]
+        name: Option<String>,
+        /// Output format
+        #[arg(long, value_enum, default_value = "table")]
+        output: OutputFormat,
+    },
+    /// Compares the tables of a running sync with their collections, and fails if they differ
+    #[command(after_help = "Examples:\n  flotilla sync verify products --repair")]
+    Verify {
+        /// Name of the sync
+        name: String,
+        /// Let the sync write the differing rows again, and compare once more
+        #[arg(long)]
+        repair: bool,
+    },
+    /// Ends a sync, and drops its slot and its publication; keeps the collections
+    #[command(after_help = "Examples:\n  flotilla sync remove products")]
+    Remove {
+        /// Name of the sync
+        name: String,
+        /// Remove only the table of this collection from the sync
+        #[arg(long)]
+        collection: Option<String>,
+        /// Also remove the sync if its slot cannot be dropped
+        #[arg(long)]
+        force: bool,
+    },
+    /// Returns the schema and the pages of a table as JSON, for `migrate` of the Python package
+    #[command(hide = true, after_help = "Examples:\n  flotilla sync pages postgres://app@db/shop products")]
+    Pages {
+        /// The database
+        source: String,
+        /// A table or a view
+        table: String,
+        /// A unique column [default: the primary key]
+        key: Option<String>,
+    },
+}
+
+impl SyncArgs {
+    /// Runs the command.
+    pub async fn run(self) -> anyhow::Result<()> {
+        let target = &self.target;
+        match self.action {
+            Some(SyncAction::Status { name, output }) => {
+                status::print(&target.client().await?, name, output).await
+            }
+            #[cfg(feature = "postgres")]
+            None => self.start.run(target).await,
+            #[cfg(feature = "postgres")]
+            Some(SyncAction::Verify { name, repair }) => {
+                verify::run(&target.client().await?, &name, repair).await
+            }
+            #[cfg(feature = "postgres")]
+            Some(SyncAction::Remove { name, collection, force }) => {
+                remove::run(&target.client().await?, &name, collection, force).await
+            }
+            #[cfg(feature = "postgres")]
+            Some(SyncAction::Pages { source, table, key }) => pages::serve(&source, table, key).await,
+            #[cfg(not(feature = "postgres"))]
+            _ => anyhow::bail!(NOT_BUILT),
+        }
+    }
+}

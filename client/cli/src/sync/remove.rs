@@ -1,0 +1,72 @@
+//! `flotilla sync remove`. The definition is removed last, so that an interrupted command can be repeated.
+
+use anyhow::{Context as _, ensure};
+use flotilla_client::Client;
+use flotilla_postgres::{Connection, Publication};
+use flotilla_proto::v1;
+use flotilla_proto::v1::update_sync_request::Action;
+
+use super::status;
+
+pub(super) async fn run(
+    client: &Client,
+    name: &str,
+    collection: Option<String>,
+    is_forced: bool,
+) -> anyhow::Result<()> {
+    let mut spec = status::get(client, name).await?.spec.unwrap_or_default();
+    let publication = Publication::new(name, &spec);
+    let connection = match Connection::open(&spec.source).await {
+        Err(error) if !is_forced => {
+            return Err(error.context("the sync remains; --force removes it and leaves its slot"));
+        }
+        connection => connection,
+    };
+    if let Some(collection) = collection {
+        let position = spec.tables.iter().position(|table| table.collection == collection);
+        let removed = spec
+            .tables
+            .remove(position.with_context(|| format!("sync `{name}` has no collection `{collection}`"))?);
+        ensure!(
+            !spec.tables.is_empty(),
+            "`{collection}` is the last collection of the sync: omit --collection"
+        );
+        update(client, name, Action::Define, &spec).await?;
+        if spec.tables.iter().all(|other| other.table != removed.table) {
+            warn(async { publication.withdraw(&mut connection?, Some(&removed.table)).await }.await);
+        }
+        println!("collection {collection} does not follow {} any more", removed.table);
+        return Ok(());
+    }
+    spec.removing = true;
+    update(client, name, Action::Define, &spec).await?;
+    let dropped = async {
+        let mut connection = connection?;
+        publication.drop_slot(&mut connection).await?;
+        warn(publication.withdraw(&mut connection, None).await);
+        anyhow::Ok(())
+    };
+    match dropped.await {
+        Ok(()) => {}
+        Err(error) if !is_forced => return Err(error),
+        Err(error) => eprintln!(
+            "warning: {error:#}. The slot keeps WAL until you run:\n  SELECT pg_drop_replication_slot('{}');\n  DROP PUBLICATION {};",
+            spec.slot, publication.name
+        ),
+    }
+    update(client, name, Action::Remove, &spec).await?;
+    println!("removed sync {name}; its collections remain");
+    Ok(())
+}
+
+async fn update(client: &Client, name: &str, action: Action, spec: &v1::SyncSpec) -> anyhow::Result<u64> {
+    let sync = v1::TableSync { spec: Some(spec.clone()), ..status::get(client, name).await? };
+    Ok(client.update_sync(action, sync).await?)
+}
+
+/// A publication without a slot keeps no WAL.
+fn warn(withdrawn: anyhow::Result<()>) {
+    if let Err(error) = withdrawn {
+        eprintln!("warning: the publication is unchanged: {error:#}");
+    }
+}

@@ -1,0 +1,94 @@
+//! `flotilla sync verify`. Only the runner writes to the collections, so the command asks it for a repair.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use anyhow::ensure;
+use flotilla_client::Client;
+use flotilla_postgres::{Comparison, Connection, DifferenceKind, Mirror, Table};
+use flotilla_proto::v1;
+use flotilla_proto::v1::sync_table_status::Phase;
+use flotilla_proto::v1::update_sync_request::Action;
+
+use super::status;
+use crate::output::{counted, one_line, thousands};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A runner needs a moment to continue after a new definition or a failure.
+const STOPPED_POLLS_MAX: usize = 75;
+
+pub(super) async fn run(client: &Client, name: &str, repairs: bool) -> anyhow::Result<()> {
+    let mut differing = compare(client, name).await?;
+    if differing > 0 && repairs {
+        let mut sync = status::get(client, name).await?;
+        let spec = sync.spec.get_or_insert_default();
+        spec.repairs = spec.repairs.wrapping_add(1);
+        client.update_sync(Action::Define, sync).await?;
+        println!("repairing {}", counted(differing, "record"));
+        differing = compare(client, name).await?;
+    }
+    ensure!(
+        differing == 0,
+        "found {}: `flotilla sync verify {name} --repair` writes the rows again",
+        counted(differing, "difference")
+    );
+    Ok(())
+}
+
+/// Waits for the end of all copies and repairs.
+async fn await_following(client: &Client, name: &str) -> anyhow::Result<v1::TableSync> {
+    let mut stopped_polls = 0;
+    loop {
+        let sync = status::get(client, name).await?;
+        if !sync.status.as_ref().is_some_and(|status| status.running) {
+            stopped_polls += 1;
+            ensure!(
+                stopped_polls < STOPPED_POLLS_MAX,
+                "sync `{name}` does not run: see `flotilla sync status`"
+            );
+        } else if sync.table_statuses().iter().all(|table| table.phase() == Phase::Following) {
+            return Ok(sync);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints each difference, and returns their number without the rejected rows.
+async fn compare(client: &Client, name: &str) -> anyhow::Result<u64> {
+    let sync = await_following(client, name).await?;
+    let spec = sync.spec.clone().unwrap_or_default();
+    let mut total = 0;
+    for (options, status) in spec.tables.iter().zip(sync.table_statuses()) {
+        let name = &options.collection;
+        let mut connection = Connection::open(&spec.source).await?;
+        // The sync must first adapt the collection to a new definition of the table.
+        Comparison::await_commits(&mut connection, client, name).await?;
+        let table = Table::describe(&mut connection, options, "", None).await?;
+        let collection = Mirror::find_collection(client, name, &table).await?;
+        let mirror = Mirror::new(client.clone(), table, collection.spec)?;
+        let mut comparison = Comparison::start(&mirror, connection, true).await?;
+        let mut differing = 0;
+        let mut rejected = 0;
+        while let Some(differences) = comparison.next().await? {
+            for difference in differences {
+                // Only the runner receives the refusals of a model.
+                let kind =
+                    match (difference.kind, status.rejected.get(&difference.key.canonical().to_string())) {
+                        (DifferenceKind::Missing, Some(reason)) => DifferenceKind::Rejected(reason.clone()),
+                        (kind, _) => kind,
+                    };
+                writeln!(std::io::stdout(), "{}", one_line(&format!("{name}: {}: {kind}", difference.key)))?;
+                if matches!(kind, DifferenceKind::Rejected(_)) { rejected += 1 } else { differing += 1 }
+            }
+        }
+        let position = comparison.position.unwrap_or_default();
+        println!(
+            "{name}: {} at {position}, {} different, {} rejected",
+            counted(comparison.rows, "row"),
+            thousands(differing),
+            thousands(rejected)
+        );
+        total += differing;
+    }
+    Ok(total)
+}

@@ -1,0 +1,325 @@
+//! A connection for simple queries, or for replication. The crate `postgres-protocol` encodes the messages
+//! and authenticates; `tokio-postgres`, which builds on it, cannot start replication.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::{Buf as _, Bytes, BytesMut};
+use fallible_iterator::FallibleIterator as _;
+use postgres_protocol::authentication::md5_hash;
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use postgres_protocol::message::backend::{DataRowBody, ErrorResponseBody, Header, Message};
+use postgres_protocol::message::frontend;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use crate::address::Address;
+
+/// Maximum size of a message, and of the result of a query. Its records must fit into one request.
+pub(crate) const RESULT_BYTES_MAX: usize = 12 << 20;
+/// The part of a larger message that identifies its table.
+const HEAD_BYTES: usize = 64;
+const READ_BYTES: usize = 64 << 10;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const COPY_BOTH_TAG: u8 = b'W';
+
+/// Override the defaults of the server, the database and the role.
+const SETTINGS: [(&str, &str); 15] = [
+    ("application_name", "flotilla"),
+    // A value has one text, in queries and in the stream.
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "postgres"),
+    ("TimeZone", "UTC"),
+    ("bytea_output", "hex"),
+    ("extra_float_digits", "3"),
+    // A policy that hides rows causes an error.
+    ("row_security", "off"),
+    ("default_transaction_isolation", "read committed"),
+    ("plan_cache_mode", "force_generic_plan"),
+    ("jit", "off"),
+    ("statement_timeout", "0"),
+    // A long wait appears in the status, and a frozen process loses its locks and its slot.
+    ("lock_timeout", "30s"),
+    ("idle_in_transaction_session_timeout", "10min"),
+    ("wal_sender_timeout", "30s"),
+];
+
+/// An error response.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("PostgreSQL: {message} [{code}]")]
+struct ServerError {
+    code: String,
+    message: String,
+}
+
+impl From<ErrorResponseBody> for ServerError {
+    fn from(body: ErrorResponseBody) -> ServerError {
+        let mut error = ServerError::default();
+        for field in body.fields().iterator().map_while(Result::ok) {
+            match field.type_() {
+                b'C' => error.code = String::from_utf8_lossy(field.value_bytes()).into_owned(),
+                b'M' => error.message = String::from_utf8_lossy(field.value_bytes()).into_owned(),
+                _ => {}
+            }
+        }
+        error
+    }
+}
+
+/// Whether the error is a response with an SQLSTATE that starts with `prefix`.
+pub(crate) fn has_sqlstate(error: &anyhow::Error, prefix: &str) -> bool {
+    error.downcast_ref::<ServerError>().is_some_and(|error| error.code.starts_with(prefix))
+}
+
+/// The connection remains usable after this error.
+#[derive(Debug, thiserror::Error)]
+#[error("its text exceeds the limit of {RESULT_BYTES_MAX} bytes")]
+pub(crate) struct TooLarge;
+
+/// A row of a result.
+pub(crate) struct TextRow(DataRowBody);
+
+impl TextRow {
+    /// Returns `None` for NULL.
+    pub fn cells(&self) -> anyhow::Result<Vec<Option<&str>>> {
+        let cells = self.0.ranges().iterator();
+        cells
+            .map(|range| Ok(range?.map(|range| str::from_utf8(&self.0.buffer()[range])).transpose()?))
+            .collect()
+    }
+
+    /// Returns an empty text for NULL.
+    pub fn text(&self, column: usize) -> anyhow::Result<&str> {
+        Ok(self.cells()?.get(column).context("the result lacks a column")?.unwrap_or_default())
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.buffer().len()
+    }
+}
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+enum Received {
+    Message(Message),
+    CopyBoth,
+    /// The start of the body of a message that is too large.
+    Head(Bytes),
+}
+
+/// A session of PostgreSQL. It is unusable after a cancelled query.
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    input: BytesMut,
+    output: BytesMut,
+    /// The rest of a message that is too large.
+    skipped_bytes: usize,
+}
+
+impl Connection {
+    /// Connects to a URL such as `postgres://USER@HOST/DATABASE`.
+    pub async fn open(url: &str) -> anyhow::Result<Connection> {
+        let mut connection = Connection::start(url, &[]).await?;
+        connection.query(include_str!("table/fingerprint.sql")).await?;
+        Ok(connection)
+    }
+
+    pub(crate) async fn open_for_replication(url: &str) -> anyhow::Result<Connection> {
+        Connection::start(url, &[("replication", "database"), ("idle_session_timeout", "60s")]).await
+    }
+
+    async fn start(url: &str, settings: &[(&str, &str)]) -> anyhow::Result<Connection> {
+        let address = Address::parse(url)?;
+        let started = tokio::time::timeout(CONNECT_TIMEOUT, async {
+            let socket = open_socket(&address).await?;
+            let mut connection =
+                Connection { socket, input: BytesMut::new(), output: BytesMut::new(), skipped_bytes: 0 };
+            let own = [
+                ("user", address.get("user")),
+                ("database", address.get("dbname")),
+                ("options", address.get("options")),
+            ];
+            frontend::startup_message([&own, &SETTINGS[..], settings].concat(), &mut connection.output)?;
+            connection.authenticate(&address).await?;
+            anyhow::Ok(connection)
+        });
+        started.await.context("no response").flatten().with_context(|| format!("cannot connect to {url}"))
+    }
+
+    async fn authenticate(&mut self, address: &Address) -> anyhow::Result<()> {
+        let mut scram = None;
+        loop {
+            self.flush().await?;
+            let Received::Message(message) = self.receive().await? else {
+                bail!("the server is not PostgreSQL")
+            };
+            match (message, &mut scram) {
+                (Message::AuthenticationCleartextPassword, None) => {
+                    frontend::password_message(address.password()?.as_bytes(), &mut self.output)?;
+                }
+                (Message::AuthenticationMd5Password(body), None) => {
+                    let hash =
+                        md5_hash(address.get("user").as_bytes(), address.password()?.as_bytes(), body.salt());
+                    frontend::password_message(hash.as_bytes(), &mut self.output)?;
+                }
+                (Message::AuthenticationSasl(_), None) => {
+                    let exchange =
+                        ScramSha256::new(address.password()?.as_bytes(), ChannelBinding::unsupported());
+                    frontend::sasl_initial_response(SCRAM_SHA_256, exchange.message(), &mut self.output)?;
+                    scram = Some(exchange);
+                }
+                (Message::AuthenticationSaslContinue(body), Some(exchange)) => {
+                    exchange.update(body.data())?;
+                    frontend::sasl_response(exchange.message(), &mut self.output)?;
+                }
+                (Message::AuthenticationSaslFinal(body), Some(exchange)) => {
+                    exchange.finish(body.data())?;
+                    scram = None;
+                }
+                (Message::AuthenticationOk, None) => return self.read_result().await.map(drop),
+                (Message::ErrorResponse(body), _) => bail!(ServerError::from(body)),
+                _ => bail!("the server requires another authentication than a password or a certificate"),
+            }
+        }
+    }
+
+    /// Runs statements in one transaction, and returns the rows of all of them.
+    pub(crate) async fn query(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
+        frontend::query(sql, &mut self.output)?;
+        self.flush().await?;
+        self.read_result().await
+    }
+
+    /// Returns the first value of a result, unless it has no row.
+    pub(crate) async fn query_text(&mut self, sql: &str) -> anyhow::Result<Option<String>> {
+        self.query(sql).await?.first().map(|row| Ok(row.text(0)?.to_owned())).transpose()
+    }
+
+    /// Converts the rows of a query by the names of their columns.
+    pub(crate) async fn query_as<T: DeserializeOwned>(&mut self, sql: &str) -> anyhow::Result<Vec<T>> {
+        let rows = self.query(&format!("select to_json(result) from ({sql}) result")).await?;
+        rows.iter().map(|row| Ok(serde_json::from_str(row.text(0)?)?)).collect()
+    }
+
+    /// Makes all further reads return the present state.
+    pub async fn begin_snapshot(&mut self) -> anyhow::Result<()> {
+        self.query("begin isolation level repeatable read read only; select").await.map(drop)
+    }
+
+    async fn read_result(&mut self) -> anyhow::Result<Vec<TextRow>> {
+        let mut result = Ok(Vec::new());
+        let mut bytes = 0;
+        loop {
+            match self.receive().await {
+                Ok(Received::Message(Message::DataRow(row)))
+                    if bytes + row.buffer().len() <= RESULT_BYTES_MAX =>
+                {
+                    bytes += row.buffer().len() + size_of::<TextRow>();
+                    if let Ok(rows) = &mut result {
+                        rows.push(TextRow(row));
+                    }
+                }
+                Ok(Received::Message(Message::DataRow(_)) | Received::Head(_)) => {
+                    result = Err(TooLarge.into())
+                }
+                Ok(Received::Message(Message::ErrorResponse(body))) => {
+                    result = Err(ServerError::from(body).into())
+                }
+                Ok(Received::Message(Message::ReadyForQuery(_)) | Received::CopyBoth) => return result,
+                Ok(Received::Message(_)) => {}
+                // After a fatal error, the server closes the connection.
+                Err(error) => {
+                    return Err(result
+                        .err()
+                        .filter(|cause: &anyhow::Error| !cause.is::<TooLarge>())
+                        .unwrap_or(error));
+                }
+            }
+        }
+    }
+
+    /// Returns a message of the replication stream, or the start of a large one. Can be cancelled.
+    pub(crate) async fn receive_data(&mut self) -> anyhow::Result<Bytes> {
+        loop {
+            match self.receive().await? {
+                Received::Message(Message::CopyData(body)) => return Ok(body.into_bytes()),
+                Received::Head(head) => return Ok(head),
+                Received::Message(Message::ErrorResponse(body)) => bail!(ServerError::from(body)),
+                Received::Message(Message::NoticeResponse(_) | Message::ParameterStatus(_)) => {}
+                _ => bail!("PostgreSQL has ended the stream"),
+            }
+        }
+    }
+
+    pub(crate) async fn send_data(&mut self, data: &[u8]) -> anyhow::Result<()> {
+        frontend::CopyData::new(data)?.write(&mut self.output);
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> anyhow::Result<()> {
+        let written = self.socket.write_all_buf(&mut self.output).await;
+        written.and(self.socket.flush().await).context("cannot send to PostgreSQL")
+    }
+
+    async fn receive(&mut self) -> anyhow::Result<Received> {
+        loop {
+            if let Some(received) = self.parse_input()? {
+                return Ok(received);
+            }
+            if self.input.spare_capacity_mut().len() < READ_BYTES / 8 {
+                self.input.reserve(READ_BYTES);
+            }
+            let bytes = self.socket.read_buf(&mut self.input).await.context("cannot read from PostgreSQL")?;
+            ensure!(bytes > 0, "PostgreSQL has closed the connection");
+        }
+    }
+
+    fn parse_input(&mut self) -> anyhow::Result<Option<Received>> {
+        let skipped = self.skipped_bytes.min(self.input.len());
+        self.input.advance(skipped);
+        self.skipped_bytes -= skipped;
+        let Some(header) = Header::parse(&self.input)? else { return Ok(None) };
+        let bytes = header.len() as usize + 1;
+        let received = match self.input.get(5..HEAD_BYTES) {
+            _ if header.tag() == COPY_BOTH_TAG => Received::CopyBoth,
+            _ if bytes <= RESULT_BYTES_MAX => {
+                return Ok(Message::parse(&mut self.input)?.map(Received::Message));
+            }
+            Some(head) => Received::Head(Bytes::copy_from_slice(head)),
+            None => return Ok(None),
+        };
+        self.skipped_bytes = bytes;
+        Ok(Some(received))
+    }
+}
+
+async fn open_socket(address: &Address) -> anyhow::Result<Box<dyn Socket>> {
+    let host = address.get("host");
+    let port: u16 = address.get("port").parse().context("the port must be 1 to 65535")?;
+    if host.starts_with('/') {
+        return Ok(Box::new(tokio::net::UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?));
+    }
+    let mut socket = TcpStream::connect((host, port)).await?;
+    socket.set_nodelay(true)?;
+    let keepalive =
+        socket2::TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+    socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+    let mode = address.get("sslmode");
+    if mode != "disable" {
+        let mut request = BytesMut::new();
+        frontend::ssl_request(&mut request);
+        socket.write_all(&request).await?;
+        if socket.read_u8().await? == b'S' {
+            let connector = tokio_rustls::TlsConnector::from(address.tls_config()?);
+            return Ok(Box::new(connector.connect(host.to_owned().try_into()?, socket).await?));
+        }
+        let is_optional = matches!(mode, "allow" | "prefer") && address.get("sslrootcert") != "system";
+        ensure!(is_optional, "the server offers no TLS, and the URL requires it");
+    }
+    Ok(Box::new(socket))
+}

@@ -1,0 +1,46 @@
+//! Converts between the key of a row and that of its record. The texts of several columns are joined by `:`,
+//! and `\` precedes each `:` and `\` within them.
+
+use flotilla_client::Key;
+use itertools::Itertools as _;
+
+pub(crate) fn join_key(values: &[&str]) -> Key {
+    match values {
+        [value] => Key::from(*value),
+        _ => values.iter().map(|value| value.replace('\\', r"\\").replace(':', r"\:")).join(":").into(),
+    }
+}
+
+/// The inverse of [`join_key`]. A key of another origin can have another number of values.
+pub(crate) fn split_key(key: &Key, columns: usize) -> Vec<String> {
+    if columns == 1 { vec![key.to_string()] } else { split_escaped(&key.to_string()) }
+}
+
+/// The lines of a password file have the same form.
+pub(crate) fn split_escaped(text: &str) -> Vec<String> {
+    let mut values = Vec::new();
+    let mut value = String::new();
+    let mut chars = text.chars();
+    while let Some(next) = chars.next() {
+        match next {
+            ':' => values.push(std::mem::take(&mut value)),
+            '\\' => value.extend(chars.next()),
+            _ => value.push(next),
+        }
+    }
+    values.push(value);
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_contains_its_values() {
+        let texts = ["", "7", "007", ":", "\\", "a\\:b"];
+        for values in (1..=3).flat_map(|columns| texts.into_iter().permutations(columns)) {
+            assert_eq!(split_key(&join_key(&values), values.len()), values);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The mapping of types: converts the text of a column to a value or a vector.
+
+use flotilla_client::{FieldType, Value};
+use flotilla_formats::datetime::rfc3339;
+use flotilla_formats::json::value_from;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::{Datatype, VectorForm, datetime_text_micros};
+
+/// The type of a column in the payload, or of the items of an array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ValueType {
+    Bool,
+    Integer,
+    Float,
+    Numeric,
+    Text,
+    Uuid,
+    Date,
+    Timestamp,
+    /// Any other type, as `to_json` returns it.
+    Json,
+}
+
+impl ValueType {
+    /// Accepts the names of the catalog, and the first word of those in a cast.
+    pub fn from_name(name: &str) -> ValueType {
+        match name {
+            "bool" | "boolean" => ValueType::Bool,
+            "int2" | "int4" | "int8" | "smallint" | "integer" | "bigint" => ValueType::Integer,
+            "float4" | "float8" | "real" | "double" => ValueType::Float,
+            "numeric" => ValueType::Numeric,
+            "text" | "varchar" | "bpchar" | "citext" | "name" | "enum" | "time" => ValueType::Text,
+            "uuid" => ValueType::Uuid,
+            "date" => ValueType::Date,
+            "timestamp" | "timestamptz" => ValueType::Timestamp,
+            _ => ValueType::Json,
+        }
+    }
+
+    pub fn field_type(self) -> Option<FieldType> {
+        Some(match self {
+            ValueType::Bool => FieldType::Bool,
+            ValueType::Integer => FieldType::Integer,
+            ValueType::Float | ValueType::Numeric => FieldType::Float,
+            ValueType::Text => FieldType::Keyword,
+            ValueType::Uuid => FieldType::Uuid,
+            ValueType::Date | ValueType::Timestamp => FieldType::Datetime,
+            ValueType::Json => return None,
+        })
+    }
+
+    /// A value without a counterpart, such as `NaN` or `infinity`, remains a text.
+    pub fn parse(self, text: &str) -> Value {
+        let value = match self {
+            ValueType::Bool => Some(Value::Bool(text == "t")),
+            ValueType::Integer | ValueType::Numeric => {
+                let integer = text.parse().map(Value::Int).or_else(|_| text.parse().map(Value::Unsigned));
+                Some(integer.unwrap_or_else(|_| ValueType::Float.parse(text)))
+            }
+            ValueType::Float => text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::Float),
+            ValueType::Timestamp if !text.ends_with(" BC") => {
+                let utc = text.split('+').next().unwrap_or(text);
+                datetime_text_micros(&format!("{}Z", utc.replace(' ', "T")))
+                    .and_then(rfc3339)
+                    .map(Value::Text)
+            }
+            _ => None,
+        };
+        value.unwrap_or_else(|| text.into())
+    }
+
+    /// Like [`ValueType::parse`], for a result of `to_json`.
+    pub fn parse_json(self, text: &str) -> serde_json::Result<Value> {
+        Ok(self.restore(value_from(serde_json::from_str(text)?)))
+    }
+
+    /// In JSON, the float 3 is an integer, and a timestamp has another notation.
+    fn restore(self, value: Value) -> Value {
+        match (self, value) {
+            (_, Value::List(items)) => {
+                Value::List(items.into_iter().map(|item| self.restore(item)).collect())
+            }
+            (ValueType::Float, Value::Int(integer)) => Value::Float(integer as f64),
+            (ValueType::Timestamp, Value::Text(text)) => self.parse(&text),
+            (_, value) => value,
+        }
+    }
+}
+
+/// Returns the form of a type of pgvector, or of an array of it.
+pub(crate) fn vector_form(type_name: &str, is_array: bool) -> Option<VectorForm> {
+    Some(match (type_name, is_array) {
+        ("vector", false) => VectorForm::Dense(Datatype::F32),
+        ("halfvec", false) => VectorForm::Dense(Datatype::F16),
+        ("bit", false) => VectorForm::Dense(Datatype::Bit),
+        ("sparsevec", false) => VectorForm::Sparse,
+        ("vector", true) => VectorForm::Multi(Datatype::F32),
+        ("halfvec", true) => VectorForm::Multi(Datatype::F16),
+        _ => return None,
+    })
+}
+
+/// Returns `None` for an array with NULL, or with several dimensions.
+pub(crate) fn parse_vector(form: VectorForm, text: &str) -> Option<Vector> {
+    match form {
+        VectorForm::Dense(Datatype::Bit) => {
+            Some(Vector::Dense(text.bytes().map(|bit| f32::from(bit == b'1')).collect()))
+        }
+        VectorForm::Dense(_) | VectorForm::Passages(_) => parse_floats(text).map(Vector::Dense),
+        VectorForm::Multi(_) => {
+            let members = without_brackets(text)?.trim_end_matches('"').split_inclusive(']');
+            let members = members.map(|member| parse_floats(member.trim_start_matches([',', '"'])));
+            members.collect::<Option<_>>().map(Vector::Multi)
+        }
+        VectorForm::Sparse => {
+            let pairs = without_brackets(text.split_once('/')?.0)?.split_terminator(',').map(|pair| {
+                let (index, value) = pair.split_once(':')?;
+                Some((index.parse::<u32>().ok()?.checked_sub(1)?, value.parse().ok()?))
+            });
+            pairs.collect::<Option<_>>().map(Vector::Sparse)
+        }
+    }
+}
+
+fn parse_floats(text: &str) -> Option<Vec<f32>> {
+    without_brackets(text)?.split_terminator(',').map(|float| float.parse().ok()).collect()
+}
+
+fn without_brackets(text: &str) -> Option<&str> {
+    text.strip_prefix(['[', '{'])?.strip_suffix([']', '}'])
+}
