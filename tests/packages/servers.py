@@ -57,6 +57,10 @@ class Server:
                 stderr=log,
             )
 
+    @property
+    def pid(self):
+        return self._process.pid
+
     def kill(self):
         self._process.kill()
         self._process.wait()

@@ -1,13 +1,13 @@
 """Flotilla and PostgreSQL in temporary folders. The other sources run within the process."""
 
 import os
-import subprocess
 import tempfile
 
-import psycopg
 import pytest
 
 import flotilla_db
+from servers import single_server
+from syncs import DEBIAN_PROGRAMS, Postgres, Sync
 
 
 def pytest_configure():
@@ -26,19 +26,26 @@ def db(monkeypatch):
 @pytest.fixture(scope="session", autouse=True)
 def postgres():
     """`psycopg.connect()` reaches this server through a Unix socket."""
-    with tempfile.TemporaryDirectory() as folder:
-        # PostgreSQL does not run as root. In a user namespace, it has another id and can still read its installation.
-        prefix = ["unshare", "--map-user=65534"] if os.geteuid() == 0 else []
+    with Postgres() as server:
+        os.environ.update(PGHOST=server.folder, PGPORT=str(server.port), PGUSER="postgres", PGDATABASE="postgres")
+        server.execute("create extension vector")
+        yield server
 
-        def run(*command):
-            subprocess.run([*prefix, *command, "-D", folder], cwd=folder, check=True, timeout=120)
 
-        os.environ.update(PGHOST=folder, PGUSER="postgres", PGDATABASE="postgres")
-        run("initdb", "--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync")
-        run("pg_ctl", "start", "--log=server.log", f"--options=-F -h '' -k {folder}")
-        try:
-            with psycopg.connect() as connection:
-                connection.execute("create extension vector")
-            yield
-        finally:
-            run("pg_ctl", "stop", "--mode=immediate")
+@pytest.fixture(scope="session")
+def postgres_15():
+    """Has no pgvector."""
+    with Postgres(DEBIAN_PROGRAMS) as server:
+        yield server
+
+
+@pytest.fixture
+def sync(postgres):
+    with single_server() as server, postgres.database() as url, Sync(url, server) as created:
+        yield created
+
+
+@pytest.fixture(params=["postgres", "postgres_15"])
+def any_sync(request):
+    with single_server() as server, request.getfixturevalue(request.param).database() as url, Sync(url, server) as created:
+        yield created

@@ -164,8 +164,8 @@ def test_chroma_indexes_beyond_the_limit_are_notes(db):
 
 
 @pytest.fixture
-def connection():
-    with psycopg.connect(row_factory=psycopg.rows.dict_row) as opened, opened.transaction(force_rollback=True):
+def connection(postgres):
+    with postgres.database() as url, psycopg.connect(url, row_factory=psycopg.rows.dict_row, autocommit=True) as opened:
         yield opened
 
 
@@ -211,7 +211,7 @@ def test_pgvector_types_and_indexes(db, connection):
     spec = report.collection.info().spec
     assert spec.fields == {"the id": "keyword", "t": "text", "tags": "keyword", "at": "datetime"}
     assert spec.languages == {"t": "english"}
-    assert_notes(report, "lower(t)", "index of the field 'meta'", "type bytea", "start at 0", "rounded")
+    assert_notes(report, "lower(t)", "index on meta", "type bytea", "start at 0", "rounded")
     assert connection.execute("show extra_float_digits").fetchone() == {"extra_float_digits": "0"}
 
 
@@ -230,13 +230,14 @@ def test_pgvector_types_and_indexes(db, connection):
             InvalidArgumentError,
             "'v' has l2 and ip",
         ),
-        ("alter table t add x real default 'NaN'", InvalidArgumentError, "record 1: payload.x"),
-        ("alter table t rename id to n", InvalidArgumentError, "key: must be a unique column"),
+        ("alter table t add x json default '1e999'", InvalidArgumentError, "record 1: x: number out of range"),
+        ("commit; begin; insert into t values (2)", InvalidArgumentError, "has uncommitted changes"),
+        ("alter table t rename id to n", InvalidArgumentError, "key: must be a column"),
         ("insert into t values (1)", MismatchError, "counts 2 records but returns 1"),
         ("insert into t values (null)", MismatchError, "counts 2 records but returns 1"),
         (
             "alter table t enable row level security; set role pg_read_all_data",
-            psycopg.errors.InsufficientPrivilege,
+            InvalidArgumentError,
             "row-level security",
         ),
     ],
@@ -253,6 +254,48 @@ def test_pgvector_view_with_cosine_vectors_of_both_widths(db, connection):
         from generate_series(1, 200) n, lateral (select array[sin(n), n * cos(n), 1e-6 * n] v) vectors""")
     distances = {"v": "cosine", "h": "cosine"}
     assert migrate(connection, "waves", db, key="id", distances=distances, batch_size=64).records == 200
+
+
+def test_pgvector_needs_only_select_and_reads_one_snapshot(db, connection):
+    connection.execute("create table t (a int, b text, primary key (a, b)); insert into t values (1, 'x:y'), (2, '')")
+    connection.execute("set role pg_read_all_data")
+
+    def delete_rows(record):
+        connection.execute("reset role; delete from t")
+        return record
+
+    report = migrate(connection, "t", db, batch_size=1, transform=delete_rows)
+    assert [record.key for record in report.collection.scan()] == ["1:x\\:y", "2:"]
+    assert not connection.execute("select from pg_publication union select from pg_replication_slots").rowcount
+
+
+def test_pgvector_indexes_in_other_spellings(db, connection):
+    connection.execute("""
+        create table t (id int primary key, a vector(3), "B b" vector, c vector(3), d vector(3), e real[], f vector(3),
+            title varchar(9), text text, body text, meta jsonb,
+            words tsvector generated always as (setweight(to_tsvector('german', coalesce(body, '')), 'A')) stored);
+        create index on t using hnsw ((a::halfvec(3)) halfvec_cosine_ops);
+        create index on t using hnsw ((binary_quantize(a)::bit(3)) bit_hamming_ops);
+        create index on t using hnsw (cast("B b" as vector(2)) vector_ip_ops) where id > 0;
+        create index on t using hnsw ((subvector(c, 1, 2)::vector(2)) vector_l1_ops);
+        create index on t using hnsw ((l2_normalize(d)::vector(3)) vector_ip_ops);
+        create index on t using hnsw ((e::vector(4)) vector_l2_ops);
+        create index on t using ivfflat (f);
+        create index on t using gin (to_tsvector('english', coalesce(title, 'body') || ' ' || text), words);
+        create index on t ((meta ->> 'color'), ((meta -> 'box' ->> 'size')::int))""")
+    report = migrate(connection, "t", db)
+    assert shapes(report) == {
+        "a": "dense 3 f32 cosine",
+        "q--B.20b": "dense 2 f32 dot",
+        "c": "dense 3 f32 manhattan",
+        "d": "dense 3 f32 cosine",
+        "e": "dense 4 f32 euclidean",
+        "f": "dense 3 f32 euclidean",
+    }
+    spec = report.collection.info().spec
+    assert spec.languages == {"title": "english", "text": "english", "body": "german"}
+    others = {"id": "integer", "meta.color": "keyword", "meta.box.size": "integer"}
+    assert spec.fields == dict.fromkeys(spec.languages, "text") | others
 
 
 def test_lancedb_stores_the_table_of_values(db):

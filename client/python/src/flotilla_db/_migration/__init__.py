@@ -85,14 +85,20 @@ def migrate(
         raise invalid("batch_size", f"must be 1 to {_BATCH_SIZE_MAX}, got {batch_size}")
     if not issubclass(db.__class__, Client):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise invalid("db", f"must be a client from open() or connect(), got {type(db).__name__}")
-    source = _open_source(source_client, collection, key)
-    plan = Plan(source, distances or {}, to_list(exclude, "exclude"), transform, batch_size)
-    name = name or stored_name(collection)
+    with contextlib.closing(_open_source(source_client, collection, key)) as source:
+        plan = Plan(source, distances or {}, to_list(exclude, "exclude"), transform, batch_size)
+        return _run(plan, db, name or stored_name(collection), checkpoint, progress)
+
+
+def _run(
+    plan: Plan, db: Client, name: str, checkpoint: FilePath | None, progress: bool | None
+) -> MigrationReport:
+    source = plan.source
     # The comparison must see all writes, whatever the options of the caller's client.
     consistent = db.with_options(read_preference="master", consistency="linearizable", allow_partial=False)
     target = plan.create(consistent, name)
     path = Path(checkpoint or f"{name}.migration.json")
-    start = Checkpoint(f"{type(source).__name__} {collection} {source.key}", target.info().id)
+    start = Checkpoint(f"{type(source).__name__} {source.name} {source.key}", target.info().id)
     position = _resume(start, path, target)
     plan.declare_fields(target)
 

@@ -93,6 +93,9 @@ class Source(abc.ABC):
     def read(self, cursor: Cursor, limit: int, notes: Notes) -> Page:
         """`None` selects the first page. A cursor stays valid in another process."""
 
+    def close(self) -> None:  # noqa: B027
+        """Leaves the client of the caller open."""
+
     def vector_name(self, name: str) -> str:
         return stored_name(name)
 
