@@ -312,6 +312,9 @@ networkPolicy:
   # Destinations that routers and shard nodes with config.models may call: the model hub and the endpoints.
   modelEgress:
     - ports: [{port: 443, protocol: TCP}]
+  # The PostgreSQL servers of stored syncs, such as [{ports: [{port: 5432, protocol: TCP}]}]. Shard nodes, or the single pod, call
+  # them with PGPASSWORD from their extraEnv.
+  postgresEgress: []
 
 monitoring:
   # Objects of the Prometheus operator. Without the operator, scrape /metrics of every pod: port 15010 for routers, 15002 for all

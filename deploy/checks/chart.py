@@ -428,6 +428,15 @@ def check_backups(helm):
     return "settings, credentials, key and egress only for shard nodes or the single pod; with object storage, access for read replicas"
 
 
+def check_postgres_egress(helm):
+    rule = {"ports": [{"port": 5432, "protocol": "TCP"}]}
+    for values, runner in (("ci/full-values.yaml", "flotilla-shard"), ("tiers/embedded.yaml", "flotilla-node")):
+        objects = by_name(rendered(helm, "-f", str(CHART / values), "--set-json", f"networkPolicy.postgresEgress={json.dumps([rule])}"))
+        allowed = [name for (kind, name), one in objects.items() if kind == "NetworkPolicy" and rule in one["spec"].get("egress", [])]
+        assert allowed == [runner], allowed
+    return "only for shard nodes or the single pod"
+
+
 def check_builders(helm):
     """Checks that the nodes can call the builders under a name in their certificate, and that the builders scale to zero."""
     flags = [flag for values in ("cert-manager", "keda") for flag in ("-f", str(CHART / f"ci/{values}-values.yaml"))]
@@ -481,5 +490,6 @@ def run(report):
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)
+    report.check("chart: egress to PostgreSQL", check_postgres_egress, helm)
     report.check("chart: builders", check_builders, helm)
     report.check("chart: checkov with the hardened values", check_with_checkov, helm)

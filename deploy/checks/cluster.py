@@ -169,6 +169,13 @@ class Cluster:
         (self.folder / "queries.npy").write_bytes(b"\x93NUMPY\x01\x00" + struct.pack("<H", len(header)) + header.encode()
                                                   + struct.pack(f"<{len(queries)}f", *queries))
 
+    def define_sync(self):
+        """Defines a sync without a runner, so that the metrics of syncs exist."""
+        spec = {"source": "postgres://app@127.0.0.1:1/shop", "slot": "shop", "tables": [{"table": "products", "collection": "products"}]}
+        body = json.dumps({"action": "define", "sync": {"name": "shop", "spec": spec}}).encode()
+        headers = {"Authorization": f"Bearer {self.env['FLOTILLA_API_KEY']}", "Content-Type": "application/json"}
+        get(urllib.request.Request(f"{self.api}/v1/cluster/update_sync", body, headers))
+
     def search(self, count):
         """Sends up to 60 different searches."""
         queries = str(self.folder / "queries.npy")

@@ -95,13 +95,13 @@ def check_root_file_system(product):
     return f"{len(files)} files; the binary, the start script and name resolution work as user 65532"
 
 
-def check_compose_file():
-    whole = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
+def check_compose_file(path):
+    whole = yaml.safe_load(path.read_text())
     services = whole["services"]
     found = []
     for name, one in services.items():
-        for host, port in re.findall(r"--(?:seed|node)=([^:]+):(\d+)", " ".join(one["command"])):
-            if host not in services or port not in ("15002", "15003"):
+        for host, port in re.findall(r"(?:--seed=|--node=|--to=http://|postgres://\w+@)([^:/]+):(\d+)", " ".join(one["command"])):
+            if host not in services or port not in ("15002", "15003", "5432"):
                 found.append(f"{name}: {host}:{port} is not a service")
             if not set(one["networks"]) & set(services.get(host, one)["networks"]):
                 found.append(f"{name} shares no network with {host}")
@@ -111,11 +111,11 @@ def check_compose_file():
         found += [f"{name}: unknown volume {volume}" for volume in one.get("volumes", []) if volume.split(":")[0] not in whole["volumes"]]
         found += [f"{name}: unknown network {network}" for network in one["networks"] if network not in whole["networks"]]
         found += [f"{name}: {port} is open to other machines" for port in one.get("ports", []) if not port.startswith("127.0.0.1:")]
-        if one["user"] != "65532:65532" or not one["read_only"] or one["cap_drop"] != ["ALL"]:
+        if one["image"].startswith("flotilla:") and (one["user"] != "65532:65532" or not one["read_only"] or one["cap_drop"] != ["ALL"]):
             found.append(f"{name} has too many permissions")
     nodes = {name for name, one in services.items() if one["command"][0] == "node"}
     first = [name for name in nodes if "--bootstrap" in services[name]["command"]]
-    if len(first) != 1:
+    if nodes and len(first) != 1:
         found.append(f"{first} may create a cluster, expected exactly one node")
     found += [f"{name} has no seed, so it creates a cluster" for name in nodes if "--seed" not in " ".join(services[name]["command"])]
     for name in first:
@@ -135,7 +135,8 @@ def check_dockerfile():
 
 def run(report):
     report.check("start.sh: which nodes bootstrap or join, with which seeds", check_start_script)
-    report.check("compose.yaml: consistency", check_compose_file)
+    for path in sorted(DEPLOY.glob("compose*.yaml")):
+        report.check(f"{path.name}: consistency", check_compose_file, path)
     report.check("Dockerfile: hadolint", check_dockerfile)
 
     def laid_out():

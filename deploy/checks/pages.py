@@ -1,4 +1,4 @@
-"""Checks the commands and panels in the runbooks, and the flags and settings of the pods and of the compose file. The binary
+"""Checks the commands and panels in the runbooks, and the flags and settings of the pods and of the compose files. The binary
 itself parses all commands and settings."""
 
 import re
@@ -123,10 +123,12 @@ def check_flags(product):
                     code, said = quiet(str(product), "config", "check", "--skip-files", str(file))
                     if code:
                         found.append(f"{values.name}: {said}")
-    for name, one in yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].items():
-        flags += len(one["command"])
-        if why := parse_error(product, one["command"]):
-            found.append(f"compose.yaml, {name}: {why}")
+    for path in sorted(ROOT.glob("deploy/compose*.yaml")):
+        for name, one in yaml.safe_load(path.read_text())["services"].items():
+            if one["image"].startswith("flotilla:"):
+                flags += len(one["command"])
+                if why := parse_error(product, one["command"]):
+                    found.append(f"{path.name}, {name}: {why}")
     raise_findings(found)
     return f"{flags} command line arguments, {files} configuration files"
 

@@ -12,7 +12,9 @@ shard:
   nodeSelector: {disk: nvme}
   priorityClassName: database
   podAnnotations: {note: "data"}
-  extraEnv: [{name: RUST_BACKTRACE, value: "1"}]
+  extraEnv:
+    - {name: RUST_BACKTRACE, value: "1"}
+    - {name: PGPASSWORD, valueFrom: {secretKeyRef: {name: postgres, key: password}}}
   topologySpreadConstraints:
     - topologyKey: topology.kubernetes.io/zone
       maxSkew: 1
@@ -24,6 +26,7 @@ operator:
 service: {type: LoadBalancer, annotations: {note: "internal"}}
 serviceAccount: {annotations: {note: "none"}}
 networkPolicy:
+  postgresEgress: [{ports: [{port: 5432, protocol: TCP}]}]
   clients:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
     - ipBlock: {cidr: 10.0.0.0/8}

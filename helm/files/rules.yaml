@@ -311,6 +311,44 @@ groups:
           summary: Continuous backups are behind
           description: "The newest state that can be restored is {{ $value | humanizeDuration }} old."
 
+  # As for backups, only the leader of the meta group exports the gauges.
+  - name: flotilla.syncs
+    rules:
+      - alert: FlotillaSyncStopped
+        expr: max by (namespace, release, sync) (flotilla_sync_running{$own}) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A sync from PostgreSQL does not run
+          description: "The sync {{ $labels.sync }} applies no changes, and PostgreSQL retains WAL for its slot."
+      - alert: FlotillaSyncLag
+        expr: max by (namespace, release, sync) (flotilla_sync_lag_seconds{$own}) > 60
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A sync is behind PostgreSQL
+          description: "The sync {{ $labels.sync }} is {{ $value | humanizeDuration }} behind."
+      - alert: FlotillaSyncRetainedWal
+        expr: max by (namespace, release, sync) (flotilla_sync_retained_wal_bytes{$own}) > 1e9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: PostgreSQL retains much WAL for a sync
+          description: "The slot of the sync {{ $labels.sync }} retains {{ $value | humanize }}B of WAL."
+      - alert: FlotillaSyncRejectedRows
+        expr: max by (namespace, release, sync) (flotilla_sync_rejected_rows{$own}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A sync cannot store some rows
+          description: "{{ $value }} rows of the sync {{ $labels.sync }} are missing in its collections."
+      - alert: FlotillaSyncDifferingRows
+        expr: max by (namespace, release, sync) (flotilla_sync_differing_rows{$own}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A collection differed from its table
+          description: "The last comparison of the sync {{ $labels.sync }} repaired {{ $value }} rows."
+
   - name: flotilla.resources
     rules:
       - alert: FlotillaCpuHigh

@@ -18,6 +18,7 @@ spec:
     {{- include "flotilla.modelEgress" . | nindent 4 }}
     {{- if ne .Values.tier "cluster" }}
     {{- include "flotilla.backupEgress" (dict "root" . "component" "node") | nindent 4 }}
+    {{- include "flotilla.postgresEgress" . | nindent 4 }}
     {{- end }}
 {{- if eq .Values.tier "cluster" }}
 {{- range $set := ternary (list "shard" "replica") (list "shard") .Values.replica.enabled }}
@@ -49,6 +50,7 @@ spec:
   egress: {{- include "flotilla.egress" $ | nindent 4 }}
     {{- if eq $set "shard" }}
     {{- include "flotilla.modelEgress" $ | nindent 4 }}
+    {{- include "flotilla.postgresEgress" $ | nindent 4 }}
     {{- end }}
     {{- include "flotilla.backupEgress" (dict "root" $ "component" $set) | nindent 4 }}
     {{- if $.Values.builder.enabled }}
@@ -120,5 +122,12 @@ spec:
 {{- if and (include "flotilla.callsStore" .) .root.Values.networkPolicy.backupEgress -}}
 # The object store.
 {{ toYaml .root.Values.networkPolicy.backupEgress }}
+{{- end }}
+{{- end -}}
+
+{{- define "flotilla.postgresEgress" -}}
+{{- with .Values.networkPolicy.postgresEgress -}}
+# The sources of stored syncs.
+{{ toYaml . }}
 {{- end }}
 {{- end -}}

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 
-import type { Client } from "flotilla-db";
+import type { Client, v1 } from "flotilla-db";
 import type { Locator, Page } from "playwright-core";
 
 import { checkPage, columnTexts, consoleTest, consoleUrl, eventually } from "./support/harness";
@@ -138,9 +138,57 @@ consoleTest("a backup is created, and restored under a new name", async ({ page,
   await checkPage(page, "operations");
 });
 
+consoleTest("a sync shows its progress, its rejected rows and its error", async ({ t, page, open, db }) => {
+  await open("#/operations");
+  const card = page.getByRole("region", { name: "PostgreSQL syncs" });
+  await card.getByText("No syncs yet").waitFor();
+
+  const name = "shop";
+  const spec = {
+    source: "postgres://app@db.example.org/shop",
+    slot: name,
+    tables: ["articles", "machines"].map((collection) => ({ table: `public.${collection}`, collection })),
+  };
+  const { term } = await db.call("cluster/update_sync", { action: "define", sync: { name, spec } });
+  t.after(() => db.call("cluster/update_sync", { action: "remove", sync: { name, term } }));
+  await card.getByText("Stopped").waitFor();
+  await card.getByText(spec.source).waitFor();
+
+  async function identity(collection: string) {
+    return { collection, collection_id: (await db.collection(collection).info()).collection!.id };
+  }
+  const status: v1.SyncStatusInput = {
+    lag_ms: 40,
+    retained_wal_bytes: 2_000_000,
+    tables: [
+      { ...(await identity("articles")), phase: "copying", copied_rows: 250, estimated_rows: 1_000 },
+      {
+        ...(await identity("machines")),
+        phase: "following",
+        verified_ms: Date.UTC(2026, 0, 2),
+        differing_rows: 3,
+        rejected: { 17: "the vector has 2 dimensions instead of 3" },
+        unlisted_rejections: 4,
+      },
+    ],
+  };
+  await db.call("cluster/update_sync", { action: "report", sync: { name, term, status } });
+  await card.getByText("Lag 40 ms · 2 MB of retained WAL").waitFor();
+  assert.equal(await card.getByRole("progressbar").getAttribute("aria-valuenow"), "25");
+  await card.getByRole("row", { name: /Following Jan 2, 2026.*Repaired 3 rows\. 5/ }).waitFor();
+  await card.getByRole("row", { name: "17 public.machines The vector has 2 dimensions" }).waitFor();
+  await checkPage(page, "syncs");
+
+  status.error = "password authentication failed";
+  await db.call("cluster/update_sync", { action: "report", sync: { name, term, status } });
+  await card.getByRole("alert").getByText(status.error).waitFor();
+  await checkPage(page, "sync-error");
+});
+
 consoleTest("a reader cannot start operations", async ({ page, open, cluster }) => {
   await open("#/operations", { key: cluster.keys.reader });
   await page.getByText("Your key does not permit backups").waitFor();
+  assert.equal(await page.getByText("PostgreSQL syncs").count(), 0);
   for (const name of ["Rebalance", "Scale", "Drain node 1", "Pause"]) {
     assert(await button(page, name).isDisabled(), name);
   }

@@ -26,6 +26,7 @@ import { isOpen, MovesCard, openMoveCount } from "../ring/moves";
 import { nodeAddress, NodeName, NodeState } from "../ring/nodes";
 import { Backups } from "./backups";
 import { listNodes, NodeDialog, RebalanceDialog, ScaleDialog } from "./move-dialogs";
+import { Syncs } from "./syncs";
 
 const POLL_MS = 2_000;
 
@@ -49,6 +50,7 @@ export function OperationsPage() {
         )}
       </Loaded>
       <Backups />
+      {isAdmin && <Syncs />}
     </>
   );
 }
