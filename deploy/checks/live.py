@@ -142,7 +142,7 @@ def metrics_table(server):
             name += "_total" if metadata["type"] == "counter" else ""
             series = server.ask(f"{name}_count" if metadata["type"] == "histogram" else name)
             labels = ",".join(sorted({label for one in series for label in one["metric"]} - server.added_labels))
-            rows.append(f"| `{name}{'{' + labels + '}' if labels else ''}` | {metadata['type']} | {metadata['help'].removesuffix('.')}. |")
+            rows.append(f"| `{name}{'{' + labels + '}' if labels else ''}` | {metadata['type']} | {metadata['help']}. |")
     return rows
 
 

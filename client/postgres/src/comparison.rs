@@ -28,6 +28,9 @@ const POSITION_TIMEOUT: Duration = Duration::from_secs(600);
 const YIELD_INTERVAL: Duration = Duration::from_millis(200);
 /// In the first reading, the record can also be newer than the row.
 const CONFIRMATIONS: usize = 2;
+/// Flushes the WAL, also that of asynchronous commits, and returns a position within it.
+pub(crate) const FLUSH_SQL: &str =
+    "set local synchronous_commit = local; select pg_logical_emit_message(true, 'flotilla', '')";
 
 /// A key without an equal row and record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,7 +130,8 @@ impl<'a> Comparison<'a> {
                 // The queries of the application would queue behind a waiting `ALTER TABLE`.
                 let sql = "select from pg_locks where not granted and pg_backend_pid() = any(pg_blocking_pids(pid))";
                 if !self.connection.query(sql).await?.is_empty() {
-                    self.connection.query("commit and chain").await?;
+                    self.connection.query("commit").await?;
+                    self.connection.begin_snapshot().await?;
                 }
             }
         }
@@ -222,10 +226,7 @@ impl<'a> Comparison<'a> {
         client: &Client,
         collection: &str,
     ) -> anyhow::Result<String> {
-        // The commit of this message also flushes the asynchronous ones before it.
-        let sql =
-            "set local synchronous_commit = local; select pg_logical_emit_message(true, 'flotilla', '')";
-        let position = connection.query_text(sql).await?.context("the position is missing")?;
+        let position = connection.query_text(FLUSH_SQL).await?.context("the position is missing")?;
         let get = Get::new([0]).with(RecordParts::KEY).read(ReadOptions::new().postgres_lsn(&position));
         client.clone().with_long_timeout(POSITION_TIMEOUT).get(collection, get).await?;
         Ok(position)

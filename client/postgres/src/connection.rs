@@ -13,6 +13,7 @@ use postgres_protocol::message::frontend;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use crate::address::Address;
 
@@ -24,6 +25,11 @@ const READ_BYTES: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const COPY_BOTH_TAG: u8 = b'W';
+pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// After this time, the wait for a lock becomes the error of the sync.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+/// PostgreSQL logs each failed attempt.
+pub(crate) const LOCK_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Override the defaults of the server, the database and the role.
 const SETTINGS: [(&str, &str); 15] = [
@@ -41,8 +47,10 @@ const SETTINGS: [(&str, &str); 15] = [
     ("plan_cache_mode", "force_generic_plan"),
     ("jit", "off"),
     ("statement_timeout", "0"),
-    // A long wait appears in the status, and a frozen process loses its locks and its slot.
-    ("lock_timeout", "30s"),
+    // A query can hold the lock of one partition and wait for another. It must give up before the application
+    // looks for a deadlock.
+    ("lock_timeout", "100ms"),
+    // A frozen process loses its locks and its slot.
     ("idle_in_transaction_session_timeout", "10min"),
     ("wal_sender_timeout", "30s"),
 ];
@@ -119,26 +127,45 @@ pub struct Connection {
     output: BytesMut,
     /// The rest of a message that is too large.
     skipped_bytes: usize,
+    /// Whether an error has aborted the open transaction.
+    is_aborted: bool,
 }
 
 impl Connection {
     /// Connects to a URL such as `postgres://USER@HOST/DATABASE`.
     pub async fn open(url: &str) -> anyhow::Result<Connection> {
         let mut connection = Connection::start(url, &[]).await?;
+        // A key with the type of an extension, such as `citext`, needs the operators of its index.
+        let sql =
+            "select set_config('search_path', concat_ws(',', nullif(current_setting('search_path'), ''),
+            string_agg(distinct opcnamespace::regnamespace::text, ',')), false)
+            from pg_opclass where opcnamespace <> 'pg_catalog'::regnamespace";
+        connection.query(sql).await?;
         connection.query(include_str!("table/fingerprint.sql")).await?;
         Ok(connection)
     }
 
     pub(crate) async fn open_for_replication(url: &str) -> anyhow::Result<Connection> {
-        Connection::start(url, &[("replication", "database"), ("idle_session_timeout", "60s")]).await
+        let settings =
+            [("replication", "database"), ("idle_session_timeout", "60s"), ("lock_timeout", "30s")];
+        let mut connection = Connection::start(url, &settings).await?;
+        // Such a database can contain any bytes, and their conversion would fail the stream forever.
+        let sql = "select set_config('client_encoding', 'SQL_ASCII', false) where getdatabaseencoding() = 'SQL_ASCII'";
+        connection.query(sql).await?;
+        Ok(connection)
     }
 
     async fn start(url: &str, settings: &[(&str, &str)]) -> anyhow::Result<Connection> {
         let address = Address::parse(url)?;
         let started = tokio::time::timeout(CONNECT_TIMEOUT, async {
             let socket = open_socket(&address).await?;
-            let mut connection =
-                Connection { socket, input: BytesMut::new(), output: BytesMut::new(), skipped_bytes: 0 };
+            let mut connection = Connection {
+                socket,
+                input: BytesMut::new(),
+                output: BytesMut::new(),
+                skipped_bytes: 0,
+                is_aborted: false,
+            };
             let own = [
                 ("user", address.get("user")),
                 ("database", address.get("dbname")),
@@ -190,6 +217,30 @@ impl Connection {
 
     /// Runs statements in one transaction, and returns the rows of all of them.
     pub(crate) async fn query(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
+        let started = Instant::now();
+        loop {
+            match self.query_once(sql).await {
+                Err(error)
+                    if has_sqlstate(&error, LOCK_NOT_AVAILABLE) && started.elapsed() < LOCK_WAIT_MAX =>
+                {
+                    tokio::time::sleep(LOCK_PAUSE_MAX.min(started.elapsed() / 2)).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Like [`Connection::query`], without a retry if a table is locked.
+    pub(crate) async fn query_once(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
+        let result = self.exchange(sql).await;
+        if self.is_aborted {
+            // Keeps the snapshot, and releases the locks.
+            self.exchange("rollback to snapshot").await?;
+        }
+        result
+    }
+
+    async fn exchange(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
         frontend::query(sql, &mut self.output)?;
         self.flush().await?;
         self.read_result().await
@@ -208,7 +259,9 @@ impl Connection {
 
     /// Makes all further reads return the present state.
     pub async fn begin_snapshot(&mut self) -> anyhow::Result<()> {
-        self.query("begin isolation level repeatable read read only; select").await.map(drop)
+        self.query("begin isolation level repeatable read read only; select; savepoint snapshot")
+            .await
+            .map(drop)
     }
 
     async fn read_result(&mut self) -> anyhow::Result<Vec<TextRow>> {
@@ -230,7 +283,11 @@ impl Connection {
                 Ok(Received::Message(Message::ErrorResponse(body))) => {
                     result = Err(ServerError::from(body).into())
                 }
-                Ok(Received::Message(Message::ReadyForQuery(_)) | Received::CopyBoth) => return result,
+                Ok(Received::Message(Message::ReadyForQuery(body))) => {
+                    self.is_aborted = body.status() == b'E';
+                    return result;
+                }
+                Ok(Received::CopyBoth) => return result,
                 Ok(Received::Message(_)) => {}
                 // After a fatal error, the server closes the connection.
                 Err(error) => {

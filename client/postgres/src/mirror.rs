@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::reader::{SourceRow, TableChanged, TableReader};
 use crate::table::Table;
 
-/// The annotation with the name of a collection's table. A sync never writes to a collection without it.
+/// The annotation with [`Table::origin`]. A sync never writes to a collection without it.
 pub const SOURCE_ANNOTATION: &str = "flotilla.source";
 /// A local model embeds only about 20 long texts per second, and changes wait for the running batch.
 const EMBEDDED_ROWS_MAX: usize = 64;
@@ -43,10 +43,17 @@ pub fn schema_change(
     let mut change = CollectionChange { is_lenient: true, ..Default::default() };
     let vectors =
         table.columns.iter().filter_map(|column| Some((stored_name(&column.name), column, column.form?)));
-    let names = vectors.clone().map(|(name, ..)| name).chain(spec.embeddings.keys().cloned());
-    if let Some(name) = names.duplicates().next() {
+    let names = vectors.clone().map(|(name, ..)| name).chain(spec.embeddings.keys().cloned()).collect_vec();
+    if let Some(name) = names.iter().duplicates().next() {
         bail!("two vectors of {} would have the name `{name}`: omit one with --columns", table.name);
     }
+    for (name, embedding) in &spec.embeddings {
+        // Without their texts, all records would lose the vector.
+        embedding.fields.iter().try_for_each(|path| table.column("its field", path).map(drop)).with_context(|| {
+            format!("vector `{name}` needs its column, or `flotilla collections update {} --drop-vector {name}`", spec.name)
+        })?;
+    }
+    change.drop_vectors.extend(spec.vectors.keys().filter(|name| !names.contains(name)).cloned());
     for (name, column, form) in vectors {
         let existing = spec.vectors.get(&name);
         let similar = existing.filter(|old| old.form.distance() == form.distance());
@@ -111,8 +118,12 @@ impl Mirror {
             found => found?,
         };
         let is_own = collection.spec.name == name
-            && collection.spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.name);
-        ensure!(is_own, "another collection has replaced `{name}`: {advice}");
+            && collection.spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.origin);
+        ensure!(
+            is_own,
+            "collection `{name}` is not a copy of {}: to make it one, repeat `flotilla sync` with --overwrite",
+            table.origin
+        );
         Ok(collection)
     }
 
@@ -124,6 +135,22 @@ impl Mirror {
             client = client.with_long_timeout(EMBEDDING_TIMEOUT);
         }
         Ok(Mirror { reader, spec, client })
+    }
+
+    /// Fails if a user has changed the fields or the vectors of the collection. Wakes no partition.
+    pub(crate) async fn check_schema(&self) -> anyhow::Result<()> {
+        let known = &self.spec;
+        let request =
+            v1::ListCollectionsRequest { prefix: known.name.clone(), page_size: 1, ..Default::default() };
+        let is_same = self.client.find_collections(request).await?.collections.iter().all(
+            |Collection { spec, .. }| {
+                spec.checked_fields().eq(known.checked_fields())
+                    && (!spec.strict || spec.fields == known.fields)
+                    && spec.vectors.keys().eq(known.vectors.keys())
+            },
+        );
+        ensure!(is_same, TableChanged(format!("collection `{}`", known.name)));
+        Ok(())
     }
 
     /// Applies the checks of the server, so that one row cannot fail its batch.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_proto::syncs::parse_lsn;
+use flotilla_proto::syncs::{format_lsn, parse_lsn};
 use flotilla_proto::v1;
 use itertools::Itertools as _;
 use postgres_protocol::escape::escape_literal;
@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::connection::{Connection, has_sqlstate};
 use crate::table::{INSUFFICIENT_PRIVILEGE, Table};
 
+const READ_ONLY: &str = "25006";
 const VERSION_MIN: u32 = 15;
 /// From this version on, an `UPDATE` fails if the replica identity has an unpublished generated column.
 const GENERATED_COLUMNS_VERSION: u32 = 18;
@@ -190,15 +191,16 @@ impl Publication {
     }
 
     /// Starts the stream, with a new slot if the former one is unusable. Returns its first position.
+    /// `saved_position` is `None` for a new publication.
     pub(crate) async fn start_stream(
         &self,
         replication: &mut Connection,
-        is_new_publication: bool,
+        saved_position: Option<u64>,
     ) -> anyhow::Result<u64> {
         let Publication { name, slot } = self;
         let is_valid = "wal_status <> 'lost' and to_jsonb(s) ->> 'invalidation_reason' is null and database = current_database()";
         // PostgreSQL cannot decode the changes from before the publication.
-        if is_new_publication || self.slot_value(replication, is_valid).await?.as_deref() != Some("t") {
+        if saved_position.is_none() || self.slot_value(replication, is_valid).await?.as_deref() != Some("t") {
             self.slot_value(replication, "pg_drop_replication_slot(slot_name)").await?;
             let sql = format!("CREATE_REPLICATION_SLOT \"{slot}\" LOGICAL pgoutput NOEXPORT_SNAPSHOT");
             replication
@@ -206,13 +208,18 @@ impl Publication {
                 .await
                 .context("cannot create the slot, which waits for all running transactions")?;
         }
-        let position = self.slot_value(replication, "confirmed_flush_lsn").await?;
+        // The saved position can be from another server, and then all tables are repaired.
+        let start = format!(
+            "greatest(confirmed_flush_lsn, least('{}', pg_current_wal_flush_lsn()))",
+            format_lsn(saved_position.unwrap_or(0))
+        );
+        let position = self.slot_value(replication, &start).await?.context("the slot was dropped")?;
         // With protocol version 1, PostgreSQL keeps a large transaction on its disk until the commit.
         let sql = format!(
-            "START_REPLICATION SLOT \"{slot}\" LOGICAL 0/0 (proto_version '1', publication_names '{name}')"
+            "START_REPLICATION SLOT \"{slot}\" LOGICAL {position} (proto_version '1', publication_names '{name}')"
         );
         replication.query(&sql).await?;
-        position.as_deref().and_then(parse_lsn).context("the slot has no position")
+        parse_lsn(&position).context("the slot has no position")
     }
 
     /// Disconnects the runner, and drops the slot.
@@ -252,8 +259,9 @@ impl Publication {
 }
 
 async fn run_as_owner(connection: &mut Connection, sql: &str) -> anyhow::Result<()> {
-    match connection.query(sql).await {
-        Err(error) if has_sqlstate(&error, INSUFFICIENT_PRIVILEGE) => {
+    // Only a longer wait interrupts an automatic vacuum. The lock blocks neither reads nor writes.
+    match connection.query(&format!("set local lock_timeout = '30s'; {sql}")).await {
+        Err(error) if has_sqlstate(&error, INSUFFICIENT_PRIVILEGE) || has_sqlstate(&error, READ_ONLY) => {
             bail!("{error}. Run as the owner:\n  {sql}")
         }
         result => result.map(drop),

@@ -9,7 +9,7 @@ use flotilla_model::limits::BATCH_MAX;
 use itertools::Itertools as _;
 use postgres_protocol::escape::escape_literal;
 
-use crate::connection::{Connection, RESULT_BYTES_MAX, TextRow, TooLarge, has_sqlstate};
+use crate::connection::{Connection, LOCK_NOT_AVAILABLE, RESULT_BYTES_MAX, TextRow, TooLarge, has_sqlstate};
 use crate::keys::{join_key, split_key};
 use crate::table::{Column, Table};
 use crate::values::{ValueType, parse_vector};
@@ -20,7 +20,7 @@ const FIRST_BATCH_ROWS: usize = 64;
 
 /// The table differs from its description.
 #[derive(Debug, thiserror::Error)]
-#[error("the definition or the files of {0} have changed")]
+#[error("{0} or its schema has changed meanwhile")]
 pub(crate) struct TableChanged(pub String);
 
 /// A row of the table.
@@ -71,7 +71,7 @@ impl TableReader {
 
     /// Returns the number of selected rows.
     pub async fn count(&self, connection: &mut Connection) -> anyhow::Result<u64> {
-        let rows = self.select(connection, "count(*)", "true").await?;
+        let rows = self.select(connection, "count(*)", &self.table.condition).await?;
         Ok(rows.first().context("the count is missing")?.text(0)?.parse()?)
     }
 
@@ -83,7 +83,7 @@ impl TableReader {
         cursor: &mut Option<Key>,
     ) -> anyhow::Result<Option<Vec<SourceRow>>> {
         match self.read_rows(connection, &self.page_sql(cursor.as_ref(), self.batch_rows())).await {
-            Err(error) if error.is::<TooLarge>() => {
+            Err(error) if is_caused_by_row(&error) => {
                 let keys = self.key_page(connection, cursor.as_ref()).await?;
                 let (read, rows) = self.lookup(connection, &mut &keys[..]).await?;
                 Ok(read.last().map(|last| *cursor = Some(last.clone())).and(Some(rows)))
@@ -93,6 +93,7 @@ impl TableReader {
         }
     }
 
+    /// Ignores the condition, which can fail for a row.
     pub(crate) async fn key_page(
         &self,
         connection: &mut Connection,
@@ -113,7 +114,7 @@ impl TableReader {
             let condition = self.lookup_sql(batch);
             let rows = match (self.read_rows(connection, &condition).await, batch) {
                 (Ok(rows), _) => rows,
-                (Err(error), _) if !error.is::<TooLarge>() && !has_sqlstate(&error, DATA_EXCEPTION) => {
+                (Err(error), _) if !is_caused_by_row(&error) => {
                     return Err(error);
                 }
                 (Err(error), []) => return Err(error),
@@ -140,9 +141,15 @@ impl TableReader {
         }
     }
 
-    /// Only checks that the table is unchanged.
-    pub(crate) async fn check(&self, connection: &mut Connection) -> anyhow::Result<()> {
-        self.run(connection, "").await.map(drop)
+    /// Only checks that the table is unchanged. Returns false at once if it is locked.
+    pub(crate) async fn check(&self, connection: &mut Connection) -> anyhow::Result<bool> {
+        match connection
+            .query_once(&format!("set local lock_timeout = 10; {}", self.table.fingerprint_sql))
+            .await
+        {
+            Err(error) if has_sqlstate(&error, LOCK_NOT_AVAILABLE) => Ok(false),
+            rows => self.after_fingerprint(rows?).and(Ok(true)),
+        }
     }
 
     fn batch_rows(&self) -> usize {
@@ -150,14 +157,29 @@ impl TableReader {
     }
 
     fn page_sql(&self, after: Option<&Key>, rows: usize) -> String {
-        let start = match after {
-            Some(key) => format!(
-                "> ({})",
-                split_key(key, self.table.key.len()).iter().map(|value| escape_literal(value)).join(", ")
-            ),
+        let start = match after.and_then(|key| self.typed_values(key)) {
+            Some(values) => format!("> {values}"),
             None => "is not null".to_owned(),
         };
-        format!("({0}) {start} order by {0} limit {rows}", self.key_sql)
+        // The default order of a type can differ from that of the visible operators.
+        let order = self
+            .table
+            .key
+            .iter()
+            .map(|column| format!("{}.{} using <", self.table.name, column.quoted()))
+            .join(", ");
+        format!("({}) {start} order by {order} limit {rows}", self.key_sql)
+    }
+
+    /// Returns `None` for a key that no row can have.
+    fn typed_values(&self, key: &Key) -> Option<String> {
+        let columns = &self.table.key;
+        let values = Some(split_key(key, columns.len())).filter(|values| values.len() == columns.len())?;
+        let casts = columns
+            .iter()
+            .zip(values)
+            .map(|(column, value)| Some(format!("{}::{}", literal(column, &value)?, column.sql_type)));
+        Some(format!("({})", casts.collect::<Option<Vec<_>>>()?.join(",")))
     }
 
     fn lookup_sql(&self, keys: &[Key]) -> String {
@@ -167,24 +189,18 @@ impl TableReader {
                 .flat_map(Key::notations)
                 .filter_map(|key| literal(column, &key.to_string()))
                 .join(","),
-            [column] => keys.iter().filter_map(|key| literal(column, &key.to_string())).join(","),
-            columns => {
-                let rows = keys.iter().map(|key| split_key(key, columns.len()));
-                let mut rows = rows.filter(|values| values.len() == columns.len()).filter_map(|values| {
-                    let casts = columns.iter().zip(values).map(|(column, value)| {
-                        Some(format!("{}::{}", literal(column, &value)?, column.sql_type))
-                    });
-                    Some(format!("({})", casts.collect::<Option<Vec<_>>>()?.join(",")))
-                });
-                rows.join(",")
+            [column] if column.value_type() != ValueType::Json => {
+                keys.iter().filter_map(|key| literal(column, &key.to_string())).join(",")
             }
+            _ => keys.iter().filter_map(|key| self.typed_values(key)).join(","),
         };
         let keyword = if self.table.key.len() > 1 { "values " } else { "" };
         if list.is_empty() { "false".to_owned() } else { format!("({}) in ({keyword}{list})", self.key_sql) }
     }
 
     async fn read_rows(&self, connection: &mut Connection, rest: &str) -> anyhow::Result<Vec<SourceRow>> {
-        let rows = self.select(connection, &self.row_sql, rest).await?;
+        let rows =
+            self.select(connection, &self.row_sql, &format!("{} and {rest}", self.table.condition)).await?;
         let row_bytes = rows.iter().map(TextRow::bytes).sum::<usize>() / rows.len().max(1);
         self.batch_rows.set((RESULT_BYTES_MAX / 4 / row_bytes.max(1)).clamp(1, 2 * self.batch_rows()));
         let rows = rows.iter().map(|row| {
@@ -220,18 +236,18 @@ impl TableReader {
         Ok(record)
     }
 
-    /// `rest` continues the `where` clause.
+    /// `rest` follows the word `where`.
     async fn select(
         &self,
         connection: &mut Connection,
         columns: &str,
         rest: &str,
     ) -> anyhow::Result<Vec<TextRow>> {
-        let Table { name, condition, .. } = &self.table;
-        match self
-            .run(connection, &format!("select {columns} from {name} where {condition} and {rest}"))
-            .await
-        {
+        let Table { name, fingerprint_sql, .. } = &self.table;
+        let sql = format!(
+            "set transaction read only; {fingerprint_sql}; select {columns} from {name} where {rest}"
+        );
+        match connection.query(&sql).await {
             // The statement can name a dropped column, or have a key of a former type.
             Err(error) if has_sqlstate(&error, "") => Err(self
                 .check(connection)
@@ -239,17 +255,20 @@ impl TableReader {
                 .err()
                 .filter(|cause| cause.is::<TableChanged>())
                 .unwrap_or(error)),
-            rows => rows,
+            rows => self.after_fingerprint(rows?),
         }
     }
 
-    async fn run(&self, connection: &mut Connection, sql: &str) -> anyhow::Result<Vec<TextRow>> {
-        let sql = format!("set transaction read only; {}; {sql}", self.table.fingerprint_sql);
-        let mut rows = connection.query(&sql).await?.into_iter();
+    fn after_fingerprint(&self, rows: Vec<TextRow>) -> anyhow::Result<Vec<TextRow>> {
+        let mut rows = rows.into_iter();
         let fingerprint = rows.next().context("the fingerprint is missing")?;
         ensure!(fingerprint.text(0)? == self.table.fingerprint, TableChanged(self.table.name.clone()));
         Ok(rows.collect())
     }
+}
+
+fn is_caused_by_row(error: &anyhow::Error) -> bool {
+    error.is::<TooLarge>() || has_sqlstate(error, DATA_EXCEPTION)
 }
 
 fn is_read_as_json(column: &Column) -> bool {

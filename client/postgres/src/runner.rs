@@ -132,8 +132,8 @@ impl Runner {
             ensure!(fingerprint.as_ref() == Some(&table.fingerprint), TableChanged(table.name.clone()));
         }
         let server = identify_server(&mut connection, &mut replication).await?;
-        let position =
-            publication.start_stream(&mut replication, publication_oid != former.publication_oid).await?;
+        let saved_position = (publication_oid == former.publication_oid).then_some(former.position);
+        let position = publication.start_stream(&mut replication, saved_position).await?;
 
         let runner = self
             .node
@@ -244,8 +244,8 @@ impl TablePlan {
         let mut status = v1::SyncTableStatus { fingerprint: self.fingerprint.clone(), ..Default::default() };
         if let Some(saved) = former.tables.iter().find(|saved| saved.collection_id == collection_id) {
             status.clone_from(saved);
-            // Only saved positions are confirmed. So a later one shows a new slot, or another consumer.
-            let has_gap = position > former.position;
+            // Only saved positions are confirmed. So another one shows a new slot, or another consumer.
+            let has_gap = position != former.position;
             if has_gap || saved.fingerprint != self.fingerprint || !self.change.add_vectors.is_empty() {
                 require_repair(&mut status);
             }

@@ -4,10 +4,12 @@
 //! a later write always contains a later state. The status is always a valid checkpoint.
 
 use std::cell::Cell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use flotilla_client::{Client, ErrorKind, Key};
+use flotilla_model::limits::KEY_BYTES_MAX;
+use flotilla_proto::syncs::format_lsn;
 use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
 use flotilla_proto::v1::update_sync_request::Action;
@@ -15,8 +17,8 @@ use itertools::Itertools as _;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::comparison::{Comparison, DifferenceKind};
-use crate::connection::Connection;
+use crate::comparison::{Comparison, DifferenceKind, FLUSH_SQL};
+use crate::connection::{Connection, LOCK_PAUSE_MAX};
 use crate::mirror::Mirror;
 use crate::publication::Publication;
 use crate::stream::{ChangeQueue, are_visible};
@@ -25,15 +27,16 @@ use crate::stream::{ChangeQueue, are_visible};
 const ROUND_INTERVAL: Duration = Duration::from_millis(10);
 /// A table without a change for this time is quiet.
 const ACTIVE_TIME: Duration = Duration::from_secs(1);
-/// The position of a quiet table advances at this interval, because each step needs a query.
+/// The positions of this number of quiet tables advance in each of these intervals.
+const QUIET_TABLES_MAX: usize = 10;
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Each save changes the placement map.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The numbers of listed rows, and the sizes of their keys and reasons, keep a sync below its size limit.
 const TABLE_REJECTIONS_MAX: usize = 100;
-const SYNC_REJECTIONS_MAX: usize = 500;
-const LISTED_BYTES_MAX: usize = 400;
+const SYNC_REJECTIONS_MAX: usize = 300;
+const LISTED_BYTES_MAX: usize = KEY_BYTES_MAX;
 
 /// See the module.
 pub(crate) struct Session<'a> {
@@ -58,6 +61,33 @@ pub(crate) struct FollowedTable {
     pub fingerprint: String,
 }
 
+/// Decides when the position of a table without changes advances, because each step needs a query.
+#[derive(Clone)]
+struct CheckSchedule {
+    quiet_interval: Duration,
+    active_until: Instant,
+    checked_at: Instant,
+}
+
+impl CheckSchedule {
+    fn new(tables: usize) -> CheckSchedule {
+        let quiet_interval = QUIET_INTERVAL * tables.div_ceil(QUIET_TABLES_MAX) as u32;
+        CheckSchedule {
+            quiet_interval,
+            active_until: Instant::now() + ACTIVE_TIME,
+            checked_at: Instant::now(),
+        }
+    }
+
+    fn is_due(&self, now: Instant, is_behind: bool) -> bool {
+        if is_behind {
+            return now < self.active_until || now >= self.checked_at + self.quiet_interval;
+        }
+        // A change of the definition can become visible after the stream has passed its commit.
+        now >= self.checked_at + 5 * self.quiet_interval
+    }
+}
+
 /// Records that the collection can lack changes that the stream does not contain.
 pub(crate) fn require_repair(status: &mut v1::SyncTableStatus) {
     status.fingerprint.clear();
@@ -71,6 +101,8 @@ impl Session<'_> {
     /// Returns only after an error.
     pub async fn run(&self, replication: Connection) -> anyhow::Result<()> {
         let tables = self.tables.iter().map(|table| &table.mirror.reader.table).collect();
+        // The claim has saved it.
+        self.queue.saved_position.set(self.status.borrow().position);
         let receive = self.queue.receive(replication, tables);
         tokio::try_join!(
             receive,
@@ -78,7 +110,8 @@ impl Session<'_> {
             Box::pin(self.maintain()),
             Box::pin(self.verify_on_schedule()),
             self.report(),
-            self.monitor_source()
+            self.monitor_source(),
+            self.flush_source()
         )
         .map(drop)
     }
@@ -93,8 +126,7 @@ impl Session<'_> {
 
     /// Applies the stream in rounds.
     async fn follow(&self) -> anyhow::Result<()> {
-        let mut changed_at = vec![Instant::now(); self.tables.len()];
-        let mut advanced_at = changed_at.clone();
+        let mut schedules = vec![CheckSchedule::new(self.tables.len()); self.tables.len()];
         loop {
             let _ = timeout(QUIET_INTERVAL, self.queue.has_news.notified()).await;
             let started = Instant::now();
@@ -102,9 +134,7 @@ impl Session<'_> {
             self.committed_at.set(batch.committed_at);
             let position = batch.position.max(self.status.borrow().position);
             self.await_visibility(&batch.transactions).await?;
-            for (n, table) in self.tables.iter().enumerate() {
-                let is_due =
-                    changed_at[n].elapsed() < ACTIVE_TIME || advanced_at[n].elapsed() >= QUIET_INTERVAL;
+            for (table, schedule) in self.tables.iter().zip(&mut schedules) {
                 if let Some(changed) = batch.tables.get(&table.mirror.reader.table.oid) {
                     if changed.is_incomplete {
                         self.update(table, require_repair);
@@ -115,13 +145,16 @@ impl Session<'_> {
                         &changed.former_keys,
                     )
                     .await?;
-                    changed_at[n] = started;
-                } else if is_due && self.read(table, |status| status.position < position) {
-                    table.mirror.reader.check(&mut *self.connection.lock().await).await?;
-                } else {
+                    schedule.active_until = started + ACTIVE_TIME;
+                } else if !schedule.is_due(started, self.read(table, |status| status.position < position)) {
+                    continue;
+                } else if !table.mirror.reader.check(&mut *self.connection.lock().await).await? {
+                    // The other tables continue while this one is locked.
+                    schedule.active_until = started;
+                    schedule.checked_at = started + LOCK_PAUSE_MAX / 4;
                     continue;
                 }
-                advanced_at[n] = started;
+                schedule.checked_at = started;
                 if self.read(table, |status| status.phase() == Phase::Following) {
                     self.update(table, |status| status.position = status.position.max(position));
                 }
@@ -266,14 +299,12 @@ impl Session<'_> {
     async fn repair(&self, table: &FollowedTable, is_following: bool) -> anyhow::Result<u64> {
         let connection = Connection::open(&self.spec.source).await?;
         let mut comparison = Comparison::start(&table.mirror, connection, is_following).await?;
-        let mut listed = HashSet::new();
         self.update(table, |status| {
-            listed.extend(status.rejected.keys().map(|key| Key::from(key.as_str())));
             status.unlisted_rejections = 0;
             // After an interruption, the next comparison must complete the list.
             status.verified_ms = 0;
         });
-        self.refresh(table, &listed.iter().cloned().collect_vec(), &HashMap::new()).await?;
+        let listed = self.retry_rejected(table).await?;
         let mut count = 0;
         while let Some(differences) = comparison.next().await? {
             let mut keys = Vec::new();
@@ -288,7 +319,19 @@ impl Session<'_> {
         Ok(count)
     }
 
+    /// Returns the keys that were listed.
+    async fn retry_rejected(&self, table: &FollowedTable) -> anyhow::Result<Vec<Key>> {
+        let keys = self
+            .read(table, |status| status.rejected.keys().map(|key| Key::from(key.as_str())).collect_vec());
+        self.refresh(table, &keys, &HashMap::new()).await?;
+        Ok(keys)
+    }
+
     async fn verify_on_schedule(&self) -> anyhow::Result<()> {
+        for table in &self.tables {
+            // The collection can have a new schema.
+            self.retry_rejected(table).await?;
+        }
         loop {
             sleep(REPORT_INTERVAL).await;
             let Some(table) = self.table_to_verify() else { continue };
@@ -327,11 +370,14 @@ impl Session<'_> {
         let mut statuses = self.status.subscribe();
         let mut saved = statuses.borrow().clone();
         let mut saved_at = Instant::now();
-        self.queue.saved_position.set(saved.position);
         loop {
             let _ = timeout(REPORT_INTERVAL, statuses.changed()).await;
             let mut status = statuses.borrow_and_update().clone();
-            status.lag_ms = self.committed_at.get().map_or(0, |time| time.elapsed().as_millis() as u64);
+            status.lag_ms = self
+                .committed_at
+                .get()
+                .or(self.queue.first_commit())
+                .map_or(0, |time| time.elapsed().as_millis() as u64);
             let action = if status != saved && saved_at.elapsed() >= SAVE_INTERVAL {
                 Action::Save
             } else {
@@ -357,6 +403,19 @@ impl Session<'_> {
         }
     }
 
+    /// A position of a reader can lie within a record, whose rest a quiet server flushes only after 15 s.
+    async fn flush_source(&self) -> anyhow::Result<()> {
+        loop {
+            let position = self.status.borrow().position;
+            sleep(REPORT_INTERVAL / 2).await;
+            if self.status.borrow().position == position && self.committed_at.get().is_none() {
+                let sql =
+                    format!("{FLUSH_SQL} where pg_current_wal_insert_lsn() > '{}'", format_lsn(position));
+                self.connection.lock().await.query(&sql).await?;
+            }
+        }
+    }
+
     async fn monitor_source(&self) -> anyhow::Result<()> {
         loop {
             let mut connection = self.connection.lock().await;
@@ -364,6 +423,9 @@ impl Session<'_> {
             let bytes = self.publication.retained_wal_bytes(&mut connection).await?;
             drop(connection);
             self.status.send_modify(|status| status.retained_wal_bytes = bytes);
+            for table in &self.tables {
+                table.mirror.check_schema().await?;
+            }
             sleep(SAVE_INTERVAL).await;
         }
     }

@@ -63,6 +63,10 @@ impl ChangeQueue {
         self.batch.take()
     }
 
+    pub fn first_commit(&self) -> Option<Instant> {
+        self.batch.borrow().committed_at
+    }
+
     pub fn is_full(&self) -> bool {
         self.batch.borrow().messages >= WAITING_MESSAGES_MAX
     }

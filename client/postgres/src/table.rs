@@ -31,6 +31,8 @@ pub struct Table {
     pub name: String,
     /// Without its schema and without quotes.
     pub short_name: String,
+    /// Also identifies the database and its server, which a standby shares with its primary.
+    pub origin: String,
     pub(crate) estimated_rows: u64,
     /// The role of the connection, quoted for SQL.
     pub(crate) role: String,
@@ -137,7 +139,8 @@ impl Table {
         let name = escape_literal(name);
         let sql = format!(
             "select oid::int8, format('%s.%I', relnamespace::regnamespace, relname) as name, relname as short_name,
-                quote_ident(current_user) as role,
+                quote_ident(current_user) as role, format('%I.%s.%I on server %s', current_database(),
+                    relnamespace::regnamespace, relname, (pg_control_system()).system_identifier) as origin,
                 (select coalesce(sum(greatest(reltuples, 0)), 0)::int8 from pg_class
                     where relkind <> 'p' and (oid = c.oid or oid in (select relid from pg_partition_tree(c.oid))))
                 as estimated_rows

@@ -20,19 +20,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 type SyncGauge = (&'static str, &'static str, fn(&v1::SyncStatus) -> f64);
 
 const GAUGES: [SyncGauge; 5] = [
-    ("flotilla_sync_running", "Whether the sync has a runner without an error.", |status| {
+    ("flotilla_sync_running", "Whether the sync has a runner without an error", |status| {
         status.running.into()
     }),
-    ("flotilla_sync_lag_seconds", "Age of the oldest commit that is not applied.", |status| {
+    ("flotilla_sync_lag_seconds", "Age of the oldest commit that is not applied", |status| {
         status.lag_ms as f64 / 1e3
     }),
-    ("flotilla_sync_retained_wal_bytes", "WAL that PostgreSQL keeps for the slot.", |status| {
+    ("flotilla_sync_retained_wal_bytes", "WAL that PostgreSQL keeps for the slot", |status| {
         status.retained_wal_bytes as f64
     }),
-    ("flotilla_sync_rejected_rows", "Rows that cannot be stored.", |status| {
+    ("flotilla_sync_rejected_rows", "Rows that cannot be stored", |status| {
         status.tables.iter().map(|table| table.rejected_rows()).sum::<u64>() as f64
     }),
-    ("flotilla_sync_differing_rows", "Rows that the last automatic comparison has repaired.", |status| {
+    ("flotilla_sync_differing_rows", "Rows that the last automatic comparison has repaired", |status| {
         status.tables.iter().map(|table| table.differing_rows).fold(0, u64::saturating_add) as f64
     }),
 ];

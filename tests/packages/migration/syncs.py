@@ -71,9 +71,9 @@ class Postgres:
         wait_until(lambda: self.execute(f"show {name}") == [(value,)], "the setting applies")
 
     @contextmanager
-    def database(self):
+    def database(self, options=""):
         name = f"test{next(self._numbers)}"
-        self.execute(f"create database {name}")
+        self.execute(f"create database {name} {options}")
         if not self.programs:
             execute(self.url(name), "create extension vector")
         yield self.url(name)
@@ -82,7 +82,7 @@ class Postgres:
 
 
 def execute(url, sql):
-    with psycopg.connect(url, autocommit=True) as connection:
+    with psycopg.connect(url, autocommit=True, client_encoding="utf8") as connection:
         cursor = connection.execute(sql)
         while cursor.nextset():
             pass

@@ -13,7 +13,7 @@ from model_endpoint import ModelEndpoint
 
 import flotilla_db
 from servers import BINARY, ROOT, TIMEOUT_S, single_server, wait_until
-from syncs import LONG_TEXT, Postgres, Sync
+from syncs import LONG_TEXT, Postgres, Sync, execute
 
 TABLE = f"""
     create table t (id int primary key, n int, body text);
@@ -192,6 +192,64 @@ def test_text_keys_without_a_record_of_their_own_are_rejected(sync):
     assert (sync.current().count(), sync.table_status()["rejected_rows"]) == (2, 0)
 
 
+@pytest.mark.parametrize("key", ["(case n % 2 when 0 then 'a' else 'B' end || n)::hidden.citext", "(n, 'a')::pair"])
+def test_key_with_a_user_defined_type(sync, key):
+    sync.sql(f"""create schema hidden; create extension citext schema hidden; create type pair as (a int, b text);
+        create table t as select {key} id, n, (1, 'a')::pair p from generate_series(1, 200) n; alter table t add primary key (id)""")
+    sync.start()
+    assert sync.current().count() == 200
+    sync.sql("delete from t where n < 3; update t set n = 0")
+    assert sync.current().count() == sync.current().count("n = 0") == 198
+    sync.sql("alter type pair rename attribute a to c")
+    assert sync.current().count("p.c = 1") == 198
+
+
+def test_rows_that_fail_their_query_are_rejected(postgres_15):
+    with single_server() as server, postgres_15.database("encoding SQL_ASCII template template0") as url, Sync(url, server) as sync:
+        sync.sql(f"{TABLE} update t set n = 0 where id = 5")
+        sync.start("--where=100 / n > 0")
+        assert sync.current().count() == 19
+        sync.sql(r"update t set body = E'caf\xe9' where id = 7")
+        assert sync.current().count() == 18
+        assert "0 different, 2 rejected" in sync.command("verify", "t")
+
+
+def test_locked_table_causes_no_deadlock_and_stalls_no_other(sync):
+    sync.sql("""create table t (id int primary key) partition by list (id); create table u (id int primary key);
+        create table a partition of t for values in (1); create table b partition of t default; insert into t values (1), (2)""")
+    sync.start("--table=u")
+    sync.assert_equal()
+    with psycopg.connect(sync.url) as connection:
+        connection.execute("truncate b")
+        sync.sql("insert into u values (1)")
+        sync.assert_equal("u", "u")
+        sync.sql("delete from a")
+        wait_until(lambda: sync.status()["lag_ms"] > 1500, "the runner has waited beyond the search for deadlocks")
+        connection.execute("truncate a")
+    sync.assert_equal()
+
+
+def test_slot_advances_despite_constant_truncations(sync):
+    sync.sql(TABLE)
+    sync.start()
+    [(position,)] = sync.sql("delete from t where id = 1 returning pg_current_wal_insert_lsn()")
+
+    def has_advanced():
+        sync.apply("truncate t")
+        return sync.sql(f"select from pg_replication_slots where confirmed_flush_lsn > '{position}'")
+
+    wait_until(has_advanced, "the slot advances")
+
+
+def test_table_of_another_server_does_not_replace_the_records(sync, postgres_15):
+    sync.sql(TABLE)
+    sync.start()
+    sync.assert_equal()
+    with postgres_15.database() as url:
+        execute(url, "create table t (id int primary key)")
+        assert "--overwrite" in sync.command(url, "--table=t", "--name=t", succeeds=False)
+
+
 def test_planted_differences_are_named_and_repaired(sync):
     def plant():
         sync.assert_equal()
@@ -235,6 +293,9 @@ def test_text_is_embedded_once(postgres):
         sync.sql("update t set body = case id when 110 then 'unreadable' else 'fine' end")
         sync.assert_equal("(select * from t where id <> 110)")
         assert "0 different, 1 rejected" in sync.command("verify", "t")
+        sync.sql("alter table t rename body to text")
+        sync.await_error("vector `default` needs its column")
+        assert sync.db["t"].search("fine")
 
 
 def test_read_waits_for_its_position_until_the_deadline(sync):
@@ -298,7 +359,7 @@ def test_other_records_are_overwritten_only_on_request(sync):
     sync.assert_equal()
     sync.db.delete_collection("t")
     sync.db.create_collection("t").upsert([{"key": "precious"}])
-    sync.await_error("another collection has replaced")
+    sync.await_error("is not a copy of")
     assert sync.db["t"].count() == 1
 
 

@@ -70,6 +70,11 @@ impl SyncStartArgs {
         }
         drop(connection);
         warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        if self.store && target.data.is_some() {
+            eprintln!(
+                "warning: the sync runs only while a program has the folder open; PostgreSQL keeps its WAL in between"
+            );
+        }
         if self.store {
             let started = tokio::time::timeout(START_TIMEOUT, await_start(&client, &name)).await;
             return started
@@ -152,6 +157,20 @@ impl SyncStartArgs {
             "sync `{name}` follows {}: pass --name {name} to change its address, or another --collection",
             spec.source
         );
+        if spec.source != source {
+            eprintln!(
+                "warning: if {} is another database, run there:\n  SELECT pg_drop_replication_slot('{}');",
+                spec.source, spec.slot
+            );
+        }
+        for (old, new) in spec.tables.iter().cartesian_product(tables) {
+            ensure!(
+                old.collection != new.collection || old.table == new.table || self.overwrite,
+                "collection `{}` follows {}: pass another --collection, or --overwrite",
+                old.collection,
+                old.table
+            );
+        }
         spec.tables.retain(|old| tables.iter().all(|new| new.collection != old.collection));
         spec.tables.extend_from_slice(tables);
         spec.tables.sort_by(|a, b| a.collection.cmp(&b.collection));
@@ -171,7 +190,7 @@ impl SyncStartArgs {
         let name = &options.collection;
         let mut change = CollectionChange::default();
         change.embeddings = self.embedding.declare(&self.vector_name, &mut change.add_vectors);
-        change.annotations.insert(SOURCE_ANNOTATION.to_owned(), table.name.clone());
+        change.annotations.insert(SOURCE_ANNOTATION.to_owned(), table.origin.clone());
         let client = models::client_for(client, &change.embeddings);
         let spec = match client.get_or_create_collection(name).await {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
@@ -181,7 +200,7 @@ impl SyncStartArgs {
         };
         ensure!(spec.name == *name, "`{name}` is an alias: pass --collection {}", spec.name);
         schema_change(table, options, &spec)?;
-        let is_own = spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.name);
+        let is_own = spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.origin);
         ensure!(
             is_own || self.overwrite || client.count(name, None).await?.count == 0,
             "collection `{name}` has records from another source: pass another --collection, or --overwrite"

@@ -48,7 +48,9 @@ fn describe(sync: &v1::TableSync) -> String {
         .left("phase", 10, |table| phase_name(table.phase()))
         .right("copied", 20, |table| thousands(table.copied_rows))
         .left("position", 20, |table| or_dash((table.position > 0).then(|| format_lsn(table.position))))
-        .left("verified", 30, |table| or_dash((table.verified_ms > 0).then(|| time_text(table.verified_ms))))
+        .left("last full read", 30, |table| {
+            or_dash((table.verified_ms > 0).then(|| time_text(table.verified_ms)))
+        })
         .right("repaired", 20, |table| thousands(table.differing_rows))
         .right("rejected", 20, |table| thousands(table.rejected_rows()));
     let wal = size_text(status.retained_wal_bytes);

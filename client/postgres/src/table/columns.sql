@@ -7,7 +7,7 @@ with recursive layers as (
         is_array or typtype <> 'd', depth + 1
     from layers join pg_type on oid = type_id where typtype = 'd' or typcategory = 'A' and typelem <> 0
 )
-select distinct on (attnum) attname as name, format_type(atttypid, -1) as sql_type, is_array,
+select distinct on (attnum) attname as name, format_type(type_id, -1) || case when is_array then '[]' else '' end as sql_type, is_array,
     case typtype when 'e' then 'enum' else typname end as type_name, greatest(modifier, 0) as dims,
     has_column_privilege(attrelid, attnum, 'select') as is_readable,
     (select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = attrelid and adnum = attnum and attgenerated <> '') as generation

@@ -56,7 +56,8 @@ class PgvectorSource(Source):
         settings = [f"-csearch_path={search_path}", f"-crole={role}"]
         parameters = {name: info.get_parameters().get(name, "") for name in _TLS_PARAMETERS}
         parameters.update(host=info.host, port=info.port, user=info.user, dbname=info.dbname)
-        parameters["options"] = " ".join(re.sub(r"[\\\s]", r"\\\g<0>", setting) for setting in settings)
+        escaped = [re.sub(r"[\\\s]", r"\\\g<0>", setting) for setting in settings]
+        parameters["options"] = " ".join([info.options, *escaped])
         return "postgres://?" + urllib.parse.urlencode(parameters, quote_via=urllib.parse.quote)
 
     def _receive(self) -> Any:
