@@ -360,6 +360,7 @@ mod tests {
             request,
             mode,
             ttl_ms,
+            sync_term: 3,
         };
         let decoded = UpsertRequest::decode(&*expected.encode_to_vec()).unwrap();
         let decoded_records = bytes.clone();
@@ -372,7 +373,8 @@ mod tests {
                 request,
                 mode,
                 ttl_ms,
-                condition
+                condition,
+                sync_term: 3
             }
         );
         let filter = Some(v1::Filter::default());

@@ -45,6 +45,9 @@ pub struct SyncArgs {
     start: SyncStartArgs,
     #[command(flatten)]
     target: Target,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table", global = true)]
+    output: OutputFormat,
 }
 
 #[derive(Args, Debug)]
@@ -95,15 +98,14 @@ enum SyncAction {
     #[command(after_help = "Examples:\n  flotilla sync status products --output json")]
     Status {
         /// Name of the sync [default: all]
+        #[arg(value_name = "SYNC")]
         name: Option<String>,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Compares the tables of a running sync with their collections, and fails if they differ
     #[command(after_help = "Examples:\n  flotilla sync verify products --repair")]
     Verify {
         /// Name of the sync
+        #[arg(value_name = "SYNC")]
         name: String,
         /// Let the sync write the differing rows again, and compare once more
         #[arg(long)]
@@ -113,6 +115,7 @@ enum SyncAction {
     #[command(after_help = "Examples:\n  flotilla sync remove products")]
     Remove {
         /// Name of the sync
+        #[arg(value_name = "SYNC")]
         name: String,
         /// Remove only the table of this collection from the sync
         #[arg(long)]
@@ -137,19 +140,18 @@ impl SyncArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
         let target = &self.target;
+        let output = self.output;
         match self.action {
-            Some(SyncAction::Status { name, output }) => {
-                status::print(&target.client().await?, name, output).await
-            }
+            Some(SyncAction::Status { name }) => status::print(&target.client().await?, name, output).await,
             #[cfg(feature = "postgres")]
-            None => self.start.run(target).await,
+            None => self.start.run(target, output).await,
             #[cfg(feature = "postgres")]
             Some(SyncAction::Verify { name, repair }) => {
-                verify::run(&target.client().await?, &name, repair).await
+                verify::run(&target.client().await?, &name, repair, output).await
             }
             #[cfg(feature = "postgres")]
             Some(SyncAction::Remove { name, collection, force }) => {
-                remove::run(&target.client().await?, &name, collection, force).await
+                remove::run(&target.client().await?, &name, collection, force, output).await
             }
             #[cfg(feature = "postgres")]
             Some(SyncAction::Pages { source, table, key }) => pages::serve(&source, table, key).await,

@@ -220,6 +220,7 @@ impl Author<'_> {
         let limit = self.serial as i64 - self.rng.random_range(0..6);
         let filter = api::between("value", None, Some(api::int(limit)));
         let request = v1::DeleteRequest {
+            sync_term: 0,
             collection: COLLECTION.into(),
             target: Some(v1::delete_request::Target::Filter(filter)),
             request: self.request_id(),

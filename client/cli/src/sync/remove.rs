@@ -5,14 +5,17 @@ use flotilla_client::Client;
 use flotilla_postgres::{Connection, Publication};
 use flotilla_proto::v1;
 use flotilla_proto::v1::update_sync_request::Action;
+use serde_json::json;
 
 use super::status;
+use crate::output::{self, OutputFormat};
 
 pub(super) async fn run(
     client: &Client,
     name: &str,
     collection: Option<String>,
     is_forced: bool,
+    format: OutputFormat,
 ) -> anyhow::Result<()> {
     let mut spec = status::get(client, name).await?.spec.unwrap_or_default();
     let publication = Publication::new(name, &spec);
@@ -35,8 +38,8 @@ pub(super) async fn run(
         if spec.tables.iter().all(|other| other.table != removed.table) {
             warn(async { publication.withdraw(&mut connection?, Some(&removed.table)).await }.await);
         }
-        println!("collection {collection} does not follow {} any more", removed.table);
-        return Ok(());
+        let text = format!("collection {collection} does not follow {} any more", removed.table);
+        return output::print(format, &text, &json!({"removed_table": removed.table}));
     }
     spec.removing = true;
     update(client, name, Action::Define, &spec).await?;
@@ -55,8 +58,7 @@ pub(super) async fn run(
         ),
     }
     update(client, name, Action::Remove, &spec).await?;
-    println!("removed sync {name}; its collections remain");
-    Ok(())
+    output::print(format, &format!("removed sync {name}; its collections remain"), &json!({"removed": name}))
 }
 
 async fn update(client: &Client, name: &str, action: Action, spec: &v1::SyncSpec) -> anyhow::Result<u64> {

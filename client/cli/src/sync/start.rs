@@ -14,11 +14,12 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
 use flotilla_proto::v1::update_sync_request::Action;
 use itertools::Itertools as _;
+use serde_json::json;
 use tokio::sync::watch;
 
 use super::{SyncStartArgs, status};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
-use crate::output::one_line;
+use crate::output::{self, OutputFormat, one_line};
 use crate::progress::Progress;
 use crate::target::Target;
 use crate::{field_arg, models};
@@ -30,7 +31,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(45);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl SyncStartArgs {
-    pub(super) async fn run(self, target: &Target) -> anyhow::Result<()> {
+    pub(super) async fn run(self, target: &Target, format: OutputFormat) -> anyhow::Result<()> {
         ensure!(
             self.collection.is_none() || self.tables.len() == 1,
             "--collection requires a single --table"
@@ -76,7 +77,7 @@ impl SyncStartArgs {
             );
         }
         if self.store {
-            let started = tokio::time::timeout(START_TIMEOUT, await_start(&client, &name)).await;
+            let started = tokio::time::timeout(START_TIMEOUT, await_start(&client, &name, format)).await;
             return started
                 .context("no node has started it")
                 .flatten()
@@ -261,13 +262,13 @@ async fn create_collection(
     Ok(())
 }
 
-async fn await_start(client: &Client, name: &str) -> anyhow::Result<()> {
+async fn await_start(client: &Client, name: &str, format: OutputFormat) -> anyhow::Result<()> {
     loop {
         let status = status::get(client, name).await?.status.unwrap_or_default();
         ensure!(status.error.is_empty(), status.error);
         if status.running {
-            println!("{} runs sync {name}: see `flotilla sync status`", status.runner);
-            return Ok(());
+            let text = format!("{} runs sync {name}: see `flotilla sync status`", status.runner);
+            return output::print(format, &text, &json!({"stored": name, "runner": status.runner}));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

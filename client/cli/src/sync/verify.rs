@@ -1,6 +1,5 @@
 //! `flotilla sync verify`. Only the runner writes to the collections, so the command asks it for a repair.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,23 +8,34 @@ use flotilla_postgres::{Comparison, Connection, DifferenceKind, Mirror, Table};
 use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
 use flotilla_proto::v1::update_sync_request::Action;
+use serde_json::json;
 
 use super::status;
-use crate::output::{counted, one_line, thousands};
+use crate::json::key_to;
+use crate::output::{self, OutputFormat, counted, one_line, thousands};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A runner needs a moment to continue after a new definition or a failure.
 const STOPPED_POLLS_MAX: usize = 75;
 
-pub(super) async fn run(client: &Client, name: &str, repairs: bool) -> anyhow::Result<()> {
-    let mut differing = compare(client, name).await?;
+pub(super) async fn run(
+    client: &Client,
+    name: &str,
+    repairs: bool,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
+    let mut differing = compare(client, name, format).await?;
     if differing > 0 && repairs {
         let mut sync = status::get(client, name).await?;
         let spec = sync.spec.get_or_insert_default();
         spec.repairs = spec.repairs.wrapping_add(1);
         client.update_sync(Action::Define, sync).await?;
-        println!("repairing {}", counted(differing, "record"));
-        differing = compare(client, name).await?;
+        output::print(
+            format,
+            &format!("repairing {}", counted(differing, "record")),
+            &json!({"repairing": differing}),
+        )?;
+        differing = compare(client, name, format).await?;
     }
     ensure!(
         differing == 0,
@@ -54,7 +64,7 @@ async fn await_following(client: &Client, name: &str) -> anyhow::Result<v1::Tabl
 }
 
 /// Prints each difference, and returns their number without the rejected rows.
-async fn compare(client: &Client, name: &str) -> anyhow::Result<u64> {
+async fn compare(client: &Client, name: &str, format: OutputFormat) -> anyhow::Result<u64> {
     let sync = await_following(client, name).await?;
     let spec = sync.spec.clone().unwrap_or_default();
     let mut total = 0;
@@ -77,17 +87,22 @@ async fn compare(client: &Client, name: &str) -> anyhow::Result<u64> {
                         (DifferenceKind::Missing, Some(reason)) => DifferenceKind::Rejected(reason.clone()),
                         (kind, _) => kind,
                     };
-                writeln!(std::io::stdout(), "{}", one_line(&format!("{name}: {}: {kind}", difference.key)))?;
+                let document = json!({"collection": name, "key": key_to(&difference.key), "difference": kind.to_string()});
+                output::print(format, &one_line(&format!("{name}: {}: {kind}", difference.key)), &document)?;
                 if matches!(kind, DifferenceKind::Rejected(_)) { rejected += 1 } else { differing += 1 }
             }
         }
         let position = comparison.position.unwrap_or_default();
-        println!(
+        let text = format!(
             "{name}: {} at {position}, {} different, {} rejected",
             counted(comparison.rows, "row"),
             thousands(differing),
             thousands(rejected)
         );
+        let document = json!({
+            "collection": name, "rows": comparison.rows, "position": position, "different": differing, "rejected": rejected,
+        });
+        output::print(format, &text, &document)?;
         total += differing;
     }
     Ok(total)
