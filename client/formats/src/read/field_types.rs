@@ -49,8 +49,11 @@ impl FieldTypeInference {
 
     fn fields(&mut self, path: &str, payload: &Payload) {
         for (name, value) in payload {
-            let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            self.value(&path, value);
+            if path.is_empty() {
+                self.value(name, value);
+            } else {
+                self.value(&format!("{path}.{name}"), value);
+            }
         }
     }
 
@@ -61,11 +64,12 @@ impl FieldTypeInference {
             Value::Map(fields) => self.fields(path, fields),
             _ => {}
         }
-        if !self.paths.contains_key(path) && (self.paths.len() >= PATHS_MAX || check_path("", path).is_err())
-        {
-            return;
-        }
-        let stats = self.paths.entry(path.to_owned()).or_default();
+        let is_full = self.paths.len() >= PATHS_MAX;
+        let stats = match self.paths.get_mut(path) {
+            Some(stats) => stats,
+            None if is_full || check_path("", path).is_err() => return,
+            None => self.paths.entry(path.to_owned()).or_default(),
+        };
         match value {
             Value::Bool(_) => stats.bools += 1,
             Value::Int(_) | Value::Unsigned(_) => stats.integers += 1,
@@ -103,8 +107,10 @@ impl FieldTypeInference {
 
 impl FieldStats {
     fn text(&mut self, text: &str, value: &Value) {
-        self.datetimes += u64::from(datetime_text_micros(text).is_some());
-        self.uuids += u64::from(text.len() >= UUID_BYTES && uuid_of(value).is_some());
+        // One other text rules a type out, so the later ones need no parsing.
+        self.datetimes += u64::from(self.datetimes == self.texts && datetime_text_micros(text).is_some());
+        self.uuids +=
+            u64::from(self.uuids == self.texts && text.len() >= UUID_BYTES && uuid_of(value).is_some());
         self.texts += 1;
         self.text_bytes += text.len() as u64;
     }

@@ -136,9 +136,9 @@ impl ParquetRecordReader {
 
     /// Returns the next row, or `None` at the end.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
-        let Some(row) = self.next_fields()? else { return Ok(None) };
+        let Some(mut row) = self.next_fields()? else { return Ok(None) };
         let payload = self
-            .payload(&row)
+            .payload(&mut row)
             .map(|payload| if self.is_edited_export { edited_export::restored(payload) } else { payload });
         let mut payload = payload.and_then(without_final_dots);
         if let (Some((name, value)), Ok(payload)) =
@@ -165,38 +165,39 @@ impl ParquetRecordReader {
         let row = self.next_fields()?;
         let layout =
             self.layout.as_ref().context("whole records require a file written by `flotilla export`")?;
-        let Some(row) = row else { return Ok(None) };
-        let record = self.payload(&row).and_then(|payload| layout.record(&row, payload));
+        let Some(mut row) = row else { return Ok(None) };
+        let record = self.payload(&mut row).and_then(|payload| layout.record(&Fields::new(row), payload));
         Ok(Some(record.map_err(|reason| InvalidRow::new(reason, b""))))
     }
 
-    fn next_fields(&mut self) -> anyhow::Result<Option<Fields>> {
+    fn next_fields(&mut self) -> anyhow::Result<Option<Vec<(String, Field)>>> {
         let row = catch_panics(|| self.rows.next().transpose())?;
         if let (Some(_), Some(int96)) = (&row, &mut self.int96) {
             catch_panics(|| int96.advance())?;
         }
-        Ok(row)
+        Ok(row.map(Fields::into_columns))
     }
 
-    fn payload(&self, row: &Fields) -> Result<Payload, String> {
+    /// Moves names and texts out of the row, except for the special columns of an export.
+    fn payload(&self, row: &mut [(String, Field)]) -> Result<Payload, String> {
+        let columns = row.len();
         let mut payload = Payload::new();
         let layout = self.layout.as_ref();
         let rest = layout.map(|layout| &layout.payload);
         if let Some((index, (name, field))) =
-            row.get_column_iter().enumerate().find(|(_, (name, _))| rest == Some(*name))
+            row.iter_mut().enumerate().find(|(_, (name, _))| rest == Some(name))
         {
-            match self.column_value(row, index, name, field)? {
+            match self.column_value(self.tree.child(index, columns), name, field)? {
                 Value::Map(fields) => payload = fields,
                 Value::Null => {}
                 _ => return Err(format!("column `{name}`: not a map")),
             }
         }
-        for (index, (name, field)) in row.get_column_iter().enumerate() {
+        for (index, (name, field)) in row.iter_mut().enumerate() {
             if layout.is_some_and(|layout| layout.payload == *name || layout.is_special(name)) {
                 continue;
             }
-            let value = self.column_value(row, index, name, field)?;
-            let steps = self.paths.get(name).map_or(std::slice::from_ref(name), Vec::as_slice);
+            let value = self.column_value(self.tree.child(index, columns), name, field)?;
             if value == Value::Null {
                 continue;
             }
@@ -205,6 +206,11 @@ impl ParquetRecordReader {
             if layout.is_some_and(|layout| layout.has_all_values && value_at(&payload, name).is_some()) {
                 continue;
             }
+            if !name.as_bytes().contains(&b'.') && !payload.contains_key(name) {
+                payload.insert(std::mem::take(name), value);
+                continue;
+            }
+            let steps = self.paths.get(name).map_or(std::slice::from_ref(name), Vec::as_slice);
             if !insert_at_path(&mut payload, steps, value) && layout.is_none() {
                 return Err(format!("column `{name}`: conflicts with the value of another column"));
             }
@@ -212,8 +218,11 @@ impl ParquetRecordReader {
         Ok(payload)
     }
 
-    fn column_value(&self, row: &Fields, index: usize, name: &str, field: &Field) -> Result<Value, String> {
-        let value = self.value(field, self.tree.child(index, row.len()));
+    fn column_value(&self, tree: &ColumnTree, name: &str, field: &mut Field) -> Result<Value, String> {
+        if let (ColumnTree::Column(ValueConversion::Plain), Field::Str(text)) = (tree, &mut *field) {
+            return Ok(Value::Text(std::mem::take(text)));
+        }
+        let value = self.value(field, tree);
         value.map_err(|error| format!("column `{name}`: {error}; --skip-field {name} omits the column"))
     }
 
