@@ -217,7 +217,11 @@ pub fn push_expiry(expires_at_ms: u64, output: &mut Vec<u8>) {
 
 /// Encodes a payload with the expiry time `expires_at_ms`, if there is one.
 pub fn encode_expiring(payload: &Payload, expires_at_ms: Option<u64>) -> Result<Bytes, postcard::Error> {
-    let mut buffer = Vec::new();
+    // A buffer of the exact size never grows, and becomes `Bytes` without another allocation.
+    let payload_bytes: usize =
+        postcard::serialize_with_flavor(payload, postcard::ser_flavors::Size::default())?;
+    let expiry_bytes = expires_at_ms.map_or(0, |time| EXPIRY_PREFIX.len() + size_of_val(&time));
+    let mut buffer = Vec::with_capacity(expiry_bytes + payload_bytes);
     if let Some(expires_at_ms) = expires_at_ms {
         push_expiry(expires_at_ms, &mut buffer);
     }
