@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use flotilla_env::fs;
 use flotilla_model::geo::visit_points;
-use flotilla_model::record::{Payload, visit_values};
+use flotilla_model::record::{Payload, Value, visit_values};
 use flotilla_model::schema::FieldType;
 use tantivy::index::{IndexBuilder, IndexSettings};
 use tantivy::indexer::merge_indices;
@@ -21,7 +21,8 @@ use tantivy::schema::Field;
 use tantivy::store::{Compressor, ZstdCompressor};
 use tantivy::{Index, SingleSegmentIndexWriter, TantivyDocument};
 
-use super::super::row::{decode_payload, decoding_turn};
+use super::super::payload_reader::{InvalidPayload, skip_value};
+use super::super::row::{decoding_turn, for_each_stored_field};
 use super::super::{Compression, Fault};
 use super::block_checksums::BlockChecksums;
 use super::directory::TantivyFolder;
@@ -29,8 +30,11 @@ use super::fields::{DeclaredField, IndexLayout, IndexValue};
 use super::word_index::{WordIndexWriter, merge_to_file};
 use super::{VerifyMode, damaged, fault, io_fault, open_words, payload_file};
 
-/// Memory in bytes at which the next part is started.
+/// Memory in bytes at which the next part of the word indexes is started.
 pub(super) const PART_BYTES_MAX: usize = 24 << 20;
+/// The same for the other fields. A seal of the default size usually fits, because merging its parts would
+/// cost as much as writing them.
+const FIELD_PART_BYTES_MAX: usize = 96 << 20;
 /// tantivy uses this number to choose the size of its first hash table.
 const WRITER_BYTES: usize = 3 << 20;
 /// Bytes of payload between two checks of the writer's memory.
@@ -48,7 +52,7 @@ pub fn write(
     compression: Compression,
     payloads: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
 ) -> Result<(), Fault> {
-    write_parts(dir, fields, compression, payloads, PART_BYTES_MAX)
+    write_parts(dir, fields, compression, payloads, FIELD_PART_BYTES_MAX)
 }
 
 /// Like [`write`], for all rows of the folders `sources`, which must have been written for `fields`. Returns
@@ -104,17 +108,24 @@ pub(super) fn write_parts(
     let mut rows = payload_file::PayloadWriter::create(dir, compression)?;
     let mut words: Vec<_> =
         layout.word_files().map(|(field, name)| WordIndexWriter::new(field, dir.join(name))).collect();
+    // All rows share one map. Null has no values, like a missing field.
+    let names = layout.declared.values().filter_map(|declared| declared.path.first());
+    let mut payload: Payload = names.map(|name| (name.clone(), Value::Null)).collect();
     for (row, bytes) in payloads.enumerate() {
         let bytes = bytes?;
         rows.add(&bytes)?;
         let _turn = decoding_turn(&bytes);
-        let payload = decode_payload(&bytes)
+        decode_values(&bytes, &mut payload)
             .map_err(|error| damaged(dir, format!("the payload of row {row} does not decode: {error}")))?;
         words.iter_mut().for_each(|writer| writer.add(&payload));
-        if words.iter().map(WordIndexWriter::bytes).sum::<usize>() >= part_bytes_max {
+        if words.iter().map(WordIndexWriter::bytes).sum::<usize>() >= part_bytes_max.min(PART_BYTES_MAX) {
             words.iter_mut().try_for_each(WordIndexWriter::end_part)?;
         }
         part.add(&payload, bytes.len())?;
+        payload.retain(|name, value| {
+            *value = Value::Null;
+            !name.contains('.')
+        });
         if part.is_full(part_bytes_max) {
             parts.end(part)?;
             part = parts.begin()?;
@@ -125,6 +136,20 @@ pub(super) fn write_parts(
     words.into_iter().try_for_each(|writer| writer.finish())?;
     rows.finish()?;
     BlockChecksums::seal(dir)
+}
+
+/// Decodes the values of those stored fields that `payload` contains. Also adds the fields with a dot in
+/// their name, because a path can lead to them.
+fn decode_values(stored: &[u8], payload: &mut Payload) -> Result<(), InvalidPayload> {
+    for_each_stored_field(stored, None, &mut |name, input| {
+        let value = match payload.get_mut(name) {
+            Some(value) => value,
+            None if name.contains('.') => payload.entry(name.to_owned()).or_insert(Value::Null),
+            None => return skip_value(input),
+        };
+        (*value, *input) = postcard::take_from_bytes::<Value>(input).map_err(|_| InvalidPayload)?;
+        Ok(())
+    })
 }
 
 struct IndexParts<'a> {
