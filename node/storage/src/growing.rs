@@ -17,7 +17,7 @@ mod index_set;
 mod lazy_index;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -38,8 +38,8 @@ use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
 use super::shape::{Shapes, VectorShape, ordinal, remove_dropped};
 use super::{
-    Fault, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats, SumKey,
-    TextField, WordIndexPart, vectors,
+    Fault, FieldColumn, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats,
+    SumKey, TextField, WordIndexPart, vectors,
 };
 
 /// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.
@@ -49,7 +49,7 @@ const LARGE_CHUNKS_MAX: usize = 16;
 pub(super) struct GrowingSegment {
     chunks: Vec<Arc<Chunk>>,
     /// The newest row of each key.
-    newest: HashMap<Box<[u8]>, u32>,
+    newest: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
     /// (expiry time, row) of the live rows that expire.
     expiring: BTreeSet<(u64, u32)>,
     rows: u32,
@@ -59,6 +59,7 @@ pub(super) struct GrowingSegment {
     bytes: usize,
     dead_bytes: usize,
     vector_bytes: usize,
+    is_queried: Arc<AtomicBool>,
 }
 
 /// Whether a row can be stored: its vectors match the collection's, in ascending order, and its key is valid.
@@ -201,8 +202,13 @@ impl GrowingSegment {
         self.vector_bytes
     }
 
+    /// Whether a filter, a text search or an aggregation has read the segment.
+    pub fn is_queried(&self) -> bool {
+        self.is_queried.load(Ordering::Relaxed)
+    }
+
     pub fn chunks(&self) -> ChunkList {
-        ChunkList { list: self.chunks.clone(), rows: self.rows }
+        ChunkList { list: self.chunks.clone(), rows: self.rows, is_queried: Arc::clone(&self.is_queried) }
     }
 }
 
@@ -218,6 +224,7 @@ fn locate(chunks: &[Arc<Chunk>], row: u32) -> Option<(&Chunk, u32)> {
 pub(super) struct ChunkList {
     list: Vec<Arc<Chunk>>,
     rows: u32,
+    is_queried: Arc<AtomicBool>,
 }
 
 impl ChunkList {
@@ -268,6 +275,13 @@ fn invalid_row(row: u32) -> Fault {
 }
 
 impl GrowingView {
+    fn record_query(&self) {
+        // The load avoids that all queries write to the same cache line.
+        if !self.chunks.is_queried.load(Ordering::Relaxed) {
+            self.chunks.is_queried.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the values of a vector in each chunk.
     fn columns(&self, vector: &str) -> impl Iterator<Item = (&Chunk, VectorColumn<'_>)> {
         let ordinal = ordinal(&self.shapes, vector);
@@ -347,7 +361,13 @@ impl SegmentView for GrowingView {
         invalid_row(row)
     }
 
+    fn column(&self, _: &str) -> Result<Option<FieldColumn>, Fault> {
+        self.record_query();
+        Ok(None)
+    }
+
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        self.record_query();
         let parts = self.chunks.list.iter().map(|chunk| {
             meter::charge(100);
             let index = chunk.lazy_indexes().words(chunk, field).ok_or_else(|| invalid_row(chunk.base()))?;
@@ -398,6 +418,7 @@ impl SegmentView for GrowingView {
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
+        self.record_query();
         let payload_filter = PayloadFilter::of(filter);
         let mut matches = Bitset::new(self.chunks.rows as usize);
         for chunk in &self.chunks.list {

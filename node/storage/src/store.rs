@@ -75,11 +75,11 @@ const IDLE_SEAL_ROWS_MIN: u32 = 128;
 /// Configuration of a store. The defaults suit a node; tests use smaller limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
-    /// Number of rows at which the growing segment is sealed.
+    /// Number of rows at which the growing segment is sealed, except during the load of a table.
     #[default(10_000)]
     pub seal_rows: usize,
     /// Number of rows of a staged segment. It is high, because they are not merged, and each lookup of a key
-    /// visits all of them.
+    /// visits all of them. The load of a table seals as many rows at once.
     #[default(160_000)]
     pub stage_rows: usize,
     /// Size in bytes at which the growing segment is sealed, and size of a staged segment.
@@ -331,7 +331,8 @@ impl Store {
     pub fn write_stall(&self) -> Option<WriteStall> {
         let state = self.state.lock();
         let is_overfull = state.frozen.len() > apply::FROZEN_MAX;
-        if is_overfull || state.is_full() && state.must_stall_writers(&self.options) {
+        let is_behind = state.is_full() || state.is_table_load_behind(&self.options);
+        if is_overfull || is_behind && state.must_stall_writers(&self.options) {
             return Some(WriteStall::Sealing);
         }
         let waiting = state.graph_backlog(self.options.graph_rows_min());
@@ -494,7 +495,7 @@ impl State {
     }
 
     fn needs_seal(&self, options: &Options) -> bool {
-        self.has_reached(options.seal_rows, options) || self.has_staged_changes
+        self.has_reached(self.seal_rows(options), options) || self.has_staged_changes
     }
 
     /// Whether the growing segment is so large that writers must wait until it can be frozen. Without

@@ -268,8 +268,8 @@ impl Store {
     pub fn is_seal_overdue(&self) -> bool {
         let Options { seal_rows, seal_bytes, fan_in, .. } = self.options;
         let state = self.state.lock();
-        state.growing.rows() as usize / 4 >= seal_rows.saturating_mul(fan_in)
-            || state.growing.bytes() / 4 >= seal_bytes
+        let rows_max = seal_rows.saturating_mul(fan_in).max(state.unqueried_seal_rows(&self.options));
+        state.growing.rows() as usize / 4 >= rows_max || state.growing.bytes() / 4 >= seal_bytes
     }
 
     /// Freezes the state after `applied`, the last command. The background makes it durable, together with
@@ -336,12 +336,15 @@ impl Store {
 
 /// Keeps the last row of each key, in the original order.
 fn last_per_key(rows: Vec<StoredRow>) -> Vec<StoredRow> {
+    let mut keys: Vec<&[u8]> = rows.iter().map(|row| row.key.as_slice()).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    if keys.len() == rows.len() {
+        return rows;
+    }
     let mut last = BTreeMap::new();
     for (position, row) in rows.iter().enumerate() {
         last.insert(row.key.clone(), position);
-    }
-    if last.len() == rows.len() {
-        return rows;
     }
     let kept = rows.into_iter().enumerate().filter(|(position, row)| last.get(&row.key) == Some(position));
     kept.map(|(_, row)| row).collect()

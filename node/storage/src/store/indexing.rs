@@ -1,5 +1,6 @@
 //! Chooses the kind of new indexes, and the limits within which they are built and merged.
 
+use super::apply::FROZEN_MAX;
 use super::{Options, State, Store};
 use crate::plan::PlanLimits;
 use crate::shape::{IndexScale, VectorShape};
@@ -18,6 +19,8 @@ const UNSEARCHED_BACKLOG_DIVISOR: usize = 64;
 const COARSE_ROWS_DIVISOR: u64 = 4;
 /// A build that new rows wait for includes indexed segments up to this multiple of [`Options::seal_rows`].
 const SHORT_BUILD_SEALS: usize = 16;
+/// Mean number of rows per command from which writes count as the load of a table.
+const TABLE_LOAD_COMMAND_ROWS: u64 = 50;
 /// Rows that one merge adds to an index per second, with two threads.
 const GRAPH_ROWS_PER_SECOND: u64 = 25_000;
 const CLUSTER_ROWS_PER_SECOND: u64 = 100_000;
@@ -139,6 +142,38 @@ impl Store {
 impl State {
     pub(super) fn is_searched(&self) -> bool {
         self.conditions.workload == Workload::Searches
+    }
+
+    /// Returns the number of rows at which the growing segment is sealed. Queries need small seals, because
+    /// they read each row in memory.
+    pub(super) fn seal_rows(&self, options: &Options) -> usize {
+        if self.is_searched() || self.growing.is_queried() {
+            options.seal_rows
+        } else {
+            self.unqueried_seal_rows(options)
+        }
+    }
+
+    /// Like [`State::seal_rows`], for a replica without queries. The load of a table skips two tiers of
+    /// merges, each of which would write all field indexes again.
+    pub(super) fn unqueried_seal_rows(&self, options: &Options) -> usize {
+        let commands = self.last_change.saturating_sub(self.growing.first_write_index()) + 1;
+        let has_large_commands = u64::from(self.growing.rows()) / commands >= TABLE_LOAD_COMMAND_ROWS;
+        // Operators lower the setting to save memory, so such a value always applies.
+        let is_lowered = options.seal_rows < Options::default().seal_rows;
+        if self.shapes.is_empty() && has_large_commands && !is_lowered {
+            options.stage_rows.max(options.seal_rows)
+        } else {
+            options.seal_rows
+        }
+    }
+
+    /// Whether the large seals of a load contain as many rows as a full queue of usual ones. More rows in
+    /// memory would delay the first query.
+    pub(super) fn is_table_load_behind(&self, options: &Options) -> bool {
+        let frozen_rows: usize = self.frozen.iter().map(|frozen| frozen.rows.rows() as usize).sum();
+        frozen_rows / FROZEN_MAX >= options.seal_rows.saturating_mul(options.fan_in)
+            && self.unqueried_seal_rows(options) > options.seal_rows
     }
 
     /// Returns the size up to which the first index of new rows is coarse, because a merge will discard it.

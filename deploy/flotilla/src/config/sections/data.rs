@@ -21,7 +21,8 @@ pub struct Storage {
     /// acknowledged writes, but a crash of the process cannot.
     #[default(true)]
     pub sync: bool,
-    /// Number of records after which a growing segment is sealed.
+    /// Number of records after which a growing segment is sealed. Unless it is below the default, bulk loads
+    /// without vectors seal up to 16 times as many.
     #[default(10_000)]
     #[schemars(range(min = 16, max = 1_000_000), extend("unit" = "records"))]
     pub seal_rows: u64,

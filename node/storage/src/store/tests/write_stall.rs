@@ -55,6 +55,22 @@ fn records_without_vectors_stall_later() {
 }
 
 #[test]
+fn table_load_is_sealed_late_until_a_query_arrives() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = CollectionSpec { vectors: BTreeMap::new(), ..test_data::spec(DIMS as u32) };
+    let (store, _) = Store::open(dir.path(), Arc::new(spec), Options::default()).unwrap();
+    store.publish(write(&store, 0, Options::default().seal_rows));
+    assert!(store.needs_seal());
+    store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, ..Default::default() });
+    assert!(!store.needs_seal());
+    let view = store.view();
+    for segment in view.segments() {
+        segment.matching(&CompiledFilter::All(Vec::new())).unwrap();
+    }
+    assert!(store.needs_seal());
+}
+
+#[test]
 fn large_records_stall_by_size() {
     let dir = tempfile::tempdir().unwrap();
     let spec = CollectionSpec { vectors: BTreeMap::new(), ..test_data::spec(DIMS as u32) };
