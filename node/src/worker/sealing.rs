@@ -47,7 +47,7 @@ impl Worker {
             return Ok(());
         }
         let what = match self.state.store.write_stall() {
-            None => return Ok(()),
+            None | Some(WriteStall::LargeSeal) => return Ok(()),
             Some(WriteStall::Sealing) => "too many rows wait to be written to disk".to_owned(),
             Some(WriteStall::Indexing(count)) => {
                 format!("{count} vectors of the partition wait for their index")

@@ -49,7 +49,7 @@ const LARGE_CHUNKS_MAX: usize = 16;
 pub(super) struct GrowingSegment {
     chunks: Vec<Arc<Chunk>>,
     /// The newest row of each key.
-    newest: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
+    newest: HashMap<Box<[u8]>, u32>,
     /// (expiry time, row) of the live rows that expire.
     expiring: BTreeSet<(u64, u32)>,
     rows: u32,

@@ -141,6 +141,8 @@ pub struct RestoredState {
 pub enum WriteStall {
     /// The queue of frozen states is full, and so is the growing segment.
     Sealing,
+    /// The load of a table waits for one long seal. The queue has room, so this only delays a write.
+    LargeSeal,
     /// This many vectors wait for a graph, more than [`Options::backlog_max`].
     Indexing(u64),
 }
@@ -331,9 +333,11 @@ impl Store {
     pub fn write_stall(&self) -> Option<WriteStall> {
         let state = self.state.lock();
         let is_overfull = state.frozen.len() > apply::FROZEN_MAX;
-        let is_behind = state.is_full() || state.is_table_load_behind(&self.options);
-        if is_overfull || is_behind && state.must_stall_writers(&self.options) {
+        if is_overfull || state.is_full() && state.must_stall_writers(&self.options) {
             return Some(WriteStall::Sealing);
+        }
+        if state.is_table_load_behind(&self.options) && state.must_stall_writers(&self.options) {
+            return Some(WriteStall::LargeSeal);
         }
         let waiting = state.graph_backlog(self.options.graph_rows_min());
         (waiting > self.options.backlog_max as u64).then_some(WriteStall::Indexing(waiting))

@@ -71,6 +71,17 @@ fn table_load_is_sealed_late_until_a_query_arrives() {
 }
 
 #[test]
+fn one_large_seal_only_delays_writers() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = CollectionSpec { vectors: BTreeMap::new(), ..test_data::spec(DIMS as u32) };
+    let options = Options::default();
+    let (store, _) = Store::open(dir.path(), Arc::new(spec), options).unwrap();
+    assert!(store.freeze(write(&store, 0, options.stage_rows), vec![]));
+    write(&store, 1, options.seal_rows * options.fan_in);
+    assert_eq!(store.write_stall(), Some(WriteStall::LargeSeal));
+}
+
+#[test]
 fn large_records_stall_by_size() {
     let dir = tempfile::tempdir().unwrap();
     let spec = CollectionSpec { vectors: BTreeMap::new(), ..test_data::spec(DIMS as u32) };
