@@ -11,7 +11,6 @@ import pytest
 import requests
 from model_endpoint import ModelEndpoint
 
-import flotilla_db
 from servers import BINARY, ROOT, TIMEOUT_S, single_server, wait_until
 from syncs import LONG_TEXT, Postgres, Sync, execute
 
@@ -309,8 +308,9 @@ def test_read_waits_for_its_position_until_the_deadline(sync):
     [(position,)] = sync.sql("insert into other values (1) returning pg_current_wal_insert_lsn()")
     sync.db.branch("t", "trial")
     for name, wanted, message in [("t", "FF/0", "has not reached"), ("t", "7", "0/16B3748"), ("trial", "0/1", "follow")]:
-        with pytest.raises(flotilla_db.FlotillaError, match=message):
-            sync.db.with_options(postgres_lsn=wanted, timeout=2)[name].count()
+        request = {"collection": name, "read": {"postgres_lsn": wanted}}
+        response = requests.post(f"{sync.server.url}/v1/records/count?timeout_ms=2000", json=request, timeout=TIMEOUT_S)
+        assert not response.ok and message in response.text
     confirmed = f"select from pg_replication_slots where confirmed_flush_lsn > '{position}'"
     wait_until(lambda: sync.sql(confirmed), "the idle slot advances")
 
