@@ -1,5 +1,6 @@
 //! Passes the calls for syncs from PostgreSQL to the meta group, and fences the writes of former runners.
 
+use flotilla_model::Violation;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::syncs::{SYNC_BYTES_MAX, SYNC_NAME_BYTES_MAX, SYNCS_MAX};
@@ -14,6 +15,9 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
+
+/// Maximum number of options in all tables of a sync, and of keys in their statuses.
+const ITEMS_MAX: usize = 10_000;
 
 /// See `Cluster.ListSyncs`.
 pub(crate) async fn list(
@@ -32,8 +36,7 @@ pub(crate) async fn update(
     deadline: Deadline,
 ) -> Result<v1::UpdateSyncResponse, Status> {
     let tables = request.sync.as_ref().map_or(&[][..], v1::TableSync::table_statuses);
-    check_max("sync.status.tables", "tables", SYNCS_MAX, tables.len()).map_err(invalid)?;
-    check_max("sync", "bytes", SYNC_BYTES_MAX, request.encoded_len()).map_err(invalid)?;
+    request.sync.iter().try_for_each(check_size).map_err(invalid)?;
     if matches!(request.action(), Action::Save | Action::Report) {
         return router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(update_sync)).await;
     }
@@ -44,4 +47,17 @@ pub(crate) async fn update(
         branches::end_epoch(router, &table.collection, deadline).await?;
     }
     Ok(response)
+}
+
+/// Each attempt copies the message, which can need far more memory than its encoding.
+fn check_size(sync: &v1::TableSync) -> Result<(), Violation> {
+    let tables = sync.spec.as_ref().map_or(&[][..], |spec| &spec.tables);
+    let statuses = sync.table_statuses();
+    check_max("sync.spec.tables", "tables", SYNCS_MAX, tables.len())?;
+    check_max("sync.status.tables", "tables", SYNCS_MAX, statuses.len())?;
+    let options = tables.iter().map(|table| table.columns.len() + table.fields.len() + table.distances.len());
+    check_max("sync.spec.tables", "columns, fields and distances", ITEMS_MAX, options.sum())?;
+    let keys = statuses.iter().map(|table| table.rejected.len() + table.copy_cursor.len());
+    check_max("sync.status.tables", "keys", ITEMS_MAX, keys.sum())?;
+    check_max("sync", "bytes", SYNC_BYTES_MAX, sync.encoded_len())
 }
