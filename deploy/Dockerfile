@@ -1,7 +1,7 @@
 # The image contains the program with its shared libraries, and a shell without other commands for the start script of the chart. It
 # has no package manager and no root user.
 #
-#   docker build -f deploy/Dockerfile -t flotilla:0.1.0 .
+#   docker build -f deploy/Dockerfile -t flotilla:0.2.0 .
 #
 # A GPU needs drivers, so `--target gpu` builds a larger image with the same program on Debian.
 

@@ -7,7 +7,7 @@
 name: flotilla-postgres
 
 x-flotilla: &flotilla
-  image: flotilla:0.1.0
+  image: flotilla:0.2.0
   build: {context: .., dockerfile: deploy/Dockerfile}
   user: "65532:65532"
   read_only: true

@@ -3,11 +3,11 @@
 #   docker compose -f deploy/compose.yaml up --build
 #   flotilla ctl nodes --to http://127.0.0.1:15010
 #
-# For a single process: docker run -p 127.0.0.1:15002:15002 -v flotilla:/var/lib/flotilla flotilla:0.1.0
+# For a single process: docker run -p 127.0.0.1:15002:15002 -v flotilla:/var/lib/flotilla flotilla:0.2.0
 name: flotilla
 
 x-member: &member
-  image: flotilla:0.1.0
+  image: flotilla:0.2.0
   build: {context: .., dockerfile: deploy/Dockerfile}
   restart: unless-stopped
   user: "65532:65532"

@@ -1,6 +1,6 @@
 # All optional features except KEDA.
 commonLabels: {team: search}
-image: {repository: images/flotilla, tag: "0.1.0", pullSecrets: [pull]}
+image: {repository: images/flotilla, tag: "0.2.0", pullSecrets: [pull]}
 replica:
   enabled: true
   autoscaling: {enabled: true, minReplicas: 2, maxReplicas: 4}

@@ -1,6 +1,6 @@
 # Shard nodes with one GPU each. The image is the target `gpu` of the Dockerfile.
 tier: cluster
-image: {tag: 0.1.0-gpu}
+image: {tag: 0.2.0-gpu}
 config:
   gpu: {device: auto, memory_mb: 12000}
 shard:
