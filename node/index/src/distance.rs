@@ -187,7 +187,7 @@ struct KernelSet {
 
 static BEST: LazyLock<&'static KernelSet> = LazyLock::new(|| families()[0]);
 
-/// Returns the name of the instruction set in use: `avx512`, `avx2`, `neon` or `scalar`.
+/// Returns the name of the instruction set in use: `avx512`, `avx2`, `neon-dotprod`, `neon` or `scalar`.
 pub fn instruction_set() -> &'static str {
     BEST.name
 }
@@ -198,7 +198,7 @@ fn families() -> Vec<&'static KernelSet> {
     #[cfg(target_arch = "x86_64")]
     all.extend(x86::families());
     #[cfg(target_arch = "aarch64")]
-    all.extend([&neon::FAMILY]);
+    all.extend(neon::families());
     all.extend([&scalar::FAMILY]);
     all
 }

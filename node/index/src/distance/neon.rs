@@ -1,103 +1,54 @@
-//! Kernels for 64-bit ARM, where NEON is part of the base instruction set.
+//! Kernels for 64-bit ARM. NEON is part of the base instruction set, so its intrinsics are always safe to
+//! call. The dot product instructions for bytes are optional, and are detected at run time.
 
-mod narrow;
+pub(super) mod bytes;
+mod floats;
+pub(super) mod registers;
 
-use std::arch::aarch64::*;
+use std::arch::is_aarch64_feature_detected;
 
-use super::{COSINE, DOT, KernelSet, L1, L2, SumKernel, padded, scalar, truncate_to_shortest};
+use super::{COSINE, DOT, KernelSet, L1, L2, SumKernel, finish_bytes};
 
-pub(super) static FAMILY: KernelSet = KernelSet {
-    name: "neon",
-    floats: [
-        SumKernel::new(one::<DOT>, four::<DOT>),
-        SumKernel::single(narrow::angle),
-        SumKernel::new(one::<L2>, four::<L2>),
-        SumKernel::new(one::<L1>, four::<L1>),
-    ],
-    halves: scalar::HALVES,
-    bytes: [
-        SumKernel::single(narrow::bytes::<DOT>),
-        SumKernel::single(narrow::bytes::<COSINE>),
-        SumKernel::single(narrow::bytes::<L2>),
-        SumKernel::single(narrow::bytes::<L1>),
-    ],
-    bits: SumKernel::single(narrow::bits),
+static DOTPROD: KernelSet = KernelSet {
+    name: "neon-dotprod",
+    bytes: [dotprod::<DOT>(), dotprod::<COSINE>(), dotprod::<L2>(), dotprod::<L1>()],
+    bits: dotprod::<{ bytes::HAMMING }>(),
+    ..NEON
 };
 
-#[inline]
-fn load(values: &[f32; 4]) -> float32x4_t {
-    // SAFETY: the array is 4 readable floats, the load needs no alignment, and every aarch64 target has NEON.
-    unsafe { vld1q_f32(values.as_ptr()) }
+static NEON: KernelSet = KernelSet {
+    name: "neon",
+    floats: [float::<DOT, 4>(), float::<COSINE, 4>(), float::<L2, 4>(), float::<L1, 4>()],
+    halves: [float::<DOT, 2>(), float::<COSINE, 2>(), float::<L2, 2>(), float::<L1, 2>()],
+    bytes: [widening::<DOT>(), widening::<COSINE>(), widening::<L2>(), widening::<L1>()],
+    bits: widening::<{ bytes::HAMMING }>(),
+};
+
+const fn float<const OP: u8, const BYTES: usize>() -> SumKernel {
+    kernel::<OP>(|a, b| floats::sums::<OP, BYTES, 1>(a, &[b])[0], floats::sums::<OP, BYTES, 4>)
 }
 
-#[inline]
-fn zero() -> float32x4_t {
-    load(&[0.0; 4])
+const fn widening<const OP: u8>() -> SumKernel {
+    kernel::<OP>(
+        |a, b| bytes::widening::<OP, _, _, _>(a, &[b], finish_bytes::<OP>)[0],
+        |query, rows| bytes::widening::<OP, _, _, _>(query, rows, finish_bytes::<OP>),
+    )
 }
 
-/// Adds the products, squared differences or absolute differences of `x` and `y` to `sum`.
-#[inline]
-#[allow(unused_unsafe)]
-fn step<const OP: u8>(sum: float32x4_t, x: float32x4_t, y: float32x4_t) -> float32x4_t {
-    // SAFETY: arithmetic on registers; every aarch64 target has NEON.
-    unsafe {
-        match OP {
-            L2 => {
-                let difference = vsubq_f32(x, y);
-                vfmaq_f32(sum, difference, difference)
-            }
-            L1 => vaddq_f32(sum, vabdq_f32(x, y)),
-            _ => vfmaq_f32(sum, x, y),
-        }
-    }
+const fn dotprod<const OP: u8>() -> SumKernel {
+    // SAFETY: `families` returns `DOTPROD` only if the dot product instructions were detected.
+    kernel::<OP>(
+        |a, b| unsafe { bytes::dotprod::<OP, _, _, _>(a, &[b], finish_bytes::<OP>)[0] },
+        |query, rows| unsafe { bytes::dotprod::<OP, _, _, _>(query, rows, finish_bytes::<OP>) },
+    )
 }
 
-#[inline]
-#[allow(unused_unsafe)]
-fn total(sums: [float32x4_t; 4]) -> f32 {
-    // SAFETY: arithmetic on registers; every aarch64 target has NEON.
-    unsafe { vaddvq_f32(vaddq_f32(vaddq_f32(sums[0], sums[1]), vaddq_f32(sums[2], sums[3]))) }
+const fn kernel<const OP: u8>(one: super::SumFn, four: super::SumFourFn) -> SumKernel {
+    // The sums for the cosines of four rows do not fit into the registers.
+    if OP == COSINE { SumKernel::single(one) } else { SumKernel::new(one, four) }
 }
 
-fn one<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
-    let len = a.len().min(b.len());
-    let (a, a_rest) = a[..len].as_chunks::<16>();
-    let (b, b_rest) = b[..len].as_chunks::<16>();
-    let mut sums = [zero(); 4];
-    for (x, y) in a.iter().zip(b) {
-        block::<OP>(&mut sums, x, y);
-    }
-    if !a_rest.is_empty() {
-        block::<OP>(&mut sums, &padded(a_rest), &padded(b_rest));
-    }
-    total(sums)
-}
-
-#[inline]
-fn block<const OP: u8>(sums: &mut [float32x4_t; 4], x: &[f32; 16], y: &[f32; 16]) {
-    for (sum, (x, y)) in sums.iter_mut().zip(x.as_chunks::<4>().0.iter().zip(y.as_chunks::<4>().0)) {
-        *sum = step::<OP>(*sum, load(x), load(y));
-    }
-}
-
-fn four<const OP: u8>(query: &[f32], rows: &[&[f32]; 4]) -> [f32; 4] {
-    let (query, [a, b, c, d]) = truncate_to_shortest(query, rows);
-    let mut sums = [[zero(); 4]; 4];
-    let (query, query_rest) = query.as_chunks::<16>();
-    let (a, a_rest) = a.as_chunks::<16>();
-    let (b, b_rest) = b.as_chunks::<16>();
-    let (c, c_rest) = c.as_chunks::<16>();
-    let (d, d_rest) = d.as_chunks::<16>();
-    for ((((q, a), b), c), d) in query.iter().zip(a).zip(b).zip(c).zip(d) {
-        for (sums, row) in sums.iter_mut().zip([a, b, c, d]) {
-            block::<OP>(sums, q, row);
-        }
-    }
-    if !query_rest.is_empty() {
-        let q = padded(query_rest);
-        for (sums, rest) in sums.iter_mut().zip([a_rest, b_rest, c_rest, d_rest]) {
-            block::<OP>(sums, &q, &padded(rest));
-        }
-    }
-    sums.map(total)
+/// Returns the families that this processor supports, best first.
+pub(super) fn families() -> impl Iterator<Item = &'static KernelSet> {
+    is_aarch64_feature_detected!("dotprod").then_some(&DOTPROD).into_iter().chain([&NEON])
 }

@@ -12,7 +12,12 @@ pub(super) static FAMILY: KernelSet = KernelSet {
         SumKernel::single(floats::<L2>),
         SumKernel::single(floats::<L1>),
     ],
-    halves: HALVES,
+    halves: [
+        SumKernel::single(halves::<DOT>),
+        SumKernel::single(halves::<COSINE>),
+        SumKernel::single(halves::<L2>),
+        SumKernel::single(halves::<L1>),
+    ],
     bytes: [
         SumKernel::single(bytes::<DOT>),
         SumKernel::single(bytes::<COSINE>),
@@ -21,13 +26,6 @@ pub(super) static FAMILY: KernelSet = KernelSet {
     ],
     bits: SumKernel::single(bits),
 };
-
-pub(super) const HALVES: [SumKernel; 4] = [
-    SumKernel::single(halves::<DOT>),
-    SumKernel::single(halves::<COSINE>),
-    SumKernel::single(halves::<L2>),
-    SumKernel::single(halves::<L1>),
-];
 
 /// Number of independent sums, so that the compiler can use the vector instructions of the baseline target.
 const LANES: usize = 8;

@@ -213,3 +213,58 @@ fn kernels_use_the_shorter_length() {
 fn best_kernel_set_is_supported() {
     assert!(families().iter().any(|family| family.name == instruction_set()));
 }
+
+/// Compares the kernels for bytes and bits with the portable ones.
+fn check_integers(query: &[f32], rows: [&[f32]; 4]) {
+    let kernels = |family: &KernelSet| family.bytes.into_iter().chain([family.bits]);
+    for family in families() {
+        for (metric, (sum, portable)) in kernels(family).zip(kernels(&scalar::FAMILY)).enumerate() {
+            let actual = [rows.map(|row| (sum.one)(query, row)), sum.four(query, &rows)];
+            assert_eq!(actual, [portable.four(query, &rows); 2], "{} {metric} {}", family.name, query.len());
+        }
+    }
+}
+
+#[test]
+fn narrow_kernels_equal_portable_ones_for_all_alignments() {
+    let mut random = SeededRandom::new(3);
+    let words: Vec<f32> = (0..200).map(|_| f32::from_bits(random.next() as u32)).collect();
+    // Sums of small integers are exact in any order.
+    let mut half = || to_half((random.signed() * 50.0).round());
+    let halves: Vec<f32> = (0..200).map(|_| bytemuck::cast([half(), half()])).collect();
+    for len in 0..=80 {
+        for shift in 0..16 {
+            let starts = [17, 34, 51, 68].map(|start| start + shift);
+            check_integers(&words[shift..][..len], starts.map(|start| &words[start..][..len]));
+            let query = &halves[shift..][..len];
+            let rows = starts.map(|start| &halves[start..][..len]);
+            for family in families() {
+                for (sum, portable) in family.halves.into_iter().zip(scalar::FAMILY.halves) {
+                    let actual = [rows.map(|row| (sum.one)(query, row)), sum.four(query, &rows)];
+                    assert_eq!(actual, [portable.four(query, &rows); 2], "{} {len}", family.name);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn extreme_bytes_do_not_overflow_at_maximum_dims() {
+    let rows = [-128_i8, 127, -1, 0].map(|byte| vec![bytemuck::cast::<_, f32>([byte; 4]); 65_536 / 4]);
+    for query in &rows {
+        check_integers(query, rows.each_ref().map(Vec::as_slice));
+    }
+}
+
+#[test]
+fn kernels_widen_all_finite_half_floats_exactly() {
+    let ones: [f32; 4] = bytemuck::cast([to_half(1.0); 8]);
+    for family in families() {
+        for half in (0..=u16::MAX).map(f16::from_bits).filter(|half| half.is_finite()) {
+            let mut row = [0; 8];
+            row[usize::from(half.to_bits() % 8)] = half.to_bits();
+            let row: [f32; 4] = bytemuck::cast(row);
+            assert_eq!((family.halves[0].one)(&ones, &row), half.to_f32(), "{}", family.name);
+        }
+    }
+}
