@@ -7,6 +7,8 @@
 mod avx2;
 #[cfg(target_arch = "x86_64")]
 mod avx512;
+#[cfg(target_arch = "aarch64")]
+mod neon;
 
 #[cfg(target_arch = "x86_64")]
 use std::arch::is_x86_feature_detected;
@@ -173,6 +175,11 @@ fn families() -> Vec<&'static CodeKernels> {
             && is_x86_feature_detected!("avx512vpopcntdq");
         all.extend((avx2 && avx512).then_some(&AVX512));
         all.extend(avx2.then_some(&AVX2));
+    }
+    #[cfg(target_arch = "aarch64")]
+    {
+        all.extend(std::arch::is_aarch64_feature_detected!("dotprod").then_some(&neon::DOTPROD));
+        all.push(&neon::NEON);
     }
     all.extend([&SCALAR]);
     all

@@ -42,6 +42,10 @@ static AVX2: ProductKernels = ProductKernels {
     nearest: |values, codebook, halves| unsafe { x86::nearest(values, codebook, halves) },
 };
 
+/// The compiler vectorises the products well, but not the indexes of the nearest centroids.
+#[cfg(target_arch = "aarch64")]
+static NEON: ProductKernels = ProductKernels { name: "neon", nearest: nearest_neon, ..SCALAR };
+
 /// The best kernels for this processor.
 pub(in super::super) static PRODUCT_KERNELS: LazyLock<&'static ProductKernels> =
     LazyLock::new(|| families()[0]);
@@ -52,6 +56,8 @@ fn families() -> Vec<&'static ProductKernels> {
     if is_x86_feature_detected!("avx2") {
         all.push(&AVX2);
     }
+    #[cfg(target_arch = "aarch64")]
+    all.extend([&NEON]);
     all.extend([&SCALAR]);
     all
 }
@@ -95,6 +101,45 @@ fn nearest_plain(
             indexes[lane] = if is_higher { i } else { indexes[lane] };
         }
     }
+    best_lane(highest, indexes)
+}
+
+#[cfg(target_arch = "aarch64")]
+fn nearest_neon(
+    values: &[f32; SUBVECTOR_DIMS],
+    codebook: &[CentroidBlock],
+    halves: &[[f32; LANES]],
+) -> (u8, f32) {
+    use std::arch::aarch64::*;
+    use std::mem::transmute;
+
+    use super::neon::registers::load_floats;
+
+    // SAFETY: every aarch64 target has NEON, and two registers consist of eight values.
+    unsafe {
+        let mut highest = [vdupq_n_f32(f32::NEG_INFINITY); 2];
+        let mut indexes = [vdupq_n_u32(0); 2];
+        for (i, (centroids, halves)) in (0u32..).zip(codebook.iter().zip(halves)) {
+            let products = eight_products(values, centroids);
+            for (part, (products, halves)) in
+                products.as_chunks().0.iter().zip(halves.as_chunks().0).enumerate()
+            {
+                let scores = vsubq_f32(load_floats(products), load_floats(halves));
+                let is_higher = vcgtq_f32(scores, highest[part]);
+                highest[part] = vbslq_f32(is_higher, scores, highest[part]);
+                indexes[part] = vbslq_u32(is_higher, vdupq_n_u32(i), indexes[part]);
+            }
+        }
+        best_lane(
+            transmute::<[float32x4_t; 2], [f32; LANES]>(highest),
+            transmute::<[uint32x4_t; 2], [u32; LANES]>(indexes),
+        )
+    }
+}
+
+/// Returns the nearest centroid, from the highest score of each lane and the index of its block.
+#[inline(always)]
+fn best_lane(highest: [f32; LANES], indexes: [u32; LANES]) -> (u8, f32) {
     let mut nearest = (0u32, f32::NEG_INFINITY);
     for (lane, (score, index)) in (0u32..).zip(highest.into_iter().zip(indexes)) {
         let number = index * LANES as u32 + lane;
@@ -139,7 +184,7 @@ mod tests {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 40) as f32 / (1u64 << 23) as f32 - 1.0
         };
-        for blocks in [0usize, 1, 5, 32] {
+        for blocks in 0..=32 {
             let mut random_block =
                 || -> CentroidBlock { std::array::from_fn(|_| std::array::from_fn(|_| random())) };
             let codebook: Vec<CentroidBlock> = (0..blocks).map(|_| random_block()).collect();

@@ -1,4 +1,5 @@
 use super::*;
+use crate::test_vectors::SeededRandom;
 
 #[test]
 fn code_kernels_return_identical_results() {
@@ -88,6 +89,68 @@ fn code_kernels_return_identical_results() {
         assert_eq!(mask, expected.fold(0, |bits, slot| bits | 1 << slot), "{pairs}");
         for family in families() {
             assert_eq!((family.sketches)(&counts, &block, &condition), mask, "{} {pairs}", family.name);
+        }
+    }
+}
+
+#[test]
+fn byte_products_equal_portable_ones_for_all_lengths_and_alignments() {
+    let mut random = SeededRandom::new(1);
+    let values: Vec<i8> = (0..400).map(|_| (random.next() as i8).max(-127)).collect();
+    let extremes = [-127, 127, -1, 0].map(|value| vec![value; 65_536]);
+    let check = |query: &[i8], rows: [&[i8]; 4]| {
+        for family in families() {
+            let actual = [rows.map(|row| (family.bytes)(query, row)), (family.bytes_four)(query, &rows)];
+            assert_eq!(actual, [bytes_four_scalar(query, &rows); 2], "{} {}", family.name, query.len());
+        }
+    };
+    for len in 0..=260 {
+        for shift in 0..16 {
+            check(&values[shift..][..len], [17, 34, 51, 68].map(|start| &values[start + shift..][..len]));
+        }
+    }
+    extremes.iter().for_each(|query| check(query, extremes.each_ref().map(Vec::as_slice)));
+}
+
+#[test]
+fn sketch_kernels_equal_portable_ones_for_all_lengths_and_alignments() {
+    let mut random = SeededRandom::new(2);
+    let terms = EstimateTerms { base: 0.0, weight: 1.0, step: 1.0, lowest: 0.0, all: 0.0, error_factor: 1.0 };
+    // With all bits set, each count reaches its maximum.
+    for words in [(0..4_096).map(|_| random.next()).collect(), vec![u64::MAX; 4_096]] {
+        let bytes: &[u8] = bytemuck::cast_slice(&words);
+        for (len, shift) in (0..=70).chain([1_024]).flat_map(|len| (0..16).map(move |shift| (len, shift))) {
+            let planes = &words.as_chunks().0[..len];
+            let record = [&bytes[..shift + len * 8], bytemuck::cast_slice(&[0f32, 1.0, 1.0, 0.0])].concat();
+            let table = SketchTable { bytes: &record[shift..], stride: len * 8 + 16 };
+            let [counts, pairs] =
+                [shift, 99 + shift].map(|start| &bytes[start..].as_chunks().0[..len.min(128)]);
+            let results = |family: &CodeKernels| {
+                let mut estimates = SketchEstimates::NONE;
+                (family.planes)(planes, &table, &terms, &[0], &mut estimates);
+                (estimates.distances[0], (family.sketch_sums)(counts, pairs))
+            };
+            for family in families() {
+                assert_eq!(results(family), results(&SCALAR), "{} {len} {shift}", family.name);
+            }
+        }
+    }
+}
+
+#[test]
+fn bound_conditions_equal_portable_ones_for_ties_and_special_values() {
+    let mut random = SeededRandom::new(3);
+    let values = [0.0, 1.0, -1.0, 2.0, -2.0, 0.5, f32::INFINITY, f32::NEG_INFINITY, f32::NAN];
+    for bound in values[..8].repeat(20) {
+        let [add, scale, error] = &[(); 3].map(|()| [(); SLOTS].map(|()| values[random.below(values.len())]));
+        let links = &[(); SLOTS].map(|()| u32::MAX - random.below(5) as u32);
+        // The sums exceed the signed integers of 16 bits.
+        let counts = [[255; SLOTS]; 128];
+        let block = SketchBlock { sketches: &counts, add, scale, error, links };
+        let condition = BoundCondition { step: 0.5, lowest: -32_639.0, doubt: -2.0, bound };
+        let expected = rows_within_bound_scalar(&counts, &block, &condition);
+        for family in families() {
+            assert_eq!((family.sketches)(&counts, &block, &condition), expected, "{}", family.name);
         }
     }
 }
