@@ -10,6 +10,8 @@
 mod avx2;
 #[cfg(target_arch = "x86_64")]
 mod avx512;
+#[cfg(target_arch = "aarch64")]
+mod dotprod;
 
 #[cfg(target_arch = "x86_64")]
 use std::arch::is_x86_feature_detected;
@@ -35,6 +37,9 @@ enum MatrixKernel {
     /// Tiles of signed bytes.
     #[cfg(target_arch = "x86_64")]
     Avx2,
+    /// Tiles of signed bytes.
+    #[cfg(target_arch = "aarch64")]
+    Dotprod,
     /// Rows instead of tiles, because compilers vectorize simple dot products best.
     Portable,
 }
@@ -48,6 +53,8 @@ impl MatrixKernel {
                 .then_some(MatrixKernel::Avx512),
             #[cfg(target_arch = "x86_64")]
             is_x86_feature_detected!("avx2").then_some(MatrixKernel::Avx2),
+            #[cfg(target_arch = "aarch64")]
+            std::arch::is_aarch64_feature_detected!("dotprod").then_some(MatrixKernel::Dotprod),
             Some(MatrixKernel::Portable),
         ]
         .into_iter()
@@ -163,11 +170,13 @@ impl PackedMatrix {
             return;
         }
         match self.kernel {
-            // SAFETY (both): `supported` returns a kernel only if its instruction set was detected.
+            // SAFETY (all): `supported` returns a kernel only if its instruction set was detected.
             #[cfg(target_arch = "x86_64")]
             MatrixKernel::Avx512 => unsafe { avx512::multiply(self, left, products) },
             #[cfg(target_arch = "x86_64")]
             MatrixKernel::Avx2 => unsafe { avx2::multiply(self, left, products) },
+            #[cfg(target_arch = "aarch64")]
+            MatrixKernel::Dotprod => unsafe { dotprod::multiply(self, left, products) },
             MatrixKernel::Portable => self.multiply_portable(left, products),
         }
     }
@@ -191,9 +200,17 @@ mod tests {
     fn all_kernels_return_exact_products() {
         let mut state = 5;
         let mut products = vec![7; 3];
-        for (len, left_len, width) in
-            [(0, 3, 32), (5, 0, 32), (1, 1, 32), (16, 8, 64), (17, 13, 96), (50, 7, 384), (83, 21, 160)]
-        {
+        for (len, left_len, width) in [
+            (0, 3, 32),
+            (5, 0, 32),
+            (1, 1, 32),
+            (16, 8, 64),
+            (17, 13, 96),
+            (50, 7, 384),
+            (83, 21, 160),
+            (33, 135, 32),
+            (2, 5, 65_536),
+        ] {
             let mut values: Vec<i8> = (0..(len + left_len) * width)
                 .map(|_| ((next(&mut state) % 255) as i32 - 127) as i8)
                 .collect();
