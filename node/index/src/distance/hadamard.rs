@@ -3,6 +3,11 @@
 //! Long blocks are transformed as eight columns, and then transposed. Every instruction set adds the same
 //! numbers in the same order. The results are identical, which index files rely on.
 
+#[cfg(target_arch = "x86_64")]
+mod avx2;
+#[cfg(target_arch = "aarch64")]
+mod neon;
+
 /// Values that are added in parallel.
 const LANES: usize = 8;
 
@@ -12,7 +17,11 @@ pub(crate) fn transform(values: &mut [f32], buffer: &mut [f32]) {
     #[cfg(target_arch = "x86_64")]
     if values.len() >= LANES * LANES && std::arch::is_x86_feature_detected!("avx2") {
         // SAFETY: AVX2 was detected.
-        return unsafe { avx2::transform(values, buffer) };
+        return unsafe { simd::transform(values, buffer) };
+    }
+    #[cfg(target_arch = "aarch64")]
+    if values.len() >= LANES * LANES {
+        return simd::transform(values, buffer);
     }
     transform_portable(values, buffer);
 }
@@ -43,30 +52,18 @@ fn transform_portable(values: &mut [f32], buffer: &mut [f32]) {
     }
 }
 
-#[cfg(target_arch = "x86_64")]
-mod avx2 {
-    use std::arch::x86_64::*;
-
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod simd {
     use super::LANES;
+    #[cfg(target_arch = "x86_64")]
+    use super::avx2::{Lanes, add, load, mul, splat, store, sub, transpose};
+    #[cfg(target_arch = "aarch64")]
+    use super::neon::{Lanes, add, load, mul, splat, store, sub, transpose};
 
     type Row = [f32; LANES];
 
-    #[inline]
-    #[target_feature(enable = "avx2")]
-    fn load(row: &Row) -> __m256 {
-        // SAFETY: the array is 8 readable floats and the load needs no alignment.
-        unsafe { _mm256_loadu_ps(row.as_ptr()) }
-    }
-
-    #[inline]
-    #[target_feature(enable = "avx2")]
-    fn store(row: &mut Row, values: __m256) {
-        // SAFETY: the array is 8 writable floats and the store needs no alignment.
-        unsafe { _mm256_storeu_ps(row.as_mut_ptr(), values) }
-    }
-
     /// Needs at least 64 values.
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(target_arch = "x86_64", target_feature(enable = "avx2"))]
     pub(super) fn transform(values: &mut [f32], buffer: &mut [f32]) {
         // Constant lengths remove the bounds checks for the most common dims.
         match values.len() {
@@ -79,7 +76,7 @@ mod avx2 {
 
     /// Up to three stages of the transform run in registers. `ROWS` is the number of rows, or 0 for any
     /// number.
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(target_arch = "x86_64", target_feature(enable = "avx2"))]
     fn transform_rows<const ROWS: usize>(values: &mut [f32], buffer: &mut [f32]) {
         let values = values.as_chunks_mut::<LANES>().0;
         let values = if ROWS == 0 { values } else { &mut values[..ROWS] };
@@ -97,18 +94,18 @@ mod avx2 {
                 _ => stages::<8>(buffer, step),
             };
         }
-        let scale = _mm256_set1_ps((buffer.len() as f32).sqrt().recip());
+        let scale = splat((buffer.len() as f32).sqrt().recip());
         let squares = buffer.as_chunks::<LANES>().0;
         for (number, square) in squares.iter().enumerate() {
             for (lane, column) in transpose(gather(square, 1)).into_iter().enumerate() {
-                store(&mut values[lane * squares.len() + number], _mm256_mul_ps(column, scale));
+                store(&mut values[lane * squares.len() + number], mul(column, scale));
             }
         }
     }
 
     /// Transforms each group of `N` rows that are `step` rows apart, and returns `N`.
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(target_arch = "x86_64", target_feature(enable = "avx2"))]
     fn stages<const N: usize>(rows: &mut [Row], step: usize) -> usize {
         for block in rows.chunks_exact_mut(N * step) {
             for first in 0..step {
@@ -121,9 +118,9 @@ mod avx2 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
-    fn gather<const N: usize>(rows: &[Row], step: usize) -> [__m256; N] {
-        let mut registers = [_mm256_setzero_ps(); N];
+    #[cfg_attr(target_arch = "x86_64", target_feature(enable = "avx2"))]
+    fn gather<const N: usize>(rows: &[Row], step: usize) -> [Lanes; N] {
+        let mut registers = [splat(0.0); N];
         for (i, register) in registers.iter_mut().enumerate() {
             *register = load(&rows[i * step]);
         }
@@ -131,39 +128,18 @@ mod avx2 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
-    fn butterflies<const N: usize>(mut rows: [__m256; N]) -> [__m256; N] {
+    #[cfg_attr(target_arch = "x86_64", target_feature(enable = "avx2"))]
+    fn butterflies<const N: usize>(mut rows: [Lanes; N]) -> [Lanes; N] {
         for stage in 0..N.ilog2() {
             let half = 1 << stage;
             let before = rows;
             for (i, row) in rows.iter_mut().enumerate() {
                 *row = if i & half == 0 {
-                    _mm256_add_ps(before[i], before[i ^ half])
+                    add(before[i], before[i ^ half])
                 } else {
-                    _mm256_sub_ps(before[i ^ half], before[i])
+                    sub(before[i ^ half], before[i])
                 };
             }
-        }
-        rows
-    }
-
-    #[inline]
-    #[target_feature(enable = "avx2")]
-    fn transpose(mut rows: [__m256; 8]) -> [__m256; 8] {
-        // Two rounds transpose the four squares of 4 x 4 values. The last step exchanges two of the squares.
-        for _ in 0..2 {
-            let before = rows;
-            for first in [0, 4] {
-                for i in 0..2 {
-                    rows[first + 2 * i] = _mm256_unpacklo_ps(before[first + i], before[first + i + 2]);
-                    rows[first + 2 * i + 1] = _mm256_unpackhi_ps(before[first + i], before[first + i + 2]);
-                }
-            }
-        }
-        let before = rows;
-        for i in 0..4 {
-            rows[i] = _mm256_permute2f128_ps::<0x20>(before[i], before[i + 4]);
-            rows[i + 4] = _mm256_permute2f128_ps::<0x31>(before[i], before[i + 4]);
         }
         rows
     }
@@ -176,11 +152,13 @@ mod tests {
     #[test]
     fn result_does_not_depend_on_instruction_set() {
         for len in (0..14).map(|power| 1 << power) {
-            let mut fast: Vec<f32> = (0..len).map(|i| (i as f32 * 0.7).sin()).collect();
+            let mut fast: Vec<f32> = (0..len + 8).map(|i| (i as f32 * 0.7).sin()).collect();
             let mut portable = fast.clone();
-            transform(&mut fast, &mut vec![0.0; len]);
-            transform_portable(&mut portable, &mut vec![0.0; len]);
-            assert_eq!(fast, portable, "{len}");
+            for shift in 0..8 {
+                transform(&mut fast[shift..][..len], &mut vec![0.0; shift + len][shift..]);
+                transform_portable(&mut portable[shift..][..len], &mut vec![0.0; len]);
+                assert_eq!(fast, portable, "{len} {shift}");
+            }
         }
     }
 }
