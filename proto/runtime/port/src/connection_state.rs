@@ -100,22 +100,24 @@ impl ConnectionState {
 
     /// Records that bytes of a response are waiting.
     pub(crate) fn add_unread(&self, bytes: usize) {
-        if self.unread_bytes.fetch_add(bytes, Ordering::Relaxed) == 0 {
+        // The time is first: with these bytes and the time of an old response, `close_reason` finds a stall.
+        if self.unread_bytes() == 0 {
             self.last_read_at.store(self.now(), Ordering::Relaxed);
         }
+        self.unread_bytes.fetch_add(bytes, Ordering::Release);
         self.total_unread_bytes.add(signed(bytes));
     }
 
     /// Records that bytes of a response were written or dropped.
     pub(crate) fn remove_unread(&self, bytes: usize) {
-        self.unread_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.last_read_at.store(self.now(), Ordering::Relaxed);
+        self.unread_bytes.fetch_sub(bytes, Ordering::Release);
         self.total_unread_bytes.sub(signed(bytes));
     }
 
     /// Returns the number of bytes of unread responses.
     pub(crate) fn unread_bytes(&self) -> usize {
-        self.unread_bytes.load(Ordering::Relaxed)
+        self.unread_bytes.load(Ordering::Acquire)
     }
 
     /// Returns the reason to close the connection, if it has exceeded a timeout.
