@@ -18,9 +18,9 @@ const BATCH: u64 = 1_000;
 const DIMS: usize = 384;
 
 fn resident_mib() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-    pages * 4096 / (1 << 20)
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1);
+    kib.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
 /// Returns a unit vector near one of 300 centres.
