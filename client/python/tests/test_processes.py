@@ -5,9 +5,11 @@ import concurrent.futures
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import textwrap
+from pathlib import Path
 
 import pytest
 
@@ -31,13 +33,38 @@ def output_of(folder, script):
 
 def test_server_stops_with_its_last_user(tmp_path):
     with flotilla_db.open(tmp_path) as first, flotilla_db.open(tmp_path) as second:
-        socket = server_of(tmp_path)["socket"]
+        path = server_of(tmp_path)["socket"]
         first.create_collection("c")
         first.close()
         assert second.collections() == ["c"]
         with pytest.raises(InvalidArgumentError, match="closed"):
             first.collections()
-    assert not os.path.exists(socket)
+    assert not os.path.exists(path)
+
+
+def test_server_without_socket_is_reached_through_its_port(tmp_path, monkeypatch):
+    monkeypatch.setenv("WRAPPED_PROGRAM", find_program())
+    monkeypatch.setenv("FLOTILLA_BIN", str(Path(__file__).parents[3] / "tests/packages/without-socket"))
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    folder = tmp_path / "data"
+
+    async def count():
+        async with await flotilla_db.open_async(folder) as shared:
+            return await shared["c"].count()
+
+    with flotilla_db.open(folder) as db:
+        db.create_collection("c").upsert({"key": 1})
+        assert asyncio.run(count()) == 1
+        assert db.api_key in db.console(browser=False)
+
+        os.kill(server_of(folder)["pid"], signal.SIGKILL)
+        with pytest.raises(UnavailableError, match="server has stopped"):
+            db.collections()
+        with socket.create_server(("127.0.0.1", int(db.url.rpartition(":")[2]))) as stranger:
+            with pytest.raises(UnavailableError, match="server has stopped"):
+                db.collections()
+            stranger.setblocking(False)
+            pytest.raises(BlockingIOError, stranger.accept)
 
 
 def test_forked_child_works_beside_its_parent_and_outlives_it(tmp_path):

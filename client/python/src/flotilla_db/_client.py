@@ -453,7 +453,7 @@ async def _open(
     # There is no other host to try, so an attempt always gets the whole timeout.
     options = Options(timeout, attempt_timeout=TIMEOUT_S_MAX)
     server = await runtime.run_blocking(lambda: LocalServer(folder, config, models))
-    return AsyncClient(Caller(Transport(runtime, [Host(server.address)], server=server), options))
+    return AsyncClient(Caller(Transport(runtime, [Host(server.address)], server.api_key, server), options))
 
 
 def open(

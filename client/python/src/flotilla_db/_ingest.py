@@ -4,13 +4,16 @@ import os
 import ssl
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
 
 import msgspec
 
 from ._errors import InvalidArgumentError, UnavailableError
 from ._hosts import FilePath
-from ._program import find_program
+from ._program import CREATION_FLAGS, find_program
 from ._transport import Transport
 
 
@@ -33,14 +36,24 @@ class IngestReport(msgspec.Struct, repr_omit_defaults=True):
     skipped: list[SkippedFile] = []
 
 
-def _target(transport: Transport) -> dict[str, FilePath | None]:
+def _system_ca_file(cleanup: ExitStack) -> FilePath:
+    if ca_file := ssl.get_default_verify_paths().cafile:
+        return ca_file
+    # Windows has a certificate store, but the program requires a file.
+    certificates = ssl.create_default_context().get_ca_certs(binary_form=True)
+    path = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.pem")
+    path.write_text("".join(map(ssl.DER_cert_to_PEM_cert, certificates)), encoding="ascii")
+    return path
+
+
+def _target(transport: Transport, cleanup: ExitStack) -> dict[str, FilePath | None]:
     address = min(transport.hosts, key=lambda host: host.rank("master")).address
     if transport.server:
         return {"data": address.url}
     if not address.url.startswith("https:"):
         return {"to": address.url}
     ca_file, cert_file, key_file = transport.tls_files
-    ca_file = ca_file or ssl.get_default_verify_paths().cafile
+    ca_file = ca_file or _system_ca_file(cleanup)
     return {"to": address.url, "tls-ca": ca_file, "tls-cert": cert_file, "tls-key": key_file or cert_file}
 
 
@@ -63,15 +76,26 @@ def _read_result(lines: Iterable[str], progress: bool) -> str:
 async def run_ingest(
     transport: Transport, folder: FilePath, options: dict[str, str | None], progress: bool
 ) -> IngestReport:
-    flags = [
-        f"--{name}={value}" for name, value in (options | _target(transport)).items() if value is not None
-    ]
+    with ExitStack() as cleanup:
+        values = options | _target(transport, cleanup)
+        flags = [f"--{name}={value}" for name, value in values.items() if value is not None]
+        return await _run_command(transport, folder, flags, progress)
+
+
+async def _run_command(
+    transport: Transport, folder: FilePath, flags: list[str], progress: bool
+) -> IngestReport:
     command = [find_program(), "ingest", "--output=json", *flags, "--", os.path.expanduser(folder)]
     # Other users can read the arguments of a process, but not its environment.
     environment = {**os.environ, "FLOTILLA_API_KEY": transport.api_key or ""}
     try:
         process = subprocess.Popen(
-            command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8"
+            command,
+            env=environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            creationflags=CREATION_FLAGS,
         )
     except OSError as error:
         raise UnavailableError(f"cannot run {command[0]}: {error}") from error

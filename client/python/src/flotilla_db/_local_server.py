@@ -7,17 +7,19 @@ that pipe, and forked children inherit it. So the server stops after the last of
 import os
 import selectors
 import subprocess
+import sys
 import threading
 import weakref
 from collections.abc import Sequence
 from functools import cached_property
 from typing import IO
+from urllib.parse import urlsplit
 
 import msgspec
 
 from ._errors import UnavailableError
 from ._hosts import FilePath
-from ._program import find_program
+from ._program import CREATION_FLAGS, find_program
 from ._runtime import Address
 
 
@@ -31,8 +33,8 @@ def _is_readable(file: IO[bytes], timeout: float) -> bool:
 def _release(process: "subprocess.Popen[bytes]", reader: IO[bytes], writer: IO[bytes]) -> None:
     with reader:
         writer.close()
-        # The short wait covers a process that another thread is just starting.
-        is_last_holder = _is_readable(reader, 0.05)
+        # The short wait covers a process that another thread is just starting. Windows has no `fork`.
+        is_last_holder = sys.platform == "win32" or _is_readable(reader, 0.05)
     if is_last_holder:
         process.communicate()
     elif threading.main_thread().is_alive():
@@ -45,6 +47,21 @@ class LoopbackPort(msgspec.Struct):
     url: str
     api_key: str
     console: str
+
+
+class _Endpoint(msgspec.Struct):
+    """The output of `flotilla open`: a Unix socket, or on Windows a URL with its key."""
+
+    socket: str | None = None
+    url: str = ""
+    api_key: str | None = None
+
+    def address(self, folder: str) -> Address:
+        if self.socket:
+            return Address(folder, socket_path=self.socket)
+        url = urlsplit(self.url)
+        assert url.hostname and url.port
+        return Address(folder, url.netloc, url.hostname, url.port)
 
 
 class LocalServer:
@@ -64,12 +81,14 @@ class LocalServer:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 start_new_session=True,
+                creationflags=CREATION_FLAGS,
             )
         except OSError as error:
             reader.close()
             writer.close()
             raise UnavailableError(f"cannot run {command[0]}: {error}") from error
         assert process.stdout and process.stderr
+        self._process = process
         self._output = process.stdout
         self.close = weakref.finalize(self, _release, process, reader, writer)
         try:
@@ -81,13 +100,15 @@ class LocalServer:
             process.kill()
             self.close()
             raise
-        self.address = Address(self._folder, socket_path=msgspec.json.decode(line)["socket"])
+        endpoint = msgspec.json.decode(line, type=_Endpoint)
+        self.address = endpoint.address(self._folder)
+        self.api_key = endpoint.api_key
 
     def listen(self, *flags: str) -> LoopbackPort:
         # A command of its own needs no lock among threads and forked children.
         self.check_running()
         command = [find_program(), "open", self._folder, "--listen", *flags]
-        result = subprocess.run(command, input=b"", capture_output=True, check=False)
+        result = subprocess.run(command, input=b"", capture_output=True, creationflags=CREATION_FLAGS)
         if result.returncode != 0:
             raise UnavailableError(result.stderr.decode(errors="replace").strip().removeprefix("flotilla: "))
         self.check_running()
@@ -97,8 +118,13 @@ class LocalServer:
     def port(self) -> LoopbackPort:
         return self.listen()
 
-    def check_running(self) -> None:
+    def _has_ended(self) -> bool:
+        if sys.platform == "win32":
+            return self._process.poll() is not None
         # Unlike the exit status, the end of the output is also visible to forked children.
-        if self._output.closed or _is_readable(self._output, 0):
+        return self._output.closed or _is_readable(self._output, 0)
+
+    def check_running(self) -> None:
+        if self._has_ended():
             log = os.path.join(self._folder, "server.log")
             raise UnavailableError(f"the server has stopped; see {log}, and open the folder again")

@@ -125,6 +125,9 @@ class Transport:
     async def _send(self, call: Call, host: Host, timeout: float) -> Connection:
         if self._is_closed:
             raise InvalidArgumentError("the client is closed")
+        if self.server and not host.address.socket_path:
+            # Any user can listen on the port of a server that has stopped.
+            self.server.check_running()
         connection = await host.acquire(self.runtime, timeout)
         call.in_flight = host, connection
         call.possible_effects += 1

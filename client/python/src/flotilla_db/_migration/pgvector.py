@@ -14,7 +14,7 @@ import numpy
 
 from .._errors import invalid
 from .._models import Record, VectorParams
-from .._program import find_program
+from .._program import CREATION_FLAGS, find_program
 from .._results import optional_module
 from .._values import SparseVector
 from .source import Cursor, Notes, Page, Source
@@ -33,6 +33,7 @@ class PgvectorSource(Source):
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
+            creationflags=CREATION_FLAGS,
         )
         table = self._receive()
         self._rows: int = table["rows"]
