@@ -11,6 +11,7 @@ import { NodeTransport } from "./node/http.js";
 import { remoteIngest } from "./node/ingest.js";
 import { FolderServer } from "./node/server.js";
 import { checkOptions, CLIENT_OPTIONS, type ConnectOptions, type OpenOptions } from "./options.js";
+import type { Transport } from "./transport.js";
 
 export * from "./common.js";
 
@@ -25,7 +26,7 @@ export function connect(target: Target, options: ConnectOptions = {}): Client {
 
 /**
  * Opens a data folder, and creates it if it is missing. Starts a private server for the folder, unless one
- * runs already. The server stops with its last user. Only on Node.js, on Linux and macOS.
+ * runs already. The server stops with its last user. Only on Node.js.
  *
  * @throws {@link FlotillaError} if the server cannot start, for example with a folder of a newer version.
  */
@@ -35,11 +36,13 @@ export async function open(folder: string, options: OpenOptions = {}): Promise<C
   }
   checkOptions(options, [...CLIENT_OPTIONS, "models", "config", "signal"]);
   const server = new FolderServer(resolve(folder), options);
-  const transport = new NodeTransport({ socketPath: await server.ready(options.signal) });
-  const connection = new Connection([new Host("http://localhost", "master")], {
-    send: (request) => transport.send(request),
-    close: () => transport.close().then(() => server.close()),
-  });
+  const { socket, url = "http://localhost", api_key } = await server.ready(options.signal);
+  const http = new NodeTransport({ socketPath: socket });
+  const transport: Transport = {
+    send: (request) => http.send(request),
+    close: () => http.close().then(() => server.close()),
+  };
+  const connection = new Connection([new Host(url, "master")], transport, api_key);
   void server.ended.then((reason) => connection.fail(`open ${server.folder} again: ${reason}`));
   return new Client(new Dispatcher(connection, options), server);
 }

@@ -43,6 +43,23 @@ test("an opened folder serves other clients that have its key", async () => {
   await assert.rejects(db.console(), { reason: "CLOSED" });
 });
 
+test("a server without a socket is reached through its port, without a proxy", async () => {
+  const env = {
+    ...process.env,
+    FLOTILLA_BIN: join(SOURCE, "../../tests/packages/without-socket"),
+    WRAPPED_PROGRAM: PROGRAM,
+    NODE_USE_ENV_PROXY: "1",
+    http_proxy: "http://127.0.0.1:1",
+    no_proxy: "example.com",
+  };
+  const script = `require("flotilla-db").open(process.argv[1]).then(async (db) => {
+    const items = await db.createCollection("items");
+    console.log(await items.count(), db.url);
+    await db.close();
+  })`;
+  assert.match(await run(process.execPath, ["-e", script, freshFolder()], { env }), /^0 http:..127.0.0.1:/);
+});
+
 test("processes share a server, which stops with its last user", async () => {
   const folder = freshFolder();
   const db = await open(folder);
@@ -88,7 +105,7 @@ test("open reports the reason why the server cannot start", async () => {
 
 test("without a program, connect works and open reports the reason", async () => {
   const cases = [
-    ['Object.defineProperty(process, "platform", { value: "win32" })', /does not run on Windows.*connect/],
+    ['Object.defineProperty(process, "platform", { value: "win32" })', /win32-.* is not installed.*connect/],
     ['Object.defineProperty(process, "arch", { value: "s390x" })', /s390x with the server is not installed/],
     ['process.env.FLOTILLA_BIN = "/missing/flotilla"', /missing\/flotilla ENOENT/],
   ];

@@ -14,14 +14,21 @@ function fail(error: Error): never {
 
 try {
   const child = spawn(findProgram(), process.argv.slice(2), { stdio: "inherit" });
-  process.on("SIGTERM", () => child.kill("SIGTERM"));
-  process.on("SIGHUP", () => child.kill("SIGHUP"));
-  process.on("SIGINT", () => {
-    // A terminal sends Ctrl-C to both processes, and the program must not receive it twice.
-    if (![0, 1, 2].some(isatty)) {
-      child.kill("SIGINT");
+  if (process.platform === "win32") {
+    // The console also sends these to the program, and `kill` would end it without a shutdown.
+    for (const signal of ["SIGINT", "SIGBREAK", "SIGHUP"]) {
+      process.on(signal, () => {});
     }
-  });
+  } else {
+    process.on("SIGTERM", () => child.kill("SIGTERM"));
+    process.on("SIGHUP", () => child.kill("SIGHUP"));
+    process.on("SIGINT", () => {
+      // A terminal sends Ctrl-C to both processes, and the program must not receive it twice.
+      if (![0, 1, 2].some(isatty)) {
+        child.kill("SIGINT");
+      }
+    });
+  }
   child.on("error", fail);
   child.on("exit", (code, signal) => process.exit(code ?? 128 + constants.signals[signal!]));
 } catch (error) {

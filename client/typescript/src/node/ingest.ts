@@ -25,7 +25,7 @@ export async function runIngest(
     .map(([name, value]) => `--${name}=${value}`);
   // Other users can read the arguments of a process, but not its environment.
   const env = { ...process.env, FLOTILLA_API_KEY: apiKey };
-  const child = spawn(findProgram(), ["ingest", ...flags, "--", folder], { env, signal });
+  const child = spawn(findProgram(), ["ingest", ...flags, "--", folder], { env, signal, windowsHide: true });
   let reason = "";
   createInterface(child.stderr).on("line", (line) => {
     const counter = /^ingest: (\d+) of (\d+)/.exec(line);

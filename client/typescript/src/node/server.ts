@@ -14,16 +14,22 @@ import { findProgram } from "./program.js";
 
 const STDERR_CHARS_MAX = 8_192;
 
+/** The output of `flotilla open`: a Unix socket, or on Windows a URL with its key. */
+interface Endpoint {
+  socket?: string;
+  url?: string;
+  api_key?: string;
+}
+
 /** The output of `flotilla open --listen`. */
-interface LoopbackPort {
-  socket: string;
+interface LoopbackPort extends Endpoint {
   url: string;
   api_key: string;
   console: string;
 }
 
 export class FolderServer {
-  #socket?: string;
+  #endpoint?: Endpoint;
   #port?: LoopbackPort;
   readonly #child: ChildProcessWithoutNullStreams;
   /** Resolves with the reason when the command has ended. */
@@ -37,7 +43,7 @@ export class FolderServer {
     const args = ["open", folder, ...(config === undefined ? [] : [`--config=${config}`])];
     args.push(...[models].flat().map((name) => `--model=${name}`));
     // In a session of its own, the command outlives a Ctrl-C that this process handles.
-    this.#child = spawn(findProgram(), args, { detached: true });
+    this.#child = spawn(findProgram(), args, { detached: true, windowsHide: true });
     let stderr = "";
     this.#child.stderr.setEncoding("utf8").on("data", (text) => {
       stderr = (stderr + text).slice(-STDERR_CHARS_MAX);
@@ -49,15 +55,15 @@ export class FolderServer {
     );
   }
 
-  /** Waits for the server, and returns the path of its socket. */
-  async ready(signal?: AbortSignal): Promise<string> {
+  /** Waits until the server accepts requests. */
+  async ready(signal?: AbortSignal): Promise<Endpoint> {
     const failure = this.ended.then((reason) => Promise.reject(new Error(reason)));
     try {
       const [line] = await Promise.race([
         once(createInterface(this.#child.stdout), "line", { signal }),
         failure,
       ]);
-      return (this.#socket = JSON.parse(line).socket);
+      return (this.#endpoint = JSON.parse(line));
     } catch (error) {
       this.#child.stdin.destroy();
       const message = `cannot open ${this.folder}: ${(error as Error).message}`;
@@ -87,12 +93,14 @@ export class FolderServer {
     if (!this.#child.stdin.destroyed) {
       const result = spawnSync(findProgram(), ["open", this.folder, "--listen", ...flags], {
         encoding: "utf8",
+        windowsHide: true,
       });
       if (result.status !== 0) {
         throw new FlotillaError("unavailable", result.error?.message ?? result.stderr.trim());
       }
       const port: LoopbackPort = JSON.parse(result.stdout);
-      if (port.socket === this.#socket) {
+      // If the server has died, the command has started another one.
+      if (port.socket ? port.socket === this.#endpoint?.socket : port.api_key === this.#endpoint?.api_key) {
         return port;
       }
     }
