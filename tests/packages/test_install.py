@@ -71,7 +71,7 @@ def test_user_installation_uses_its_own_program(wheel, folder):
 
 
 def test_wheel_without_program_connects_but_cannot_open(server, folder):
-    run("hatchling", "build", "--target", "wheel", "--directory", folder, cwd=ROOT / "client/python")
+    run("hatchling", "build", "--no-hooks", "--target", "wheel", "--directory", folder, cwd=ROOT / "client/python")
     wheel = folder / f"flotilla_db-{VERSION}-py3-none-any.whl"
     run(
         "uv",
@@ -95,7 +95,7 @@ flotilla_db.open("data")
 """
     result = run(sys.executable, "-c", script, cwd=folder, code=1)
     assert result.stdout == "0\n", result.stderr
-    assert "contains no server" in result.stderr
+    assert f"contains no server for {sysconfig.get_platform()}" in result.stderr
 
 
 def test_uvx_runs_program(wheel):

@@ -1,0 +1,38 @@
+"""Compiles the program and adds it to the wheel. `hatchling build --no-hooks` omits it.
+
+FLOTILLA_WHEEL_PROGRAM        an existing program, so that nothing is compiled
+FLOTILLA_WHEEL_PLATFORM       its platform tag; by default, that of this machine
+FLOTILLA_WHEEL_UNCOMPRESSED   saves time in tests
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import zlib
+from pathlib import Path
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from packaging.tags import platform_tags
+
+FEATURES = "operator,gpu,onnx,mcp,documents,postgres"
+
+
+def compile_program(workspace: Path) -> str:
+    if not shutil.which("cargo"):
+        raise SystemExit("this build requires Rust, but cargo is missing; see docs/src/install.md")
+    command = ["cargo", "build", "--release", "--locked", "--bin=flotilla", f"--features={FEATURES}"]
+    output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=workspace)
+    (program,) = filter(None, (json.loads(line).get("executable") for line in output.splitlines()))
+    return program
+
+
+class ProgramHook(BuildHookInterface):
+    def initialize(self, version, build_data):
+        program = os.environ.get("FLOTILLA_WHEEL_PROGRAM") or compile_program(Path(self.root).parents[1])
+        platform = os.environ.get("FLOTILLA_WHEEL_PLATFORM") or next(platform_tags())
+        name = "flotilla.exe" if platform.startswith("win") else "flotilla"
+        build_data.update(pure_python=False, tag=f"py3-none-{platform}", shared_scripts={program: name})
+        if os.environ.get("FLOTILLA_WHEEL_UNCOMPRESSED"):
+            # hatchling has no setting for the level.
+            zlib.Z_DEFAULT_COMPRESSION = zlib.Z_NO_COMPRESSION
