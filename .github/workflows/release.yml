@@ -1,4 +1,4 @@
-# Builds the wheels, the npm packages and the image, and stores them as artifacts of the run. Publishes nothing.
+# Builds and tests all packages with the scripts in deploy/release. Publishes them only after the push of a tag.
 name: Release
 
 on:
@@ -14,115 +14,146 @@ defaults:
     shell: bash
 
 jobs:
-  wheel:
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: deploy/release/version ${TAG:+"$TAG"}
+        env:
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
+
+  program:
+    needs: version
     strategy:
       fail-fast: false
       matrix:
         include:
-          - {platform: linux-x64, runner: ubuntu-24.04}
-          - {platform: linux-arm64, runner: ubuntu-24.04-arm}
-          - {platform: darwin-x64, runner: macos-15-intel}
-          - {platform: darwin-arm64, runner: macos-15}
+          - {target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04, options: --manylinux}
+          - {target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm, options: --manylinux}
+          - {target: x86_64-apple-darwin, runner: macos-15-intel}
+          - {target: aarch64-apple-darwin, runner: macos-15}
+          - {target: x86_64-pc-windows-gnu, runner: ubuntu-24.04}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
-    env:
-      MACOSX_DEPLOYMENT_TARGET: "13.0"
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.12"
-      - id: rust
-        run: sed -n 's/^rust-version = "\(.*\)"/version=\1/p' Cargo.toml >> "$GITHUB_OUTPUT"
-      - uses: PyO3/maturin-action@v1
-        with:
-          working-directory: client/python
-          maturin-version: v1.17.1
-          rust-toolchain: ${{ steps.rust.outputs.version }}
-          manylinux: "2_28"
-          args: --profile dist --out ../../target/wheels
-      - name: Check that the wheel is smaller than 40 MB
-        run: test "$(wc -c < target/wheels/*.whl)" -lt 40000000
-      - name: Install the wheel and open a folder
+      - name: Install the oldest supported Rust
         run: |
-          pip install target/wheels/*.whl
-          flotilla-db --version
-          python -c 'import flotilla_db; flotilla_db.open("data").call("collections/create", {"spec": {"name": "notes"}})'
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal --target ${{ matrix.target }}
+          rustup default "$version"
+      - if: contains(matrix.target, 'windows')
+        run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends gcc-mingw-w64-x86-64-win32
+      - run: deploy/release/build ${{ matrix.target }} ${{ matrix.options }}
       - uses: actions/upload-artifact@v4
         with:
-          name: wheel-${{ matrix.platform }}
-          path: target/wheels/*.whl
+          name: program-${{ matrix.target }}
+          path: target/programs
           if-no-files-found: error
 
-  # For platforms without a server, such as Windows.
-  wheel-without-program:
+  packages:
+    needs: program
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: pipx run hatchling==1.33.0 build --target wheel --directory ../../target/wheels
-        working-directory: client/python
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: program-*
+          merge-multiple: true
+          path: target/programs
+      - run: deploy/release/assemble target/programs target/packages
       - uses: actions/upload-artifact@v4
         with:
-          name: wheel-any
-          path: target/wheels/*.whl
+          name: packages
+          path: target/packages
           if-no-files-found: error
 
-  npm:
-    needs: wheel
-    runs-on: ubuntu-24.04
+  test:
+    needs: packages
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04}
+          - {target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm}
+          - {target: x86_64-apple-darwin, runner: macos-15-intel}
+          - {target: aarch64-apple-darwin, runner: macos-15}
+          - {target: x86_64-pc-windows-gnu, runner: windows-2025}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          sparse-checkout: deploy/release
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
       - uses: actions/setup-node@v4
         with:
           node-version: 22
       - uses: actions/download-artifact@v4
         with:
-          pattern: wheel-*
-          path: target
-      - name: Pack the programs of the wheels
-        run: |
-          programs=()
-          for platform in linux-x64 linux-arm64 darwin-x64 darwin-arm64; do
-            unzip -j "target/wheel-$platform"/*.whl '*/scripts/flotilla' -d "target/$platform"
-            programs+=("$platform=$PWD/target/$platform/flotilla")
-          done
-          npm --prefix client/typescript ci --ignore-scripts
-          npm --prefix client/typescript run package -- "$PWD/target/npm" "${programs[@]}"
-      - uses: actions/upload-artifact@v4
-        with:
-          name: npm
-          path: target/npm/*.tgz
-          if-no-files-found: error
+          name: packages
+          path: target/packages
+      - run: python deploy/release/smoke.py ${{ matrix.target }} target/packages
 
   image:
+    needs: version
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {platform: linux-x64, runner: ubuntu-24.04}
-          - {platform: linux-arm64, runner: ubuntu-24.04-arm}
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Build the image
-        run: |
-          image=flotilla:$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-          docker build --file deploy/Dockerfile --tag "$image" .
-          docker run --rm "$image" --version
-          docker save --output image.tar "$image"
+      - run: deploy/release/image target/images
       - uses: actions/upload-artifact@v4
         with:
-          name: image-${{ matrix.platform }}
-          path: image.tar
+          name: image-${{ runner.arch }}
+          path: target/images
           if-no-files-found: error
+
+  # The only job with write access. It builds nothing, and installs no dependency of the packages.
+  publish:
+    if: github.event_name == 'push'
+    needs: [test, image]
+    strategy:
+      fail-fast: false
+      matrix:
+        registry: [pypi, npm, ghcr, github]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: write
+      id-token: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # Trusted publishing requires npm 11.5.1 or later.
+      - if: matrix.registry == 'npm'
+        uses: actions/setup-node@v4
+        with:
+          node-version: 24
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: ${{ matrix.registry == 'ghcr' && 'image-*' || 'packages' }}
+          merge-multiple: true
+          path: target/publish
+      - run: deploy/release/publish ${{ matrix.registry }} "$GITHUB_REF_NAME" target/publish
+        env:
+          GH_TOKEN: ${{ github.token }}
