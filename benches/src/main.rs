@@ -21,6 +21,10 @@ mod segments;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    flotilla_platform::process::run_main(run)
+}
+
+fn run() -> ExitCode {
     let cli = Cli::parse();
     flotilla::process::run("flotilla-bench", "warn,openraft=error", || cli.run())
 }

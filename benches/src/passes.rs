@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use flotilla_node::index::Neighbor;
+use flotilla_platform::process::cpu_time;
 use serde::Serialize;
 
 use super::engine_args::EngineArgs;
@@ -67,10 +68,4 @@ pub(super) fn run_passes(
         p99_us: quantile_us(0.99),
         ..EngineResult::default()
     })
-}
-
-/// Returns the CPU time of all threads of this process.
-pub(super) fn cpu_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
 }

@@ -181,3 +181,22 @@ fn unwritable_folder_is_rejected() {
         &["/proc/flotilla-test"],
     );
 }
+
+#[test]
+#[ignore = "needs strace"]
+fn file_system_without_links_or_locks_is_rejected() {
+    let faults =
+        [("linkat:error=EPERM", "hard links"), ("flock:error=ENOLCK", "locks"), ("flock:retval=0", "locks")];
+    for (fault, feature) in faults {
+        for args in [&["up", "--port=0", "--data"][..], &["open"]] {
+            let dir = crate::folder();
+            let options = ["-f", "--output=/dev/null", &format!("--inject={fault}")];
+            let mut traced = command(Path::new("strace"), &options);
+            traced.arg(crate::binary()).args(args).arg(dir.path());
+            let Finished { code, stderr, .. } = run(traced).unwrap();
+            assert_eq!(code, Some(1), "{stderr}");
+            assert_contains(&stderr, &[&format!("its file system does not support {feature}")]);
+            assert!(!dir.path().join("NODE").exists());
+        }
+    }
+}

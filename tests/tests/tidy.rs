@@ -227,6 +227,7 @@ fn unsafe_code_is_confined() {
         "node/index/src/distance.rs",
         "node/index/src/distance/",
         "node/env/src/segment_file.rs",
+        "proto/runtime/platform/",
         // `GlobalAlloc` is an unsafe trait. The implementation only counts and forwards.
         "proto/meter/src/allocator.rs",
         // Declares one function of the allocator.
@@ -237,6 +238,35 @@ fn unsafe_code_is_confined() {
     let other_files =
         tree().rust().filter(|f| !allowed.iter().any(|path| f.path.starts_with(path)) && !is_this_test(f));
     assert_no_findings(other_files.flat_map(|f| f.code_with("unsafe")).collect(), "unsafe code elsewhere");
+}
+
+#[test]
+fn platform_code_is_confined() {
+    let system = [
+        "target_os",
+        "target_family",
+        "target_vendor",
+        "cfg(unix)",
+        "cfg!(unix)",
+        "not(unix)",
+        "cfg(windows)",
+        "cfg!(windows)",
+        "not(windows)",
+        "std::os",
+        "signal::unix",
+        "net::UnixStream",
+        "net::UnixListener",
+        "libc",
+        "rustix",
+        "windows_sys",
+        "set_reuseaddr",
+    ];
+    let processor = ["target_arch", "target_feature", "std::arch"];
+    for (words, folder) in [(&system[..], "proto/runtime/platform/"), (&processor, "node/index/src/distance")]
+    {
+        let others = tree().rust().filter(|f| !f.path.starts_with(folder) && !f.path.starts_with("tests/"));
+        assert_no_findings(others.flat_map(|f| lines_with(f, words)).collect(), &format!("outside {folder}"));
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! ```text
 //! <archive>                     all collections
 //! <collection>/<archive>        one collection
+//! ~<collection>-<number>/       its folder, if Windows reserves the name or another differs only in case
 //! .../<archive>.checksum        its SHA-256, hexadecimal
 //! .unfinished/<time>-<random>/  the files of a running operation
 //! ```
@@ -21,6 +22,7 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use bytes::Bytes;
+use flotilla_env::names::is_portable;
 use flotilla_env::{fs, task};
 use flotilla_model::Violation;
 use flotilla_model::schema::{check_max, check_name};
@@ -64,12 +66,20 @@ pub struct ArchiveFolder {
     running: Semaphore,
     /// Two restores of one collection would delete each other's result.
     restoring: Mutex<()>,
+    /// The name of a new folder depends on the existing ones.
+    publishing: Mutex<()>,
 }
 
 impl ArchiveFolder {
     /// The first archive creates the folder. `reserve_bytes` of the disk stay free, but at most 10 % of it.
     pub fn new(path: PathBuf, reserve_bytes: u64) -> ArchiveFolder {
-        ArchiveFolder { path, reserve_bytes, running: Semaphore::new(RUNNING_MAX), restoring: Mutex::new(()) }
+        ArchiveFolder {
+            path,
+            reserve_bytes,
+            running: Semaphore::new(RUNNING_MAX),
+            restoring: Mutex::new(()),
+            publishing: Mutex::new(()),
+        }
     }
 
     /// Returns the path that was passed to [`ArchiveFolder::new`].
@@ -79,15 +89,17 @@ impl ArchiveFolder {
 
     /// Creates an archive with every write that was acknowledged before the call.
     pub async fn create(&self, server: &Connection, collection: &str) -> Result<Archive, ApiError> {
-        let folder = self.folder_of(collection)?;
         let _permit = self.running.acquire().await;
         check_max("snapshots", "files", ARCHIVES_MAX, self.list(collection).await?.len() + 1)?;
         let scratch = ScratchSpace::create(&self.path, self.reserve_bytes).await.map_err(api_error)?;
         let creation = async {
             let packed = pack::pack(server, collection, &scratch).await?;
             let start = if collection.is_empty() { "full" } else { collection };
+            let prefix = if is_portable(start) { "" } else { "_" };
+            let _guard = self.publishing.lock().await;
+            let folder = self.folder_of(collection)?;
             // The name of a file has at most 255 bytes.
-            let name = format!("{start:.200}-{}{SUFFIX}", packed.backup);
+            let name = format!("{prefix}{start:.200}-{}{SUFFIX}", packed.backup);
             let publication = task::spawn_cpu(move || {
                 let path = folder.join(&name);
                 fs::make_dir(&folder)?;
@@ -187,10 +199,16 @@ impl ArchiveFolder {
 
     /// A valid name has no slash and no leading dot, so the path stays in the folder.
     fn folder_of(&self, collection: &str) -> Result<PathBuf, Violation> {
-        if !collection.is_empty() {
-            check_name("collection", collection)?;
+        if collection.is_empty() {
+            return Ok(self.path.clone());
         }
-        Ok(self.path.join(collection))
+        check_name("collection", collection)?;
+        // macOS and Windows ignore the case, so `Docs` would see the archives of `docs`.
+        let escaped = format!("~{collection:.200}-{:08x}", crc32fast::hash(collection.as_bytes()));
+        let existing = fs::read_dir(&self.path).unwrap_or_default();
+        let is_taken = existing.iter().any(|name| *name == escaped || name.eq_ignore_ascii_case(collection));
+        let is_plain = existing.iter().any(|name| name == collection) || is_portable(collection) && !is_taken;
+        Ok(self.path.join(if is_plain { collection } else { &escaped }))
     }
 
     fn path_of(&self, collection: &str, name: &str) -> Result<PathBuf, ApiError> {
@@ -240,4 +258,26 @@ fn api_error(error: anyhow::Error) -> ApiError {
         return ApiError::Internal(format!("cannot read or write a snapshot: {error:#}"));
     }
     call_error("snapshot", &error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folders_of_collections_differ_on_all_systems() {
+        let dir = tempfile::tempdir().unwrap();
+        let archives = ArchiveFolder::new(dir.path().to_owned(), 0);
+        let collections = ["Docs", "docs", "DOCS", "docs.", "con", "aux.logs"];
+        let create = |collection| {
+            let folder = archives.folder_of(collection).unwrap();
+            fs::create_dir_all(&folder).unwrap();
+            folder.file_name().unwrap().to_str().unwrap().to_lowercase()
+        };
+        let names = collections.map(create);
+        assert_eq!(collections.map(create), names);
+        assert_eq!(names[0], "docs");
+        assert!(names.iter().all(|name| is_portable(name)), "{names:?}");
+        assert_eq!(std::collections::BTreeSet::from(names).len(), collections.len());
+    }
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_env::names::path_of_url;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -22,7 +23,9 @@ enum Location<'a> {
 
 fn parse(url: &str) -> anyhow::Result<Location<'_>> {
     match url.split_once("://") {
-        Some(("file", path)) if path.starts_with(['/', '.']) => Ok(Location::Folder(path)),
+        Some(("file", path)) if path.starts_with(['/', '.']) || is_absolute(path) => {
+            Ok(Location::Folder(path_of_url(path)))
+        }
         Some((scheme @ ("s3" | "gs" | "az"), rest)) => {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() || !bucket.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
@@ -47,7 +50,11 @@ fn parse(url: &str) -> anyhow::Result<Location<'_>> {
 /// `~` that no shell has expanded must not become the name of a new folder.
 fn is_folder(text: &str) -> bool {
     let first_part = text.split('/').next().unwrap_or_default();
-    !text.is_empty() && !first_part.contains(':') && !first_part.starts_with('~')
+    is_absolute(text) || !text.is_empty() && !first_part.contains(':') && !first_part.starts_with('~')
+}
+
+fn is_absolute(path: &str) -> bool {
+    std::path::Path::new(path).is_absolute()
 }
 
 /// Checks the form of a repository's URL, without any call.

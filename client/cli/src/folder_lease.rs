@@ -2,12 +2,13 @@
 //! folder alive until its standard input ends.
 
 use std::io::{BufRead as _, BufReader};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_platform::process::spawn_in_own_group;
+use serde::Deserialize;
 
 /// The leases belong to the process, because channels and streams can outlive their client.
 static LEASES: Mutex<Vec<Child>> = Mutex::new(Vec::new());
@@ -26,10 +27,18 @@ pub fn check_database(folder: &Path) -> anyhow::Result<()> {
     )
 }
 
-/// Joins or starts the server of the folder, and returns the path of its socket.
-pub(crate) fn acquire(folder: &Path, models: &[String]) -> anyhow::Result<String> {
+/// The output of `flotilla open`. Windows has no socket.
+#[derive(Deserialize)]
+#[serde(untagged)]
+pub(crate) enum FolderAddress {
+    Socket { socket: String },
+    Port { url: String, api_key: String },
+}
+
+/// Joins or starts the server of the folder.
+pub(crate) fn acquire(folder: &Path, models: &[String]) -> anyhow::Result<FolderAddress> {
     let mut program = std::env::current_exe()?;
-    if program.ends_with("flotilla-bench") {
+    if program.file_stem().is_some_and(|name| name == "flotilla-bench") {
         program.set_file_name("flotilla");
     }
     let mut command = Command::new(program);
@@ -44,15 +53,14 @@ pub(crate) fn acquire(folder: &Path, models: &[String]) -> anyhow::Result<String
         }
     }
     // In a group of its own, the lease outlives a Ctrl-C that this process handles.
-    command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut lease = command.spawn().context("cannot run `flotilla open`")?;
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut lease = spawn_in_own_group(&mut command).context("cannot run `flotilla open`")?;
     let Some(line) = lease.stdout.take().and_then(|output| BufReader::new(output).lines().next()) else {
         release(lease)?;
         bail!("`flotilla open` has ended without output");
     };
     LEASES.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
-    let ready: serde_json::Value = serde_json::from_str(&line?)?;
-    Ok(ready["socket"].as_str().context("`flotilla open` has printed no socket")?.to_owned())
+    serde_json::from_str(&line?).context("`flotilla open` has printed no address")
 }
 
 /// If this process is the last user of a folder, waits until the server has closed it.

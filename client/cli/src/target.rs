@@ -9,7 +9,7 @@ use clap::Args;
 use flotilla_client::{Client, Credentials, Hosts, ReadPreference, Secret};
 use tonic::transport::Endpoint;
 
-use crate::folder_lease;
+use crate::folder_lease::{self, FolderAddress};
 
 /// Environment variable that contains an API key.
 const API_KEY_VARIABLE: &str = "FLOTILLA_API_KEY";
@@ -90,9 +90,19 @@ impl Target {
         // A conflict in clap would also reject FLOTILLA_URL, which the flag overrides.
         anyhow::ensure!(!self.has_explicit_url(), "set either --data or --to");
         let models = models.to_vec();
-        let socket = tokio::task::spawn_blocking(move || folder_lease::acquire(&folder, &models)).await??;
-        let channel = Endpoint::from_shared(format!("unix://{socket}"))?.connect().await;
-        Ok(Client::from_channel(channel.context("--data: cannot connect to the server of the folder")?))
+        let failure = "--data: cannot connect to the server of the folder";
+        match tokio::task::spawn_blocking(move || folder_lease::acquire(&folder, &models)).await?? {
+            FolderAddress::Socket { socket } => {
+                let channel = Endpoint::from_shared(format!("unix://{socket}"))?.connect().await;
+                channel.map(Client::from_channel).context(failure)
+            }
+            FolderAddress::Port { url, api_key } => {
+                let hosts = Hosts { master: vec![url], replicas: Vec::new() };
+                let credentials =
+                    Credentials { api_key: Some(Secret::new(api_key)), ..Credentials::default() };
+                Client::connect_with(&hosts, ReadPreference::Master, &credentials).await.context(failure)
+            }
+        }
     }
 
     /// Rejects `--data` with a folder that contains no database.

@@ -58,9 +58,7 @@ impl Drop for ParserProcess {
 }
 
 fn spawn() -> io::Result<Child> {
-    // This link remains valid after an upgrade has replaced the file.
-    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    Command::new(program)
+    Command::new(flotilla_platform::process::own_program()?)
         .arg(COMMAND)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

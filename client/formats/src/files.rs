@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_platform::file::{self as system, FileExt as _};
+
 /// An open file.
 ///
-/// Clones share the position in the file.
+/// Clones share the position in the file. It is unspecified after a read at an offset.
 #[derive(Clone, Debug)]
 pub struct File {
     file: Arc<fs::File>,
@@ -107,9 +108,9 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Renames a file, replaces an existing target and syncs the folder.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to).map_err(|error| with_path(from, error))?;
+    system::rename(from, to).map_err(|error| with_path(from, error))?;
     let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    open(folder)?.sync_all()
+    system::sync_dir(folder).map_err(|error| with_path(folder, error))
 }
 
 fn with_path(path: &Path, error: io::Error) -> io::Error {

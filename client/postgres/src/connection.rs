@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
 use fallible_iterator::FallibleIterator as _;
+use flotilla_platform::socket::connect_unix;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::{DataRowBody, ErrorResponseBody, Header, Message};
@@ -359,7 +360,7 @@ async fn open_socket(address: &Address) -> anyhow::Result<Box<dyn Socket>> {
     let host = address.get("host");
     let port: u16 = address.get("port").parse().context("the port must be 1 to 65535")?;
     if host.starts_with('/') {
-        return Ok(Box::new(tokio::net::UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?));
+        return Ok(Box::new(connect_unix(format!("{host}/.s.PGSQL.{port}").as_ref()).await?));
     }
     let mut socket = TcpStream::connect((host, port)).await?;
     socket.set_nodelay(true)?;

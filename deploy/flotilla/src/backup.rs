@@ -185,7 +185,7 @@ impl BackupArgs {
     /// Runs the command.
     pub fn run(self) -> anyhow::Result<()> {
         // A server on the same machine has priority. The threads of the runtime inherit the value.
-        if let Err(error) = rustix::process::nice(10) {
+        if let Err(error) = flotilla_platform::process::lower_priority() {
             tracing::debug!(%error, "cannot lower the priority");
         }
         target::run(0, self.action.run())
@@ -416,10 +416,6 @@ fn warn_about_unusable_markers(count: usize) {
 
 /// Creates a temporary folder that only this user can read, because it contains decrypted data.
 fn scratch_folder() -> anyhow::Result<tempfile::TempDir> {
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    tempfile::Builder::new()
-        .prefix("flotilla-backup-")
-        .permissions(private)
-        .tempdir()
+    flotilla_platform::private::temp_dir_in(&std::env::temp_dir(), "flotilla-backup-")
         .context("cannot create a folder in TMPDIR")
 }

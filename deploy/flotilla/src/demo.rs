@@ -205,7 +205,7 @@ async fn wait_for_index(client: &Client, rows: u64) -> anyhow::Result<()> {
 async fn serve_on(running: Embedded, folder: &Path) -> anyhow::Result<()> {
     let stop = lifecycle::stop_signal()?;
     // The demo has no files to reload, but SIGHUP must not kill any server.
-    let _reloads = crate::config::reload::reload_signal()?;
+    let _reloads = flotilla_platform::process::reload_signal()?;
     let address = running.address().map_or(String::new(), |address| format!("http://{address}"));
     print_text(&format!(
         "\nflotilla ready on {address}, data in {}

@@ -3,24 +3,19 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
+use flotilla_platform::process;
 use tokio::sync::watch;
 
-/// Resolves at the first SIGINT or SIGTERM after this call.
+/// Resolves at the first Ctrl-C or request to terminate after this call.
 pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
+    let signal = process::stop_signal().context("listening for signals")?;
     Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signal.await;
         notify_systemd("STOPPING=1");
     })
 }
@@ -32,18 +27,9 @@ pub fn announce_ready(line: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Sends a state as in sd_notify(3), if the process runs as a service of the type `notify`.
 fn notify_systemd(state: &str) {
-    let Ok(socket) = std::env::var("NOTIFY_SOCKET") else { return };
-    let address = match socket.strip_prefix('@') {
-        #[cfg(target_os = "linux")]
-        Some(name) => <UnixAddress as std::os::linux::net::SocketAddrExt>::from_abstract_name(name),
-        _ => UnixAddress::from_pathname(&socket),
-    };
-    if let Err(error) =
-        address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address))
-    {
-        tracing::warn!(%error, socket, "could not notify systemd");
+    if let Err(error) = process::notify_systemd(state) {
+        tracing::warn!(%error, "could not notify systemd");
     }
 }
 

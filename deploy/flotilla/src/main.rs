@@ -14,6 +14,10 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: CountingAllocator<MiMalloc> = CountingAllocator(MiMalloc);
 
 fn main() -> ExitCode {
+    flotilla_platform::process::run_main(run)
+}
+
+fn run() -> ExitCode {
     #[cfg(feature = "documents")]
     if let Some(code) = flotilla::document_page::run_parser_if_requested() {
         return code;

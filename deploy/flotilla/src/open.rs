@@ -6,7 +6,7 @@
 //! The server holds the lock of the file `server.lock` from before its start until its exit. The file
 //! contains the folder of its sockets while it accepts leases. A command thus finds one of three states: not
 //! locked (it starts a server), locked and empty (it waits, because a server starts or stops), or locked with
-//! a folder (it connects).
+//! a folder (it connects). If several commands start a server, all servers but one end at once.
 
 mod browser;
 mod lease;
@@ -14,22 +14,22 @@ mod owner;
 mod server;
 mod shared_folder;
 
-use std::fs::{DirBuilder, File};
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::Shutdown;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::net::UnixStream;
+use std::fs::File;
+use std::io::{self, BufRead as _, Write as _};
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{bail, ensure};
 use clap::Args;
+use flotilla_platform::private;
+use flotilla_platform::process::spawn_daemon;
+use flotilla_platform::socket::ClientStream;
 use serde::Serialize;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 
 pub use self::browser::ConsoleArgs;
-use self::lease::{LoopbackPort, Notice, PORT_REQUEST, ServerLock};
+use self::lease::{LoopbackPort, Notice, PORT_REQUEST, RELEASE_REQUEST, ServerLock, end_of_input};
 pub(crate) use self::shared_folder::SharedFolder;
 use crate::models::ModelArgs;
 
@@ -49,7 +49,8 @@ const FAILURES_MAX: u32 = 250;
   flotilla open ./data --listen               also prints \"url\", \"api_key\" and the link \"console\"
 
 The Unix socket serves HTTP and gRPC without a key. Other users of the machine cannot reach it. The server stops when the standard input
-of its last command ends, and writes its warnings to DIR/server.log. The packages for Python and TypeScript use this command.")]
+of its last command ends, and writes its warnings to DIR/server.log. The packages for Python and TypeScript use this command.
+Windows has no socket, so --listen always applies there.")]
 pub struct OpenArgs {
     /// Data folder; created if it does not exist
     #[arg(value_name = "DIR")]
@@ -65,7 +66,7 @@ pub struct OpenArgs {
     /// Show the console in a browser
     #[arg(long, requires = "listen")]
     browser: bool,
-    /// Run as the server: standard input is the locked file, and standard output is the first lease
+    /// Run as the server: standard output receives the result of the start
     #[arg(long, hide = true)]
     serve: bool,
 }
@@ -74,39 +75,47 @@ pub struct OpenArgs {
 #[derive(Serialize)]
 struct ServerAddresses {
     pid: u32,
-    socket: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    socket: Option<String>,
     #[serde(flatten)]
     port: Option<LoopbackPort>,
 }
 
+/// The reason from a server that did not start.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct StartFailure(String);
+
 /// The side of a lease that the command holds.
 struct Lease {
-    connection: BufReader<UnixStream>,
+    connection: Lines<BufReader<ClientStream>>,
     /// The process of the server, if this command has started it.
     server: Option<Child>,
 }
 
 impl Lease {
     /// Returns `None` if the server has closed the connection.
-    fn next_notice(&mut self) -> Option<Notice> {
-        let mut line = String::new();
-        self.connection.read_line(&mut line).ok()?;
-        serde_json::from_str(&line).ok()
+    async fn next_notice(&mut self) -> Option<Notice> {
+        serde_json::from_str(&self.connection.next_line().await.ok()??).ok()
     }
 
-    fn request_port(&mut self) -> anyhow::Result<LoopbackPort> {
+    async fn request(&mut self, message: u8) -> Option<Notice> {
         // The missing response also reports a failed write.
-        let _ = self.connection.get_mut().write_all(&[PORT_REQUEST]);
-        match self.next_notice() {
+        let _ = self.connection.get_mut().write_u8(message).await;
+        self.next_notice().await
+    }
+
+    async fn request_port(&mut self) -> anyhow::Result<LoopbackPort> {
+        match self.request(PORT_REQUEST).await {
             Some(Notice::Listening(port)) => Ok(port),
             Some(Notice::Failed(reason)) => bail!(reason),
             _ => bail!("cannot open a port: the server of this folder has stopped, or has an older version"),
         }
     }
 
-    fn wait_for_exit(mut self) {
+    async fn wait_for_exit(mut self) {
         // The connection ends with the process. An error also means that it has ended.
-        let _ = io::copy(&mut self.connection, &mut io::sink());
+        while let Ok(Some(_)) = self.connection.next_line().await {}
         let _ = self.server.as_mut().map(Child::wait);
     }
 }
@@ -117,32 +126,30 @@ impl OpenArgs {
         if self.serve {
             return server::run(self.folder, self.config, &self.models);
         }
-        self.hold(|lease, mut addresses| {
-            addresses.port = self.listen.then(|| lease.request_port()).transpose()?;
+        self.hold(end_of_input(), |addresses| {
             if self.browser {
                 browser::launch(&self.folder)?;
             }
-            writeln!(io::stdout(), "{}", serde_json::json!(addresses))?;
-            let connection = lease.connection.get_ref().try_clone()?;
-            std::thread::spawn(move || {
-                let _ = io::copy(&mut io::stdin(), &mut io::sink());
-                connection.shutdown(Shutdown::Write)
-            });
-            Ok(())
+            Ok(writeln!(io::stdout(), "{}", serde_json::json!(addresses))?)
         })
     }
 
-    /// Acquires a lease, and waits for its end.
-    fn hold(
+    /// Acquires a lease, and holds it until `end` resolves or the server stops.
+    #[tokio::main(flavor = "current_thread")]
+    async fn hold(
         &self,
-        on_ready: impl FnOnce(&mut Lease, ServerAddresses) -> anyhow::Result<()>,
+        end: impl Future<Output = ()>,
+        on_ready: impl FnOnce(ServerAddresses) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let folder = self.folder.display();
-        let (mut lease, mut notice) =
-            self.acquire().with_context(|| format!("cannot open the data folder {folder}"))?;
+        let (mut lease, mut notice) = match self.acquire().await {
+            Ok((lease, notice)) => (lease, Some(notice)),
+            Err(error) if error.is::<StartFailure>() => return Err(error),
+            Err(error) => return Err(error.context(format!("cannot open the data folder {folder}"))),
+        };
         let lock = ServerLock::open(&self.folder)?;
         if let Some(Notice::Ready { socket, pid, models }) = notice {
-            if lease.server.is_none()
+            if lease.server.as_ref().is_none_or(|server| server.id() != pid)
                 && let Some(missing) = self.models.model.iter().find(|name| !models.contains(name))
             {
                 bail!(
@@ -150,11 +157,15 @@ impl OpenArgs {
                      clients, also in notebooks and agents, or stop its `flotilla up`, and open the folder again"
                 );
             }
-            on_ready(&mut lease, ServerAddresses { pid, socket, port: None })?;
-            notice = lease.next_notice();
+            let port = if self.listen || socket.is_none() { Some(lease.request_port().await?) } else { None };
+            on_ready(ServerAddresses { pid, socket, port })?;
+            notice = tokio::select! {
+                notice = lease.next_notice() => notice,
+                () = end => lease.request(RELEASE_REQUEST).await,
+            };
         }
         if notice != Some(Notice::Released) {
-            lease.wait_for_exit();
+            lease.wait_for_exit().await;
         }
         match notice {
             Some(Notice::Released | Notice::Stopped) => Ok(()),
@@ -170,18 +181,22 @@ impl OpenArgs {
     }
 
     /// Starts the server or connects to it. Returns the lease with its first notice.
-    fn acquire(&self) -> anyhow::Result<(Lease, Option<Notice>)> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
-        let lock = ServerLock::open(&self.folder)?;
+    async fn acquire(&self) -> anyhow::Result<(Lease, Notice)> {
+        private::create_dir_all(&self.folder)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut failures = 0;
-        while !lock.try_acquire()? {
-            match lock.connect() {
+        let mut server = None;
+        loop {
+            // The server acquires the lock again, because a child cannot inherit it on Windows.
+            if ServerLock::open(&self.folder)?.try_acquire()? {
+                server = self.start_server()?;
+            }
+            match ServerLock::open(&self.folder)?.connect().await {
                 Ok(Some(connection)) => {
-                    let mut lease = Lease { connection: BufReader::new(connection), server: None };
+                    let mut lease = Lease { connection: BufReader::new(connection).lines(), server: None };
                     // A server that has just lost its last lease closes the connection without a notice.
-                    if let Some(notice) = lease.next_notice() {
-                        return Ok((lease, Some(notice)));
+                    if let Some(notice) = lease.next_notice().await {
+                        return Ok((Lease { server, ..lease }, notice));
                     }
                 }
                 Ok(None) => {}
@@ -195,15 +210,12 @@ impl OpenArgs {
             if Instant::now() > deadline {
                 bail!("its server has neither started nor stopped within {} s", WAIT_TIMEOUT.as_secs());
             }
-            std::thread::sleep(RETRY_DELAY);
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        let mut lease = self.start_server(lock)?;
-        let notice = lease.next_notice();
-        Ok((lease, notice))
     }
 
-    fn start_server(&self, lock: ServerLock) -> io::Result<Lease> {
-        let (connection, server_side) = UnixStream::pair()?;
+    /// Waits until the new server accepts leases. Returns `None` if another one was faster.
+    fn start_server(&self) -> anyhow::Result<Option<Child>> {
         let log = File::options().create(true).append(true).open(self.folder.join(LOG_FILE))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["open", "--serve"]).arg(self.folder.canonicalize()?);
@@ -213,7 +225,17 @@ impl OpenArgs {
         command.args(self.models.model.iter().map(|name| format!("--model={name}")));
         // The server must not report its state as that of the service that uses it.
         command.env_remove("NOTIFY_SOCKET");
-        let server = command.stdin(lock.0).stdout(OwnedFd::from(server_side)).stderr(log).spawn()?;
-        Ok(Lease { connection: BufReader::new(connection), server: Some(server) })
+        let mut server = spawn_daemon(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log))?;
+        let line = server.stdout.as_mut().and_then(|output| io::BufReader::new(output).lines().next()?.ok());
+        let notice = line.and_then(|line| serde_json::from_str(&line).ok());
+        if notice == Some(Notice::Started) {
+            return Ok(Some(server));
+        }
+        let status = server.wait()?;
+        if let Some(Notice::Failed(reason)) = notice {
+            bail!(StartFailure(reason));
+        }
+        ensure!(status.success(), "the server has ended unexpectedly ({status}); see its file {LOG_FILE}");
+        Ok(None)
     }
 }

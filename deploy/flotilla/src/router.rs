@@ -11,13 +11,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
+use flotilla_platform::process::reload_signal;
 use flotilla_router::{Router, server};
 use flotilla_security::tls::CertificateRole;
 use futures::future::try_join_all;
 use prometheus::Registry;
 
 use crate::config::member::{self, MemberRole};
-use crate::config::reload::{WatchedConfig, reload_signal};
+use crate::config::reload::WatchedConfig;
 use crate::embedded::{config_updater, listen_for_qdrant, router_options, server_options};
 use crate::lifecycle::{self, wait_for_stop};
 use crate::security::{self, MemberIdentity, Security};

@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
+use flotilla_platform::process::reload_signal;
 use futures::future::OptionFuture;
 
 use crate::config::member::MemberRole;
-use crate::config::reload::{WatchedConfig, reload_signal};
+use crate::config::reload::WatchedConfig;
 use crate::embedded::{Embedded, Options};
 use crate::folder_models::FolderModels;
 use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
@@ -101,7 +102,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf, has_config_file: bool) -
     announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
     tokio::select! {
         () = stop => {}
-        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve(None))) => {}
+        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve_forever())) => {}
     }
     tracing::info!("stopping");
     config_watcher.abort();

@@ -26,11 +26,11 @@ pub enum Failure {
 }
 
 impl Failure {
-    fn error(self) -> io::Error {
-        io::Error::from_raw_os_error(match self {
-            Failure::Io => libc::EIO,
-            Failure::Full => libc::ENOSPC,
-        })
+    pub(crate) fn error(self) -> io::Error {
+        match self {
+            Failure::Io => io::Error::other("Input/output error"),
+            Failure::Full => io::Error::new(io::ErrorKind::StorageFull, "No space left on device"),
+        }
     }
 }
 

@@ -3,15 +3,22 @@
 //! Only synced data survives a power failure: [`File::sync_data`] makes the content and length of a file
 //! durable, [`sync_dir`] the names in a folder. Errors are those of the operating system with the path in
 //! front. All functions block.
+//!
+//! A call with an offset leaves the current position of its file unspecified. A sync requires a file that is
+//! open for writing. Below a [prepared](prepare_folder) folder, open files can be removed on every system.
+
+mod trash;
 
 use std::fs as real;
 use std::io::{self, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 
-pub use super::allocation::Allocation;
+pub use flotilla_platform::FileInfo;
+use flotilla_platform::file::{self as system, FileExt as _};
+
+use self::trash::Trash;
 pub use super::file_identity::FileIdentity;
 pub use super::file_op::FileOp;
 use super::open_mode::OpenMode;
@@ -142,16 +149,7 @@ impl File {
     /// it.
     fn data_end(&self) -> io::Result<Option<u64>> {
         let Some(file) = self.real() else { return Ok(None) };
-        let mut end = 0;
-        loop {
-            let start = rustix::fs::seek(file, rustix::fs::SeekFrom::Data(end));
-            end = match start.and_then(|start| rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(start))) {
-                Ok(hole) if hole > end => hole,
-                Err(rustix::io::Errno::NXIO) => return Ok(Some(end)),
-                Ok(_) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP) => return Ok(None),
-                Err(error) => return Err(with_path(&self.path, error.into())),
-            };
-        }
+        system::data_end(file).map_err(|error| with_path(&self.path, error))
     }
 
     /// Reads up to `bytes.len()` bytes from `offset`. Returns 0 at the end of the file.
@@ -160,7 +158,7 @@ impl File {
         either!(&self.file, file => file.read_at(bytes, offset)).map_err(|error| with_path(&self.path, error))
     }
 
-    /// Writes all `bytes` at `offset`, and keeps the current position.
+    /// Writes all `bytes` at `offset`.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Write, &self.path)?;
         for (part, offset) in bytes.chunks(SYNC_STEP_BYTES).zip((offset..).step_by(SYNC_STEP_BYTES)) {
@@ -204,9 +202,9 @@ impl File {
     /// Returns the identity of the file. All files of simulated disks have the same one.
     pub fn identity(&self) -> io::Result<FileIdentity> {
         let Some(file) = self.real() else { return Ok(FileIdentity { inode: 0, created: None }) };
-        let metadata = file.metadata().map_err(|error| with_path(&self.path, error))?;
-        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Ok(FileIdentity { inode: metadata.ino(), created })
+        let info = system::info(file).map_err(|error| with_path(&self.path, error))?;
+        let created = info.created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(FileIdentity { inode: info.id.1, created })
     }
 
     /// Whether the length is 0.
@@ -225,10 +223,7 @@ impl File {
     pub fn preallocate(&self, len: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Preallocate, &self.path)?;
         if let Some(file) = self.real() {
-            match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len) {
-                Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
-                Err(error) => return Err(with_path(&self.path, error.into())),
-            }
+            system::reserve(file, len).map_err(|error| with_path(&self.path, error))?;
         }
         if self.len()? < len { self.set_len(len) } else { Ok(()) }
     }
@@ -245,6 +240,14 @@ impl File {
     pub fn sync_all(&self) -> io::Result<()> {
         check_injected_fault(FileOp::Sync, &self.path)?;
         either!(&self.file, file => file.sync_all()).map_err(|error| with_path(&self.path, error))
+    }
+
+    fn try_lock(&self) -> io::Result<bool> {
+        match &self.file {
+            Inner::Real(file) => system::try_lock(file),
+            #[cfg(any(test, feature = "sim"))]
+            Inner::Simulated(file) => Ok(file.lock()),
+        }
     }
 
     /// Returns the file of the operating system; `None` on a simulated disk.
@@ -366,21 +369,38 @@ pub fn read_dir(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Renames a file or folder and replaces an existing file. Durable after [`sync_dir`] of both folders.
+/// Renames a file or folder and replaces an existing file, which must not be mapped. Durable after
+/// [`sync_dir`] of both folders.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Rename, to)?;
+    rename_entry(from, to).or_else(|error| match Trash::of(parent(from)) {
+        Some(trash) if error.kind() == io::ErrorKind::PermissionDenied && is_dir(from)? && !exists(to)? => {
+            trash.move_folder(from, to)
+        }
+        _ => Err(error),
+    })
+}
+
+fn rename_entry(from: &Path, to: &Path) -> io::Result<()> {
     simulate!(from, disk => disk.rename(from, to));
-    real::rename(from, to).map_err(|error| with_path(from, error))
+    system::rename(from, to).map_err(|error| with_path(from, error))
 }
 
 /// Deletes a file.
 pub fn remove_file(path: &Path) -> io::Result<()> {
+    Trash::of(parent(path)).map_or_else(|| unlink(path), |trash| trash.remove_file(path))
+}
+
+fn unlink(path: &Path) -> io::Result<()> {
     simulate!(path, disk => disk.remove_file(path));
     real::remove_file(path).map_err(|error| with_path(path, error))
 }
 
 /// Deletes a folder with its content.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    if let Some(trash) = Trash::of(parent(path)) {
+        trash.remove_files(path);
+    }
     simulate!(path, disk => disk.remove_dir_all(path));
     real::remove_dir_all(path).map_err(|error| with_path(path, error))
 }
@@ -419,46 +439,100 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Creates the additional name `to` for the file `from`.
+/// Creates the additional name `to` for the file `from`, which must not change any more.
 pub fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Link, to)?;
     simulate!(from, disk => disk.hard_link(from, to));
-    real::hard_link(from, to).map_err(|error| with_path(to, error))
+    match real::hard_link(from, to) {
+        // NTFS allows 1,024 names, and a collection can have more branches.
+        Err(error) if error.kind() == io::ErrorKind::TooManyLinks => {
+            let mut copy = create_new(to)?;
+            io::copy(&mut open(from)?, &mut copy)?;
+            copy.sync_all()
+        }
+        linked => linked.map_err(|error| with_path(to, error)),
+    }
 }
 
 /// Returns the number of hard links of a file.
 pub fn link_count(path: &Path) -> io::Result<u64> {
     simulate!(path, disk => disk.link_count(path));
-    Ok(real::metadata(path).map_err(|error| with_path(path, error))?.nlink())
+    Ok(info(path)?.links)
 }
 
-/// Returns the disk space of a file, or of a folder without its content. Follows symbolic links.
-pub fn allocation(path: &Path) -> io::Result<Allocation> {
-    simulate!(path, disk => {
-        let is_dir = disk.is_dir(path)?;
-        Ok(Allocation { bytes: if is_dir { 0 } else { open(path)?.len()? }, is_dir, shared_id: None })
-    });
-    Ok(Allocation::of(&real::metadata(path).map_err(|error| with_path(path, error))?))
+/// Returns the attributes of a file, or of a folder without its content. Follows symbolic links.
+pub fn info(path: &Path) -> io::Result<FileInfo> {
+    simulate!(path, disk => disk.info(path));
+    system::info_at(path).map_err(|error| with_path(path, error))
 }
 
 /// Makes the names in a folder durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    simulate!(path, disk => check_injected_fault(FileOp::Sync, path).and_then(|()| disk.sync_dir(path)));
-    File::with(OpenMode::Read, path)?.sync_all()
+    check_injected_fault(FileOp::Sync, path)?;
+    Trash::check_finished(path).map_err(|error| with_path(path, error))?;
+    simulate!(path, disk => disk.sync_dir(path));
+    system::sync_dir(path).map_err(|error| with_path(path, error))
 }
 
-/// Returns the free space for this process on the file system of `path`, in bytes.
+/// Returns the free space for this process on the file system of the folder `path`, in bytes.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     simulate!(path, disk => Ok(disk.free_bytes()));
-    let space = rustix::fs::statvfs(path).map_err(|error| with_path(path, error.into()))?;
-    Ok(space.f_bavail * space.f_frsize)
+    Ok(system::disk_space(path).map_err(|error| with_path(path, error))?.free_bytes)
 }
 
-/// Returns the total size of the file system of `path`, in bytes.
+/// Returns the total size of the file system of the folder `path`, in bytes.
 pub fn total_bytes(path: &Path) -> io::Result<u64> {
     simulate!(path, disk => Ok(disk.total_bytes()));
-    let space = rustix::fs::statvfs(path).map_err(|error| with_path(path, error.into()))?;
-    Ok(space.f_blocks * space.f_frsize)
+    Ok(system::disk_space(path).map_err(|error| with_path(path, error))?.total_bytes)
+}
+
+/// Whether the rules of Windows for open files apply to this path.
+pub(super) fn protects_open_files(path: &Path) -> bool {
+    #[cfg(any(test, feature = "sim"))]
+    if let Some(disk) = super::sim::disk::of(path) {
+        return disk.has_windows_rules();
+    }
+    let _ = path;
+    system::PROTECTS_OPEN_FILES
+}
+
+/// Prepares a locked data folder for all other calls, and completes renames that a crash has interrupted.
+///
+/// Returns `Unsupported` if its file system lacks hard links or working locks.
+pub fn prepare_folder(dir: &Path) -> io::Result<()> {
+    match check_file_system(dir) {
+        // A node must start on a full disk, so that records can be deleted.
+        Err(error) if !is_full(&error) => Err(error),
+        _ => Trash::recover(dir),
+    }
+}
+
+fn check_file_system(dir: &Path) -> io::Result<()> {
+    simulate!(dir, _disk => Ok(()));
+    let names = [".probe", ".probe-link"].map(|name| dir.join(name));
+    let [probe, link] = &names;
+    let _ = real::remove_file(link);
+    let handles = [append(probe)?, append(probe)?];
+    let lock_count = handles.iter().filter(|file| file.try_lock().unwrap_or(false)).count();
+    drop(handles);
+    let linked = real::hard_link(probe, link);
+    names.iter().for_each(|name| drop(real::remove_file(name)));
+    match linked {
+        Err(error) if !is_full(&error) => Err(unsupported(dir, &format!("hard links ({error})"))),
+        _ if lock_count != 1 => Err(unsupported(dir, "locks")),
+        _ => Ok(()),
+    }
+}
+
+fn unsupported(dir: &Path, feature: &str) -> io::Error {
+    let advice = "use a local disk with a file system such as ext4, XFS, APFS or NTFS";
+    let reason = format!("its file system does not support {feature}; {advice}");
+    with_path(dir, io::Error::new(io::ErrorKind::Unsupported, reason))
+}
+
+/// Frees the space of removed files that were still open. Only Windows needs this call.
+pub fn empty_trash(dir: &Path) {
+    Trash::of(dir).inspect(Trash::empty);
 }
 
 /// An exclusive lock on a folder. Dropping it releases the lock; so does the end of the process.
@@ -473,16 +547,7 @@ pub struct FolderLock {
 pub fn lock_folder(dir: &Path) -> io::Result<FolderLock> {
     create_dir_all(dir)?;
     let file = append(&dir.join("LOCK"))?;
-    let is_ours = match &file.file {
-        Inner::Real(file) => match file.try_lock() {
-            Ok(()) => true,
-            Err(real::TryLockError::WouldBlock) => false,
-            Err(real::TryLockError::Error(error)) => return Err(with_path(dir, error)),
-        },
-        #[cfg(any(test, feature = "sim"))]
-        Inner::Simulated(file) => file.lock(),
-    };
-    if is_ours {
+    if file.try_lock().map_err(|error| unsupported(dir, &format!("locks ({error})")))? {
         return Ok(FolderLock { file });
     }
     let reason = format!("{}: the folder is in use by another process", dir.display());

@@ -6,10 +6,9 @@
 //! in tests.
 //!
 //! File functions are synchronous. Callers run short calls on their own task and long ones through
-//! [`task::spawn_cpu`]. No function retries. After a failed sync the caller must treat the file as lost,
-//! because the kernel may have dropped the dirty pages.
+//! [`task::spawn_cpu`]. After a failed sync the caller must treat the file as lost, because the kernel may
+//! have dropped the dirty pages. The calls that differ between systems are in [`flotilla_platform`].
 
-mod allocation;
 pub mod clock;
 mod fault;
 #[cfg(any(test, feature = "faults"))]
@@ -33,6 +32,8 @@ pub mod segment_file;
 pub mod sim;
 pub mod task;
 pub mod usage;
+
+pub use flotilla_platform::names;
 
 pub use self::fault::Fault;
 pub use self::page_buffer::page_buffer;

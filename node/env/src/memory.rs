@@ -4,10 +4,12 @@
 //! **Used** memory is memory that the kernel cannot reclaim: resident pages without a file. Pages of mapped
 //! files do not count, because the kernel drops them first. The **limit** is the lowest limit of the
 //! process's control groups (version 1 or 2), or the memory of the machine. The functions return `None` if
-//! the system does not report a figure: outside Linux, and in the simulator.
+//! the system does not report a figure, and in the simulator.
 
 use std::fs as real;
 use std::path::{Path, PathBuf};
+
+use flotilla_platform::process;
 
 /// Control groups of version 1 without a limit report a number above this value.
 const UNLIMITED: u64 = 1 << 60;
@@ -21,7 +23,7 @@ pub fn used() -> Option<u64> {
     if is_simulated() {
         return None;
     }
-    parse_used(&real::read_to_string("/proc/self/status").ok()?)
+    process::used_memory()
 }
 
 /// Returns the memory that this process may use, in bytes.
@@ -32,15 +34,12 @@ pub fn limit() -> Option<u64> {
     let groups = real::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let files = limit_files(Path::new(CGROUP_ROOT), &groups);
     let limits = files.iter().filter_map(|file| real::read_to_string(file).ok()?.trim().parse().ok());
-    let machine =
-        real::read_to_string("/proc/meminfo").ok().and_then(|text| parse_kilobytes(&text, "MemTotal:"));
-    limits.filter(|limit| *limit < UNLIMITED).chain(machine).min()
+    limits.filter(|limit| *limit < UNLIMITED).chain(process::machine_memory()).min()
 }
 
 /// Returns the CPU time of this process over all threads, in seconds.
 pub fn cpu_seconds() -> f64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+    process::cpu_time().as_secs_f64()
 }
 
 /// Returns the number of processors that this process may use.
@@ -80,17 +79,6 @@ fn is_simulated() -> bool {
     false
 }
 
-fn parse_used(status: &str) -> Option<u64> {
-    parse_kilobytes(status, "RssAnon:")
-        .map(|anonymous| anonymous + parse_kilobytes(status, "RssShmem:").unwrap_or(0))
-}
-
-/// Parses a line `name   123 kB` and returns the value in bytes.
-fn parse_kilobytes(text: &str, name: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
-}
-
 /// Returns the paths of possible limit files, for each control group in `groups` (the content of
 /// `/proc/self/cgroup`) and its parents.
 fn limit_files(mount_point: &Path, groups: &str) -> Vec<PathBuf> {
@@ -123,21 +111,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn used_memory_excludes_file_pages() {
-        let status = "Name:\tx\nVmRSS:\t    2128 kB\nRssAnon:\t     148 kB\nRssFile:\t    1980 kB\nRssShmem:\t       4 kB\n";
-        assert_eq!(parse_used(status), Some(152 << 10));
-        assert_eq!(parse_used("VmRSS:\t 12 kB\n"), None);
-        assert_eq!(parse_used("RssAnon:\t many kB\n"), None);
+    fn used_memory_is_below_the_limit() {
         let used = used().unwrap();
         let limit = limit().unwrap();
         assert!(0 < used && used < limit && limit < UNLIMITED, "{used} of {limit}");
-        assert!(cpu_seconds() > 0.0);
     }
 
     #[test]
     fn limit_files_include_parent_cgroups() {
         let names = |groups: &str| -> Vec<String> {
-            limit_files(Path::new("/g"), groups).iter().map(|file| file.display().to_string()).collect()
+            limit_files(Path::new("/g"), groups)
+                .iter()
+                .map(|file| crate::names::with_slashes(file.to_str().unwrap()))
+                .collect()
         };
         assert_eq!(names("0::/a/b\n"), ["/g/a/b/memory.max", "/g/a/memory.max", "/g/memory.max"]);
         assert_eq!(

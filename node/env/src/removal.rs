@@ -4,10 +4,10 @@
 //! but 3 ms with these steps (2026-12). So the file is unlinked, and then truncated repeatedly, as in the
 //! `DeleteScheduler` of RocksDB. A file with another name or with a map is only unlinked.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs as real, io, thread};
 
+use flotilla_platform::file::{info, keeps_locks_of_maps};
 use parking_lot::Mutex;
 
 use super::{fs, task};
@@ -17,29 +17,15 @@ const STEP_BYTES: u64 = 4 << 20;
 /// Concurrent removals take turns.
 static STEP: Mutex<()> = Mutex::new(());
 
-/// Whether the file system counts links exactly, and keeps the lock of a closed file while it is mapped.
-#[cfg(target_os = "linux")]
-fn allows_steps(file: &real::File) -> bool {
-    const EXT4: i128 = 0xef53;
-    const XFS: i128 = 0x5846_5342;
-    rustix::fs::fstatfs(file).is_ok_and(|system| matches!(i128::from(system.f_type), EXT4 | XFS))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allows_steps(_: &real::File) -> bool {
-    false
-}
-
 /// Prevents truncations while this descriptor or one of its maps exists.
 pub(super) fn protect(file: &real::File) -> io::Result<()> {
-    if allows_steps(file) { file.lock_shared() } else { Ok(()) }
+    if keeps_locks_of_maps(file) { file.lock_shared() } else { Ok(()) }
 }
 
 /// After an error, closing the file frees the rest.
 fn shrink(file: &real::File) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    if metadata.nlink() == 0 && allows_steps(file) && file.try_lock().is_ok() {
-        for steps in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
+    if info(file)?.links == 0 && keeps_locks_of_maps(file) && file.try_lock().is_ok() {
+        for steps in (0..file.metadata()?.len().div_ceil(STEP_BYTES)).rev() {
             let _turn = STEP.lock();
             file.set_len(steps * STEP_BYTES)?;
         }
@@ -68,7 +54,10 @@ fn remove_large_files(path: &Path) -> io::Result<()> {
     let metadata = real::symlink_metadata(path)?;
     if metadata.is_dir() {
         real::read_dir(path)?.try_for_each(|entry| remove_large_files(&entry?.path()))?;
-    } else if metadata.is_file() && metadata.len() > STEP_BYTES && allows_steps(&real::File::open(path)?) {
+    } else if metadata.is_file()
+        && metadata.len() > STEP_BYTES
+        && keeps_locks_of_maps(&real::File::open(path)?)
+    {
         let file = real::File::options().write(true).open(path)?;
         real::remove_file(path)?;
         shrink(&file)?;
@@ -93,7 +82,7 @@ mod tests {
         let mapped = SegmentFile::open(&folder.join("mapped")).unwrap();
         remove_folder(&folder).unwrap();
         assert!(!folder.exists());
-        let unused_len = if allows_steps(&files[0]) { 0 } else { len };
+        let unused_len = if keeps_locks_of_maps(&files[0]) { 0 } else { len };
         let mapped_len = if mapped.is_in_memory() { unused_len } else { len };
         assert_eq!(files.map(|file| file.metadata().unwrap().len()), [unused_len, len, mapped_len]);
         assert_eq!(mapped.last(), Some(&0));

@@ -26,7 +26,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use memmap2::{Advice, Mmap, MmapOptions, MmapRaw, UncheckedAdvice};
+use flotilla_platform::map as advice;
+use memmap2::{Mmap, MmapOptions, MmapRaw};
 
 use self::unmapped::UnmappedReader;
 use super::objects::{FileSource, ObjectFile};
@@ -35,29 +36,12 @@ use super::{Fault, fs, removal};
 /// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by
 /// default.
 const PREFETCH_BYTES_MAX: usize = 128 << 10;
-/// A page fault can also map other cached pages within the aligned range of this size, which one page table
-/// covers.
-const FAULT_AROUND_BYTES_MAX: usize = 2 << 20;
-#[cfg(target_os = "linux")]
-const PR_THP_DISABLE_EXCEPT_ADVISED: usize = 2;
 
 static MAPPING_ENABLED: AtomicBool = AtomicBool::new(true);
 
 /// Sets whether files opened from now on are mapped (default) or read into memory.
 pub fn set_mapping_enabled(is_enabled: bool) {
     MAPPING_ENABLED.store(is_enabled, Ordering::Relaxed);
-}
-
-/// Disables transparent huge pages (2 MiB) for the process, except for [`SegmentFile::request_huge_pages`].
-/// Linux before 6.18 allows no exception. With them, an idle server used 179 MB instead of 90 MB (2026-12).
-pub fn restrict_huge_pages() {
-    #[cfg(target_os = "linux")]
-    for flags in [PR_THP_DISABLE_EXCEPT_ADVISED, 0] {
-        // SAFETY: the call has only integers as arguments, and changes no content of the memory.
-        if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, flags, 0_usize, 0_usize) } == 0 {
-            break;
-        }
-    }
 }
 
 /// The content of a file that never changes. Clones share it. Access to the slice needs no call and no
@@ -84,6 +68,18 @@ impl AsRef<[u8]> for MappedFile {
     }
 }
 
+/// Keeps the file of a simulated disk open, so that its rules for mapped files apply.
+struct SimulatedMap {
+    bytes: Vec<u8>,
+    _file: fs::File,
+}
+
+impl AsRef<[u8]> for SimulatedMap {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 impl SegmentFile {
     /// Opens the sealed file at `path`, or else its stub. Keeps no file descriptor.
     pub fn open(path: &Path) -> io::Result<SegmentFile> {
@@ -92,17 +88,23 @@ impl SegmentFile {
             FileSource::Remote(object) => return SegmentFile::open_remote(path, object),
         };
         let Some(file) = file.real().filter(|_| MAPPING_ENABLED.load(Ordering::Relaxed)) else {
-            return fs::read(path).map(SegmentFile::from);
+            let bytes = fs::read(path)?;
+            if file.real().is_none() && fs::protects_open_files(path) {
+                return Ok(SegmentFile {
+                    bytes: Bytes::from_owner(SimulatedMap { bytes, _file: file }),
+                    mapped: None,
+                });
+            }
+            return Ok(bytes.into());
         };
         removal::protect(file)?;
-        let metadata = file.metadata()?;
-        if metadata.len() == 0 {
+        if file.metadata()?.len() == 0 {
             return Ok(Vec::new().into());
         }
         // SAFETY: sealed files are never changed (see the module docs), and a removal does not truncate a
         // protected file. The bytes therefore stay the same as long as the map exists.
         let map = Arc::new(unsafe { Mmap::map(file) }?);
-        let reader = Arc::new(UnmappedReader::new(path, &metadata));
+        let reader = Arc::new(UnmappedReader::new(path, file)?);
         Ok(SegmentFile::of(MappedFile { map, reader, offset: 0, object: None }))
     }
 
@@ -112,7 +114,7 @@ impl SegmentFile {
         // SAFETY: the file of the cache keeps its length. The cache changes only blocks that are not loaded,
         // which no reader may read.
         let map = Arc::new(unsafe { MmapOptions::new().offset(offset).len(len).map(&file) }?);
-        let reader = Arc::new(UnmappedReader::new(&cache_path, &file.metadata()?));
+        let reader = Arc::new(UnmappedReader::new(&cache_path, &file)?);
         let remote = SegmentFile::of(MappedFile { map, reader, offset, object: Some(Arc::new(object)) });
         // Read-ahead would fill the page cache with the zeros of absent blocks.
         remote.disable_read_ahead();
@@ -161,7 +163,7 @@ impl SegmentFile {
 
     /// Stops loading more than the bytes that are read or prefetched. It only affects the speed.
     pub fn disable_read_ahead(&self) {
-        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| mapped.map.advise(Advice::Random)) {
+        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| advice::disable_read_ahead(&mapped.map)) {
             tracing::debug!(%error, "cannot turn off read-ahead; reads may load more than needed");
         }
     }
@@ -169,8 +171,7 @@ impl SegmentFile {
     /// Loads and maps the file in pages of 2 MiB if its file system can, which makes scattered reads faster.
     /// Only for a file that should be in memory as a whole.
     pub fn request_huge_pages(&self) {
-        #[cfg(target_os = "linux")]
-        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| mapped.map.advise(Advice::HugePage)) {
+        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| advice::request_huge_pages(&mapped.map)) {
             tracing::debug!(%error, "cannot request huge pages");
         }
     }
@@ -184,7 +185,7 @@ impl SegmentFile {
         let end = range.end.min(map.len());
         for start in (range.start..end).step_by(PREFETCH_BYTES_MAX) {
             let len = PREFETCH_BYTES_MAX.min(end - start);
-            if let Err(error) = map.advise_range(Advice::WillNeed, start, len) {
+            if let Err(error) = advice::prefetch(map, start..start + len) {
                 tracing::debug!(%error, start, len, "cannot prefetch a range of a file");
             }
         }
@@ -200,14 +201,9 @@ impl SegmentFile {
         if range.start >= end {
             return;
         }
-        let address = map.as_ptr().addr();
-        let start = range.start.saturating_sub((address + range.start) % FAULT_AROUND_BYTES_MAX);
-        let end = ((address + end).next_multiple_of(FAULT_AROUND_BYTES_MAX) - address).min(map.len());
-        // SAFETY: the range is inside a read-only, shared map of a sealed file. The next access maps the same
-        // bytes again.
-        let result = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start) };
-        if let Err(error) = result {
-            tracing::debug!(%error, start, end, "cannot release a range of a file");
+        // SAFETY: the range is inside a read-only, shared map of a sealed file.
+        if let Err(error) = unsafe { advice::release(map, range.start..end) } {
+            tracing::debug!(%error, ?range, "cannot release a range of a file");
         }
     }
 

@@ -14,6 +14,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use flotilla_meter as meter;
+use flotilla_platform::process::lower_thread_priority;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 pub use tokio::task::JoinHandle;
@@ -103,7 +104,6 @@ const BACKGROUND_THREAD: &str = "background";
 
 /// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about
 /// ten times as much CPU time.
-#[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 10;
 
 /// Runs background work on a thread with low CPU priority and waits for it. The work must not hold locks for
@@ -113,18 +113,15 @@ pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
     if is_simulated() || thread::current().name() == Some(BACKGROUND_THREAD) {
         return work();
     }
-    #[cfg(target_os = "linux")]
     let result = thread::scope(|scope| {
         let handle = thread::Builder::new().name(BACKGROUND_THREAD.to_owned()).spawn_scoped(scope, || {
-            if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
+            if let Err(error) = lower_thread_priority(BACKGROUND_NICE) {
                 tracing::debug!(%error, "cannot lower the priority of background work");
             }
             work()
         });
         handle.ok().map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
-    #[cfg(not(target_os = "linux"))]
-    let result = None;
     result.unwrap_or_else(work)
 }
 
@@ -253,7 +250,10 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn low_priority_applies_only_to_background_work() {
-        let priority = || rustix::process::nice(0).unwrap();
+        let priority = || -> i32 {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            stat.rsplit(") ").next().unwrap().split(' ').nth(16).unwrap().parse().unwrap()
+        };
         let initial = priority();
         assert_eq!(run_with_low_priority(priority), (initial + BACKGROUND_NICE).min(19));
         assert_eq!(priority(), initial);

@@ -1,7 +1,6 @@
 //! Selects a device, compiles the kernels, and converts all failures of wgpu to a [`Fallback`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
@@ -15,8 +14,6 @@ use crate::metric::{Format, Metric};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// A software device shares the processor with all other work.
 const SOFTWARE_TIMEOUT: Duration = Duration::from_secs(300);
-/// On Linux, every GPU needs one of these files.
-const DEVICE_FILES: [&str; 4] = ["/dev/dri", "/dev/nvidiactl", "/dev/nvgpu", "/dev/dxg"];
 
 /// The source code of the kernels.
 #[derive(Clone, Copy)]
@@ -71,10 +68,7 @@ pub(crate) fn choose(devices: &[(String, DeviceType)], name: Option<&str>) -> Re
 
 fn find_adapter(name: Option<&str>) -> Result<wgpu::Adapter, Fallback> {
     // Listing the devices loads all drivers, which costs time and memory even without a GPU.
-    if cfg!(target_os = "linux")
-        && name.is_none()
-        && !DEVICE_FILES.iter().any(|file| Path::new(file).exists())
-    {
+    if name.is_none() && !flotilla_platform::process::may_have_gpu() {
         return Err(Fallback::NoDevice);
     }
     let instance = wgpu::Instance::new(wgpu::InstanceDescriptor {

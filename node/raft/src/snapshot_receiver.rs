@@ -18,6 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use flotilla_env::fs;
+use flotilla_env::names::is_portable;
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::peer;
 
@@ -53,14 +54,10 @@ fn invalid_input(message: impl Into<String>) -> io::Error {
 fn check_path(path: &str) -> io::Result<()> {
     let top = path.split('/').next().unwrap_or_default();
     let is_marker = top.strip_prefix(COMPLETE).is_some_and(|rest| rest.is_empty() || rest == ".new");
-    if path.len() > 512 || is_marker || !path.split('/').all(is_plain_name) {
+    if path.len() > 512 || is_marker || !path.split('/').all(is_portable) {
         return Err(invalid_input(format!("`{path}` is not a valid path of a snapshot file")));
     }
     Ok(())
-}
-
-fn is_plain_name(part: &str) -> bool {
-    !part.is_empty() && part != "." && part != ".." && !part.contains('\0')
 }
 
 impl SnapshotReceiver {
@@ -183,7 +180,7 @@ impl SnapshotReceiver {
                     file.path
                 )));
             }
-            fs::open(&path)?.sync_all()?;
+            fs::open_write(&path)?.sync_all()?;
         }
         for folder in fs::read_tree(&self.staging)?.folders {
             fs::sync_dir(&self.staging.join(folder))?;
@@ -218,7 +215,7 @@ fn has_content(path: &Path, file: &peer::SnapshotFile) -> io::Result<bool> {
     Ok(fs::exists(path)? && fs::open(path)?.len()? == file.bytes && checksum(path)? == (file.bytes, file.crc))
 }
 
-/// Replaces `folder` with the complete staged state. No file in `folder` may be open.
+/// Replaces `folder` with the complete staged state. Readers can keep its files mapped.
 pub fn install(folder: &Path) -> io::Result<()> {
     let staging = staging_folder(folder);
     let old = with_suffix(folder, ".old");
@@ -440,19 +437,21 @@ mod tests {
         let expected: Vec<(String, Vec<u8>)> =
             new.iter().map(|(path, bytes)| ((*path).to_owned(), bytes.clone())).collect();
         let mut counts = [0, 0];
-        for (power_cut, step) in [PowerCut::Clean, PowerCut::Torn]
-            .into_iter()
-            .flat_map(|power_cut| (0..120).map(move |n| (power_cut, n)))
-        {
-            let disk = Disk::mount(format!("/simulated/inbox-{power_cut:?}-{step}"), step);
+        for seed in 0..4 * 200 {
+            let step = seed / 4;
+            let power_cut = if seed % 2 == 0 { PowerCut::Clean } else { PowerCut::Torn };
+            let disk = Disk::mount("/simulated/inbox", seed).with_windows_rules(seed % 4 < 2);
+            fs::prepare_folder(disk.root()).unwrap();
             let folder = disk.root().join("7");
             for (path, bytes) in &old {
                 fs::make_dir(folder.join(path).parent().unwrap()).unwrap();
                 fs::write_atomic(&folder.join(path), bytes).unwrap();
             }
+            let _reader = flotilla_env::SegmentFile::open(&folder.join("seg-1/rows")).unwrap();
             disk.stop_after(step);
             let is_done = receive(&folder, &new).is_ok();
             disk.cut_power(power_cut);
+            fs::prepare_folder(disk.root()).unwrap();
             recover(&folder).unwrap();
             let found = content(&folder);
             let is_new = found == expected;
@@ -536,7 +535,7 @@ mod tests {
         let (mut receiver, offsets) = SnapshotReceiver::open(&folder, files.clone()).unwrap();
         deliver(&mut receiver, &source, &files, &offsets, usize::MAX);
         assert!(receiver.finish().unwrap_err().to_string().contains("seg-1/vectors"));
-        for path in ["../7", "/etc/passwd", "a//b", "", "COMPLETE", "a/./b"] {
+        for path in ["../7", "/etc/passwd", "a//b", r"..\7", "c:7", "nul", "", "COMPLETE", "a/./b"] {
             let file = peer::SnapshotFile { path: path.into(), bytes: 1, crc: 0 };
             assert!(SnapshotReceiver::open(&folder, vec![file]).is_err(), "{path}");
         }

@@ -133,8 +133,8 @@ async fn read_of_damaged_data_quarantines_replica() {
     files(&dir.path().join("partitions/1"), &mut paths);
     let store = paths.iter().find(|path| path.ends_with("payload/rows")).unwrap();
     // Overwrite the file in place, so that the memory map contains the damage.
-    let file = std::fs::OpenOptions::new().write(true).open(store).unwrap();
-    std::os::unix::fs::FileExt::write_all_at(&file, &[0xa5; 64], 16).unwrap();
+    let file = flotilla_env::fs::open_write(store).unwrap();
+    file.write_at(&[0xa5; 64], 16).unwrap();
     let replica = node.replica(1).await.unwrap();
     let keys: Vec<Key> = (0..120).map(Key::Number).collect();
     let result = replica.get(keys, ALL, linearizable_terms()).await;

@@ -89,6 +89,7 @@ impl DiskController {
     async fn sample(&self) -> io::Result<DiskSample> {
         let folder = self.folder.clone();
         let measured = task::spawn_cpu(move || {
+            fs::empty_trash(&folder);
             Ok::<_, io::Error>((fs::free_bytes(&folder)?, fs::total_bytes(&folder)?))
         });
         let (free, total) = measured.await.map_err(io::Error::other)??;

@@ -64,6 +64,7 @@ impl DataFolder {
     pub fn open(path: &Path) -> Result<DataFolder, Fault> {
         fs::make_dir(path).map_err(|e| io_fault(path, &e))?;
         let lock = fs::lock_folder(path).map_err(|e| io_fault(path, &e))?;
+        fs::prepare_folder(path).map_err(|e| io_fault(path, &e))?;
         reset_if_marked(path).map_err(|e| io_fault(path, &e))?;
         let file = path.join("NODE");
         let (uuid, membership) = if fs::exists(&file).map_err(|e| io_fault(path, &e))? {

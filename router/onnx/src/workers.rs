@@ -7,14 +7,13 @@
 //! So a lane has one thread more than a caller may use, on which the job of another caller starts at once.
 
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use flotilla_models::Error;
+use flotilla_platform::process::{lower_thread_priority, thread_cpu_time};
 use flotilla_port::budget::{Cost, RequestAccount};
 use flotilla_port::schedule::{FairQueue, cores_of_owner};
 use parking_lot::Mutex;
 use rten::ThreadPool;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
 use crate::failure::{OrFaulty, catch_panic};
@@ -117,18 +116,13 @@ impl Lane {
 }
 
 fn serve(jobs: mpsc::Receiver<Job>, nice: i32) {
-    // On other systems, the value applies to the whole process.
-    if cfg!(target_os = "linux")
-        && let Err(error) = rustix::process::nice(nice)
-    {
-        tracing::debug!(%error, "cannot lower the priority of a model");
-    }
-    // The runtime computes only inside of a pool. The thread of this pool inherits the priority. It also
-    // runs the loop, which saves two thread switches for each job.
+    // The runtime computes only inside of a pool. Its thread also runs the loop, which saves two thread
+    // switches for each job.
     let pool = Arc::new(ThreadPool::with_num_threads(1));
-    pool.run(|| jobs.into_iter().for_each(|job| job(&pool)));
-}
-
-fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    pool.run(|| {
+        if let Err(error) = lower_thread_priority(nice) {
+            tracing::debug!(%error, "cannot lower the priority of a model");
+        }
+        jobs.into_iter().for_each(|job| job(&pool));
+    });
 }

@@ -72,6 +72,7 @@ impl SimulatedCluster {
             .zip(&names)
             .map(|(n, name)| {
                 Disk::mount(format!("/simulated/{name}"), plan.seed.wrapping_mul(31).wrapping_add(n))
+                    .with_windows_rules(plan.seed % 3 == 2)
             })
             .collect();
         let registry = Arc::new(NodeRegistry::default());

@@ -4,6 +4,8 @@
 //! After [`enter`], all random numbers come from one generator, and both clocks change only through
 //! [`set_time`]. Before that, and on other systems than Linux, the operating system answers.
 
+#![cfg_attr(not(target_os = "linux"), expect(dead_code))]
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -66,6 +68,7 @@ unsafe fn fill(bytes: *mut u8, len: usize) {
 ///
 /// # Safety
 /// Same requirements as the replaced function.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(
     bytes: *mut libc::c_void,
@@ -87,6 +90,7 @@ pub unsafe extern "C" fn getrandom(
 ///
 /// # Safety
 /// Same requirements as the replaced function.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getentropy(bytes: *mut libc::c_void, len: libc::size_t) -> libc::c_int {
     // SAFETY: passes on the arguments of the caller.
@@ -97,6 +101,7 @@ pub unsafe extern "C" fn getentropy(bytes: *mut libc::c_void, len: libc::size_t)
 ///
 /// # Safety
 /// Same requirements as the replaced function.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let base = match clock {
@@ -128,6 +133,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
 ///
 /// # Safety
 /// Same requirements as the replaced function.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(number: i64, a: i64, b: i64, c: i64, d: i64, e: i64, f: i64) -> i64 {
     if number == libc::SYS_getrandom && IS_ON.load(Ordering::Relaxed) {
@@ -139,6 +145,7 @@ pub unsafe extern "C" fn syscall(number: i64, a: i64, b: i64, c: i64, d: i64, e:
 }
 
 /// System calls without the C library, which would call this module again.
+#[cfg(target_os = "linux")]
 mod direct {
     use std::arch::asm;
 
@@ -173,6 +180,7 @@ mod direct {
 }
 
 /// Converts a negative result to -1 and sets `errno`, like the C library.
+#[cfg(target_os = "linux")]
 fn to_libc_result(result: i64) -> i64 {
     if (-4095..0).contains(&result) {
         // SAFETY: the pointer to this thread's `errno` is valid.

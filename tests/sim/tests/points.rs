@@ -1,6 +1,9 @@
 //! Crash points of moves, spread evenly over all steps. `cargo sim --crash-points move` and `slots` run every
 //! step.
 
+// Only there, the simulator controls the clocks and the random numbers.
+#![cfg(target_os = "linux")]
+
 use std::process::{Command, Stdio};
 
 /// Number of crash points that must be enough to find a planted bug.

@@ -1,5 +1,8 @@
 //! The seeds that every change must pass, a test of determinism, and planted bugs that must be found.
 
+// Only there, the simulator controls the clocks and the random numbers.
+#![cfg(target_os = "linux")]
+
 use std::process::{Command, Stdio};
 
 /// Seeds that have found bugs. They run before all others.

@@ -92,7 +92,8 @@ pub fn shared_type_names(tree: &Tree) -> Vec<String> {
     let manifests = tree.texts().filter_map(|file| file.path.strip_suffix("/Cargo.toml"));
     let crates: Vec<&str> = manifests.collect();
     let mut names: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for file in tree.rust() {
+    // This folder replaces the folder `unix`.
+    for file in tree.rust().filter(|file| !file.path.contains("platform/src/windows/")) {
         let crate_path = crates
             .iter()
             .filter(|crate_path| file.path.starts_with(&format!("{crate_path}/")))

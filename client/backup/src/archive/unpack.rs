@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::{Buf, Bytes};
+use flotilla_env::names::is_portable;
 use flotilla_env::{fs, task};
 use flotilla_model::limits::{MESSAGE_BYTES_MAX, PARTITIONS_MAX};
 use flotilla_model::schema::{check_max, check_name};
@@ -75,7 +76,7 @@ pub(super) async fn unpack(
 
 fn is_object_name(name: &str) -> bool {
     match name.split_once('/') {
-        Some(("backups" | "data", file)) => check_name("name", file).is_ok(),
+        Some(("backups" | "data", file)) => check_name("name", file).is_ok() && is_portable(file),
         _ => name == FORMAT,
     }
 }

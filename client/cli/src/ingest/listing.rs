@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use flotilla_documents::Format;
+use flotilla_platform::names::with_slashes;
 use ignore::{DirEntry, WalkBuilder};
 
 const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -75,13 +76,13 @@ impl FolderListing {
         let metadata = entry.metadata()?;
         let modified_us = Some(micros(metadata.modified()?))
             .filter(|modified_us| micros(SystemTime::now()).abs_diff(*modified_us) > TIMESTAMP_STEP_US);
-        self.files.insert(path.to_owned(), ListedFile { format, size: metadata.len(), modified_us });
+        self.files.insert(with_slashes(path), ListedFile { format, size: metadata.len(), modified_us });
         Ok(())
     }
 
     fn add_error(&mut self, path: &Path, reason: impl ToString) {
         let path = path.strip_prefix(&self.root).unwrap_or(path);
-        self.errors.insert(path.to_string_lossy().into_owned(), reason.to_string());
+        self.errors.insert(with_slashes(&path.to_string_lossy()), reason.to_string());
     }
 
     /// Returns whether a file is certainly deleted or ignored.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use flotilla_client::{Client, Scan};
 use flotilla_documents::PART_DELIMITER;
+use flotilla_platform::names::with_slashes;
 use futures::TryStreamExt as _;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,7 @@ impl StoredFiles {
         let earlier = self.own.iter().find_map(|(name, file)| {
             name.strip_suffix(&file.state().filter(|state| state.folder == root)?.path)
         });
+        let root = with_slashes(root);
         let mut ends = root.rmatch_indices('/').map(|(slash, _)| format!("{}/", &root[slash + 1..]));
         earlier
             .map(str::to_owned)

@@ -10,9 +10,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use flotilla_platform::process::ReloadSignal;
 use flotilla_security::reload::ReloadTrigger;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::keys::KEYS;
 use super::member::Member;
@@ -22,11 +21,6 @@ use super::settings::{ConfigText, Settings};
 
 /// Interval between two checks of the file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Receives SIGHUP. From this call on, the signal does not end the process any more.
-pub fn reload_signal() -> anyhow::Result<Signal> {
-    signal(SignalKind::hangup()).context("listening for SIGHUP")
-}
 
 /// A configuration file and its last valid content.
 #[derive(Debug)]
@@ -73,7 +67,12 @@ impl WatchedConfig {
 
     /// Checks the file forever and calls `apply` after each change of a live key. Each of the `reloads` also
     /// triggers `security`.
-    pub async fn follow(mut self, mut reloads: Signal, security: ReloadTrigger, apply: impl Fn(&Config)) {
+    pub async fn follow(
+        mut self,
+        mut reloads: ReloadSignal,
+        security: ReloadTrigger,
+        apply: impl Fn(&Config),
+    ) {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -143,13 +142,14 @@ fn value_text(settings: &Settings, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-    use std::os::fd::AsRawFd as _;
-
     use super::*;
 
     #[test]
+    #[cfg(unix)]
     fn stream_is_read_once() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(b"server: {max_connections: 11}\nsecurity: {api_keys_file: keys.json}\n").unwrap();
         drop(writer);

@@ -1,12 +1,12 @@
 //! `flotilla console`: shows the console of a data folder in a browser.
 
 use std::io::{self, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use clap::Args;
 use flotilla_cli::folder_lease::check_database;
+use flotilla_platform::process::{OPENER, spawn_in_own_group};
 
 use super::OpenArgs;
 use super::lease::SIGN_IN_FILE;
@@ -34,9 +34,9 @@ impl ConsoleArgs {
         if self.models.model.is_empty() {
             check_database(&self.data)?;
         }
-        let open = OpenArgs { folder: self.data, models: self.models, ..OpenArgs::default() };
-        open.hold(|lease, _| {
-            writeln!(io::stdout(), "{}", lease.request_port()?.console)?;
+        let open = OpenArgs { folder: self.data, models: self.models, listen: true, ..OpenArgs::default() };
+        open.hold(std::future::pending(), |addresses| {
+            addresses.port.iter().try_for_each(|port| writeln!(io::stdout(), "{}", port.console))?;
             eprintln!("Open this link if no browser appears. Ctrl-C ends the command.");
             Ok(launch(&open.folder)?)
         })
@@ -46,13 +46,12 @@ impl ConsoleArgs {
 /// Starts a browser, if there is one. Other users can read its arguments, so it receives a private file that
 /// redirects to the link with the key.
 pub(super) fn launch(folder: &Path) -> io::Result<()> {
-    let page = folder.canonicalize()?.join(SIGN_IN_FILE);
-    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    for program in std::env::var_os("BROWSER").into_iter().chain([default.into()]) {
+    let page = std::path::absolute(folder)?.join(SIGN_IN_FILE);
+    for program in std::env::var_os("BROWSER").into_iter().chain([OPENER.into()]) {
         let mut command = Command::new(program);
         // The browser outlives this process and its Ctrl-C.
-        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        if command.arg(&page).spawn().is_ok() {
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        if spawn_in_own_group(command.arg(&page)).is_ok() {
             break;
         }
     }

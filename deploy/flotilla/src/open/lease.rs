@@ -1,30 +1,33 @@
 //! The lock file through which commands find the server of a folder, and the messages on a lease.
 
-use std::ffi::OsString;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use flotilla_platform::file::{self, FileExt as _};
+use flotilla_platform::private;
+use flotilla_platform::socket::{ClientStream, PATH_BYTES_MAX, connect_private};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 const LOCK_FILE: &str = "server.lock";
 /// The name of the socket for calls.
 pub(super) const API_SOCKET: &str = "api";
 /// The page in the data folder that redirects a browser to [`LoopbackPort::console`].
 pub(super) const SIGN_IN_FILE: &str = "console.html";
-/// The only message from a command to the server. The response is [`Notice::Listening`].
+/// A message from a command to the server. The response is [`Notice::Listening`].
 pub(super) const PORT_REQUEST: u8 = b'p';
-/// Maximum length of the path of a socket on all supported systems, in bytes.
-const SOCKET_PATH_BYTES_MAX: usize = 103;
+/// The message that ends a lease.
+pub(super) const RELEASE_REQUEST: u8 = b'r';
 
 /// A message from the server to a command, as a line of JSON.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) enum Notice {
+    /// The server accepts leases. Only on its standard output.
+    Started,
     Ready {
-        socket: String,
+        /// `None` on Windows.
+        socket: Option<String>,
         pid: u32,
         /// The names of the allowed models. Older servers have none.
         #[serde(default)]
@@ -44,6 +47,14 @@ impl Notice {
     }
 }
 
+/// Resolves when standard input ends, which includes the end of the process that holds the pipe.
+pub(super) async fn end_of_input() {
+    let (sender, ended) = oneshot::channel();
+    // A runtime would wait for a blocking task when it stops.
+    std::thread::spawn(move || sender.send(io::copy(&mut io::stdin(), &mut io::sink())));
+    let _ = ended.await;
+}
+
 /// The port for clients that cannot use the socket.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct LoopbackPort {
@@ -58,17 +69,16 @@ pub(super) struct ServerLock(pub File);
 
 impl ServerLock {
     pub fn open(folder: &Path) -> io::Result<ServerLock> {
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        options.open(folder.join(LOCK_FILE)).map(ServerLock)
+        private::open(File::options().read(true).write(true), &folder.join(LOCK_FILE)).map(ServerLock)
     }
 
     /// Returns `false` if a server holds the lock. Otherwise removes the sockets of a killed server.
     pub fn try_acquire(&self) -> io::Result<bool> {
-        match self.0.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(false),
-            Err(TryLockError::Error(error)) => return Err(error),
+        let locked = file::try_lock(&self.0);
+        if !locked
+            .map_err(|error| io::Error::other(format!("its file system does not support locks: {error}")))?
+        {
+            return Ok(false);
         }
         // In a copy of a data folder, the first removal fails, so the server of the original keeps its
         // sockets.
@@ -85,41 +95,40 @@ impl ServerLock {
     /// Returns the path of the socket for leases. It identifies this file, so a copy of the file does not
     /// lead to the same server.
     pub fn lease_socket(&self, sockets: &Path) -> io::Result<PathBuf> {
-        let metadata = self.0.metadata()?;
-        Ok(sockets.join(format!("{:x}-{:x}", metadata.dev(), metadata.ino())))
+        let (device, inode) = file::info(&self.0)?.id;
+        Ok(sockets.join(format!("{device:x}-{inode:x}")))
     }
 
     /// Returns whether `folder` no longer contains this file, because it was deleted, moved or replaced.
     pub fn is_detached(&self, folder: &Path) -> bool {
-        match folder.join(LOCK_FILE).metadata() {
-            Ok(found) => {
-                self.0.metadata().is_ok_and(|own| own.dev() != found.dev() || own.ino() != found.ino())
-            }
+        match file::info_at(&folder.join(LOCK_FILE)) {
+            Ok(found) => file::info(&self.0).is_ok_and(|own| own.id != found.id),
             Err(error) => error.kind() == ErrorKind::NotFound,
         }
     }
 
     /// Returns `None` while the server starts or stops.
-    pub fn connect(&self) -> io::Result<Option<UnixStream>> {
-        self.socket_folder()?.map(|sockets| UnixStream::connect(self.lease_socket(&sockets)?)).transpose()
+    pub async fn connect(&self) -> io::Result<Option<ClientStream>> {
+        let Some(sockets) = self.socket_folder()? else { return Ok(None) };
+        connect_private(&self.lease_socket(&sockets)?).await.map(Some)
     }
 
     fn socket_folder(&self) -> io::Result<Option<PathBuf>> {
-        let mut bytes = vec![0; SOCKET_PATH_BYTES_MAX];
+        let mut bytes = vec![0; PATH_BYTES_MAX];
         let len = self.0.read_at(&mut bytes, 0)?;
         if len == 0 {
             return Ok(None);
         }
         bytes.truncate(len);
-        let folder = PathBuf::from(OsString::from_vec(bytes));
-        if folder.symlink_metadata()?.uid() != rustix::process::geteuid().as_raw() {
+        let folder = PathBuf::from(String::from_utf8(bytes).map_err(io::Error::other)?);
+        if !private::is_own(&folder)? {
             return Err(ErrorKind::PermissionDenied.into());
         }
         Ok(Some(folder))
     }
 
     pub fn publish(&self, sockets: &Path) -> io::Result<()> {
-        self.0.write_all_at(sockets.as_os_str().as_bytes(), 0)
+        self.0.write_all_at(sockets.to_string_lossy().as_bytes(), 0)
     }
 
     pub fn clear(&self) -> io::Result<()> {

@@ -1,20 +1,18 @@
 //! The server that `flotilla open` starts.
 
 use std::io::{self, Write as _};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::target;
-use rustix::fs::Mode;
+use flotilla_platform::process::reload_signal;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::UnixStream;
 
 use super::SharedFolder;
 use super::lease::{Notice, ServerLock};
 use crate::config::member::MemberRole;
-use crate::config::reload::{WatchedConfig, reload_signal};
+use crate::config::reload::WatchedConfig;
 use crate::embedded::{Embedded, Options};
 use crate::folder_models::FolderModels;
 use crate::lifecycle::{explain_folder_error, stop_signal};
@@ -24,18 +22,15 @@ use crate::telemetry;
 /// Interval between two checks that the data folder is still the same.
 const FOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves until the last lease ends, or until a signal.
+/// Serves until the last lease ends, or until a signal. Returns at once if another server has the lock.
 pub(super) fn run(folder: PathBuf, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
     configure_and_serve(&folder, config, models).inspect_err(|error| {
-        // The first lease may have ended. The log also contains the error.
+        // The command may have ended. The log also contains the error.
         let _ = io::stdout().write_all(&Notice::Failed(format!("{error:#}")).line());
     })
 }
 
 fn configure_and_serve(folder: &Path, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
-    // Signals from the terminal of the first user must not reach a server that others share.
-    rustix::process::setsid()?;
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let watched = WatchedConfig::load(config, models.flag().into_iter().collect())?;
     if watched.member()?.kind != MemberRole::Standalone {
         bail!("the configuration describes a member of a cluster: start it with `flotilla up`");
@@ -49,11 +44,10 @@ fn configure_and_serve(folder: &Path, config: Option<PathBuf>, models: &ModelArg
 async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     let stop = stop_signal()?;
     let reloads = reload_signal()?;
-    let lock = ServerLock(io::stdin().as_fd().try_clone_to_owned()?.into());
-    let first = std::os::unix::net::UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
-    first.set_nonblocking(true)?;
-    let first = UnixStream::from_std(first)?;
-
+    let lock = ServerLock::open(folder)?;
+    if !lock.try_acquire()? {
+        return Ok(());
+    }
     let shared = SharedFolder::new(lock, folder)?;
     watch_folder(
         ServerLock(shared.lock.0.try_clone()?),
@@ -76,18 +70,23 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
 
     models.save();
     let leases = shared.publish(&running, folder)?;
+    let _ = io::stdout().write_all(&Notice::Started.line());
     let last = tokio::select! {
-        last = leases.serve(Some(first)) => Some(last),
+        last = leases.serve_while_used() => Some(last),
         () = stop => None,
     };
     exit_if_detached(&shared.lock, folder, shared.sockets.path());
     let stopped = running.stop().await.context("stopping");
-    let Some(mut last) = last else { return stopped.and_then(|()| bail!("a signal has stopped the server")) };
+    let mut last = match last {
+        Some(Some(last)) => last,
+        Some(None) => return stopped,
+        None => return stopped.and_then(|()| bail!("a signal has stopped the server")),
+    };
     let notice =
         stopped.as_ref().map_or_else(|error| Notice::Failed(format!("{error:#}")), |()| Notice::Stopped);
     let _ = last.write_all(&notice.line()).await;
     // The connection stays open until the process exits, so that the command can wait for that.
-    std::mem::forget(last.into_std());
+    std::mem::forget(last);
     stopped
 }
 

@@ -1,30 +1,30 @@
 //! The side of a server that the programs of its owner join: sockets, leases and the loopback port.
 
-use std::fs::Permissions;
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use flotilla_platform::private;
+use flotilla_platform::socket::{HAS_UNIX_SOCKETS, PATH_BYTES_MAX, PrivateListener, ServerStream, bind_unix};
 use flotilla_router::server as front;
 use flotilla_security::Secret;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 
-use super::lease::{API_SOCKET, LoopbackPort, Notice, PORT_REQUEST, SIGN_IN_FILE, ServerLock};
+use super::lease::{API_SOCKET, LoopbackPort, Notice, PORT_REQUEST, SIGN_IN_FILE, ServerLock, end_of_input};
 use super::owner::OwnerAuthenticator;
 use super::{FAILURES_MAX, RETRY_DELAY};
 use crate::embedded::Embedded;
 
 /// A longer temporary folder leaves too little room in the path of a socket.
-const TEMP_PATH_BYTES_MAX: usize = 52;
+const TEMP_PATH_BYTES_MAX: usize =
+    PATH_BYTES_MAX - "/flotilla-123456/0123456789abcdef-0123456789abcdef".len();
 const KEY_BYTES: usize = 24;
 
 /// Holds the lock of a server, and removes its sockets when it is dropped.
@@ -36,14 +36,12 @@ pub(crate) struct SharedFolder {
 impl SharedFolder {
     /// Creates a folder for the sockets that only this user can enter.
     pub(super) fn new(lock: ServerLock, folder: &Path) -> anyhow::Result<SharedFolder> {
-        let mut builder = tempfile::Builder::new();
-        builder.prefix("flotilla-").permissions(Permissions::from_mode(0o700));
         // In a container, often only the data folder is writable.
         let sockets = [std::env::temp_dir(), "/tmp".into(), folder.canonicalize()?]
             .iter()
             .filter(|parent| parent.is_absolute())
             .filter(|parent| parent.to_str().is_some_and(|path| path.len() <= TEMP_PATH_BYTES_MAX))
-            .find_map(|parent| builder.tempdir_in(parent).ok())
+            .find_map(|parent| private::temp_dir_in(parent, "flotilla-").ok())
             .context("cannot create a temporary folder for the sockets; see TMPDIR")?;
         Ok(SharedFolder { sockets, lock })
     }
@@ -64,18 +62,28 @@ impl SharedFolder {
     /// Serves calls on the private socket, and lets commands find it.
     pub fn publish<'a>(&'a self, running: &'a Embedded, folder: &'a Path) -> io::Result<LeaseListener<'a>> {
         let sockets = self.sockets.path();
-        let listener = UnixListener::bind(self.lock.lease_socket(sockets)?)?;
+        let listener = PrivateListener::bind(&self.lock.lease_socket(sockets)?)?;
         let api_socket = sockets.join(API_SOCKET);
-        let calls = UnixListener::bind(&api_socket)?;
-        let owner = running.authenticator().map(|audit| OwnerAuthenticator { key: None, audit: Some(audit) });
-        running.add_port(front::listen_unix, calls, owner.map(|owner| Arc::new(owner) as _));
+        if HAS_UNIX_SOCKETS {
+            let calls = bind_unix(&api_socket)?;
+            let owner =
+                running.authenticator().map(|audit| OwnerAuthenticator { key: None, audit: Some(audit) });
+            running.add_port(front::listen_unix, calls, owner.map(|owner| Arc::new(owner) as _));
+        }
         self.lock.publish(sockets)?;
         let ready = Notice::Ready {
-            socket: api_socket.display().to_string(),
+            socket: HAS_UNIX_SOCKETS.then(|| api_socket.display().to_string()),
             pid: std::process::id(),
             models: running.model_names(),
         };
-        Ok(LeaseListener { lock: &self.lock, running, folder, listener, ready, port: OnceCell::new() })
+        Ok(LeaseListener {
+            lock: &self.lock,
+            running,
+            folder,
+            listener: Mutex::new(listener),
+            ready,
+            port: OnceCell::new(),
+        })
     }
 }
 
@@ -84,21 +92,42 @@ pub(crate) struct LeaseListener<'a> {
     lock: &'a ServerLock,
     running: &'a Embedded,
     folder: &'a Path,
-    listener: UnixListener,
+    listener: Mutex<PrivateListener>,
     ready: Notice,
     port: OnceCell<LoopbackPort>,
 }
 
 impl LeaseListener<'_> {
-    /// Accepts leases until all have ended, and returns the connection of the last one. Without a `first`
-    /// lease, the server does not depend on its users, and the call never returns.
-    pub async fn serve(self, first: Option<UnixStream>) -> UnixStream {
+    /// Accepts leases until all have ended, and returns the connection of the last one. Returns `None` if the
+    /// command that has started the server ends before the first lease.
+    pub async fn serve_while_used(self) -> Option<ServerStream> {
+        tokio::select! {
+            first = self.accept() => Some(self.serve(Some(first)).await),
+            () = end_of_input() => None,
+        }
+    }
+
+    /// Accepts leases for a server that does not depend on its users.
+    pub async fn serve_forever(self) {
+        self.serve(None).await;
+    }
+
+    async fn accept(&self) -> ServerStream {
+        loop {
+            match self.listener.lock().await.accept().await {
+                Ok(connection) => return connection,
+                // For example, no file descriptor is free.
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn serve(&self, first: Option<ServerStream>) -> ServerStream {
         let ends_with_leases = first.is_some();
-        let mut incoming = pin!(flotilla_port::incoming(|cx| self.listener.poll_accept(cx)));
         let mut leases = FuturesUnordered::from_iter(first.map(|first| self.hold(first)));
         loop {
             tokio::select! {
-                Some((connection, _)) = incoming.next() => leases.push(self.hold(connection)),
+                connection = self.accept() => leases.push(self.hold(connection)),
                 Some(mut ended) = leases.next() => {
                     if ends_with_leases && leases.is_empty() {
                         return ended;
@@ -111,7 +140,7 @@ impl LeaseListener<'_> {
 
     /// Returns when the command ends its lease. An error means that the command was killed, which has the
     /// same effect.
-    async fn hold(&self, mut connection: UnixStream) -> UnixStream {
+    async fn hold(&self, mut connection: ServerStream) -> ServerStream {
         let _ = connection.write_all(&self.ready.line()).await;
         while let Ok(PORT_REQUEST) = connection.read_u8().await {
             let notice = match self.port.get_or_try_init(async || self.open_port()).await {
@@ -134,8 +163,9 @@ impl LeaseListener<'_> {
             api_key: key.expose().to_owned(),
             console: format!("{}#/?api_key={}", crate::console::url("http", address), key.expose()),
         };
-        // Only the owner can read a temporary file. Browsers in a sandbox, as on Ubuntu, cannot read /tmp.
-        let mut page = NamedTempFile::new_in(self.folder)?;
+        // Browsers in a sandbox, as on Ubuntu, cannot read /tmp.
+        let mut page = tempfile::Builder::new()
+            .make_in(self.folder, |path| private::open(File::options().write(true), path))?;
         writeln!(page, r#"<!doctype html><meta http-equiv="refresh" content="0;url={}">"#, port.console)?;
         page.persist(self.folder.join(SIGN_IN_FILE))?;
         let owner = OwnerAuthenticator { key: Some(key), audit: self.running.authenticator() };

@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,12 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_meter::{self as meter, ObjectReads};
+use flotilla_platform::file::{FileExt as _, disk_space, punch_hole};
 use futures::FutureExt as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::cached_object::{BlockClaim, BlockPin, CachedObject, punch_hole};
+use super::cached_object::{BlockClaim, BlockPin, CachedObject};
 use super::client::ObjectClient;
 use super::location::{ObjectId, ObjectLayout};
 use super::pins;
@@ -191,8 +191,8 @@ impl ObjectCache {
 
     /// Returns the free and the total bytes of the disk. The simulator must not depend on a real one.
     fn disk_space(&self) -> Option<(u64, u64)> {
-        let disk = rustix::fs::statvfs(&self.options.dir).ok().filter(|_| !task::is_simulated())?;
-        Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+        let disk = disk_space(&self.options.dir).ok().filter(|_| !task::is_simulated())?;
+        Some((disk.free_bytes, disk.total_bytes))
     }
 
     fn capacity(&self) -> u64 {

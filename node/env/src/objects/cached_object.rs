@@ -10,12 +10,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flotilla_platform::file::{FileExt as _, punch_hole};
 use parking_lot::{Condvar, Mutex};
 
 use super::location::ObjectLayout;
@@ -155,17 +155,6 @@ impl Drop for CachedObject {
         // The file exists only if a block was ever cached.
         let _ = std::fs::remove_file(&self.path);
     }
-}
-
-#[cfg(target_os = "linux")]
-pub(super) fn punch_hole(file: &File, offset: u64, len: u64) -> io::Result<()> {
-    use rustix::fs::FallocateFlags;
-    Ok(rustix::fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn punch_hole(_: &File, _: u64, _: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Prevents the eviction of blocks while it exists.

@@ -108,7 +108,7 @@ fn pinned_blocks_stay_while_others_pass_through_the_cache() {
         assert!(file[kept.clone()] == fixture.content[kept]);
     });
     let on_disk = fs::read_dir(&fixture.dir.path().join("cache")).unwrap();
-    let bytes = fs::allocation(&fixture.dir.path().join("cache").join(&on_disk[0])).unwrap().bytes;
+    let bytes = fs::info(&fixture.dir.path().join("cache").join(&on_disk[0])).unwrap().allocated_bytes;
     assert!(bytes <= 24 * BLOCK as u64, "{bytes} bytes remain after the eviction");
     drop(file);
     fixture.cache.evict_unused(1);

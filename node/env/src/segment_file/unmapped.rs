@@ -4,12 +4,13 @@
 //! file resident. A read call maps nothing, but it needs a file descriptor. The process keeps a limited
 //! number of them, and opens other files for each read.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use flotilla_platform::file::{FileExt as _, info, open_for_random_reads, read_cached};
 
 /// Maximum number of descriptors that all readers keep open together: a quarter of the usual soft limit.
 const KEPT_FILES_MAX: usize = 256;
@@ -36,14 +37,10 @@ impl Drop for KeptFile {
     }
 }
 
-fn identity(metadata: &Metadata) -> (u64, u64) {
-    (metadata.dev(), metadata.ino())
-}
-
 impl UnmappedReader {
-    /// Creates a reader for the file with this metadata. Does not open it.
-    pub fn new(path: &Path, metadata: &Metadata) -> UnmappedReader {
-        UnmappedReader { path: path.to_owned(), identity: identity(metadata), kept: OnceLock::new() }
+    /// Creates a reader for this file. Keeps no descriptor yet.
+    pub fn new(path: &Path, file: &File) -> io::Result<UnmappedReader> {
+        Ok(UnmappedReader { path: path.to_owned(), identity: info(file)?.id, kept: OnceLock::new() })
     }
 
     /// Fills `bytes` from `offset` on.
@@ -56,19 +53,17 @@ impl UnmappedReader {
 
     /// Like [`UnmappedReader::read`], but does not wait for the disk. Returns false if `bytes` is incomplete.
     pub fn read_cached(&self, bytes: &mut [u8], offset: u64) -> bool {
-        self.with_file(|file| read_without_waiting(file, bytes, offset)).is_ok_and(|len| len == bytes.len())
+        self.with_file(|file| read_cached(file, bytes, offset)).is_ok_and(|len| len == bytes.len())
     }
 
     fn with_file<T>(&self, read: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         if let Some(KeptFile(file)) = self.kept.get() {
             return read(file);
         }
-        let file = File::open(&self.path)?;
-        if identity(&file.metadata()?) != self.identity {
+        let file = open_for_random_reads(&self.path)?;
+        if info(&file)?.id != self.identity {
             return Err(io::ErrorKind::NotFound.into());
         }
-        #[cfg(target_os = "linux")]
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?;
         let result = read(&file);
         let has_room = KEPT_FILES.fetch_add(1, Ordering::Relaxed) < KEPT_FILES_MAX;
         let kept = KeptFile(file);
@@ -77,17 +72,6 @@ impl UnmappedReader {
         }
         result
     }
-}
-
-#[cfg(target_os = "linux")]
-fn read_without_waiting(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-    let buffers = &mut [io::IoSliceMut::new(bytes)];
-    Ok(rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn read_without_waiting(_: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]
@@ -102,8 +86,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sealed");
         fs::write_atomic(&path, b"twelve bytes").unwrap();
-        let readers: Vec<_> =
-            (0..2 * KEPT_FILES_MAX).map(|_| UnmappedReader::new(&path, &path.metadata().unwrap())).collect();
+        let readers: Vec<_> = (0..2 * KEPT_FILES_MAX)
+            .map(|_| UnmappedReader::new(&path, &File::open(&path).unwrap()).unwrap())
+            .collect();
         for reader in &readers {
             let mut bytes = [0; 5];
             reader.read(&mut bytes, 7).unwrap();
@@ -121,7 +106,8 @@ mod tests {
         let path = dir.path().join("sealed");
         fs::write_atomic(&path, b"old").unwrap();
         let _kept_inode = File::open(&path).unwrap();
-        let reader = UnmappedReader::new(&path, &path.metadata().unwrap());
+        let reader = UnmappedReader::new(&path, &File::open(&path).unwrap()).unwrap();
+        fs::remove_file(&path).unwrap();
         fs::write_atomic(&path, b"new").unwrap();
         assert!(reader.read(&mut [0; 3], 0).is_err());
     }

@@ -13,18 +13,21 @@
 mod content;
 pub(crate) mod file;
 mod tree;
+mod windows_rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_platform::FileInfo;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use self::content::FileContent;
-use self::tree::{Tree, error};
+use self::tree::Tree;
+use crate::fault_injection::Failure;
 
 static DISKS: RwLock<Vec<Arc<Disk>>> = RwLock::new(Vec::new());
 
@@ -96,6 +99,9 @@ struct DiskState {
     files: BTreeMap<u64, FileContent>,
     /// Locked files.
     locked: BTreeSet<u64>,
+    /// The number of open handles of each file.
+    handles: BTreeMap<u64, usize>,
+    has_windows_rules: bool,
     /// Number of the process that uses the disk. Handles of earlier processes return errors.
     process: u64,
     capacity: u64,
@@ -121,6 +127,8 @@ impl Disk {
             tree: Tree::default(),
             files: BTreeMap::new(),
             locked: BTreeSet::new(),
+            handles: BTreeMap::new(),
+            has_windows_rules: false,
             process: 0,
             capacity: u64::MAX,
             rates: FaultRates::default(),
@@ -133,6 +141,16 @@ impl Disk {
         let disk = Arc::new(Disk { root: root.into(), state: Mutex::new(state) });
         DISKS.write().push(disk.clone());
         disk
+    }
+
+    /// Sets whether the disk refuses all calls that Windows can refuse.
+    pub fn with_windows_rules(self: Arc<Disk>, is_enabled: bool) -> Arc<Disk> {
+        self.state.lock().has_windows_rules = is_enabled;
+        self
+    }
+
+    pub(crate) fn has_windows_rules(&self) -> bool {
+        self.state.lock().has_windows_rules
     }
 
     /// Removes the disk with its content.
@@ -188,6 +206,7 @@ impl Disk {
         state.stop_at = None;
         state.stopped_at = None;
         state.locked.clear();
+        state.handles.clear();
     }
 
     /// Ends the process and cuts the power.
@@ -266,6 +285,14 @@ impl Disk {
         self.state.lock().tree.find(self.relative_path(path)).map(|inode| inode.is_dir)
     }
 
+    /// Does not count the links, which is slow.
+    pub(crate) fn info(&self, path: &Path) -> io::Result<FileInfo> {
+        let state = self.state.lock();
+        let inode = state.tree.find(self.relative_path(path))?;
+        let allocated_bytes = state.files.get(&inode.number).map_or(0, FileContent::len);
+        Ok(FileInfo { id: (0, inode.number), links: 1, allocated_bytes, is_dir: inode.is_dir, created: None })
+    }
+
     pub(crate) fn link_count(&self, path: &Path) -> io::Result<u64> {
         self.state.lock().tree.link_count(self.relative_path(path))
     }
@@ -273,30 +300,35 @@ impl Disk {
     pub(crate) fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
+        state.check_new_path(self.relative_path(path))?;
         state.tree.create_dir_all(self.relative_path(path))
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
+        state.check_rename(self.relative_path(from), self.relative_path(to))?;
         state.tree.rename(self.relative_path(from), self.relative_path(to))
     }
 
     pub(crate) fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
+        state.check_new_path(self.relative_path(to))?;
         state.tree.link(self.relative_path(from), self.relative_path(to))
     }
 
     pub(crate) fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
+        state.check_unused(self.relative_path(path))?;
         state.tree.remove(self.relative_path(path), false)
     }
 
     pub(crate) fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
+        state.check_unused(self.relative_path(path))?;
         state.tree.remove(self.relative_path(path), true)
     }
 
@@ -327,7 +359,7 @@ impl Disk {
 impl DiskState {
     /// Counts a modifying call. Returns an error if the disk has stopped.
     fn count_change(&mut self) -> io::Result<()> {
-        let Some(left) = self.changes_left.checked_sub(1) else { return Err(error(libc::EIO)) };
+        let Some(left) = self.changes_left.checked_sub(1) else { return Err(Failure::Io.error()) };
         self.changes_left = left;
         self.counts.changes += 1;
         Ok(())
@@ -343,14 +375,14 @@ impl DiskState {
     fn stop(&mut self, path: PathBuf) -> io::Error {
         self.changes_left = 0;
         self.stopped_at = Some(path);
-        error(libc::EIO)
+        Failure::Io.error()
     }
 
     /// Fails a write or sync at random.
     fn inject_write_error(&mut self) -> io::Result<()> {
         if random_event(&mut self.rng, self.rates.write_errors) {
             self.counts.write_errors += 1;
-            return Err(error(libc::EIO));
+            return Err(Failure::Io.error());
         }
         Ok(())
     }
@@ -363,7 +395,7 @@ impl DiskState {
     fn check_space(&mut self, more: u64) -> io::Result<()> {
         if more > 0 && self.used().saturating_add(more) > self.capacity {
             self.counts.full += 1;
-            return Err(error(libc::ENOSPC));
+            return Err(Failure::Full.error());
         }
         Ok(())
     }

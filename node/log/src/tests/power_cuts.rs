@@ -71,8 +71,11 @@ async fn write_until_disk_stops(lanes: &Lanes, states: &mut BTreeMap<u64, Acknow
     Some(())
 }
 
-async fn check_power_cut(changes: u64, cut: PowerCut) -> bool {
-    let disk = Disk::mount(PathBuf::from(format!("/simulated/log-{cut:?}")), changes);
+async fn check_power_cut(changes: u64, cut: PowerCut, is_windows: bool) -> bool {
+    let disk =
+        Disk::mount(PathBuf::from(format!("/simulated/log-{cut:?}")), changes).with_windows_rules(is_windows);
+    flotilla_env::fs::prepare_folder(disk.root()).unwrap();
+    let changes_max = disk.counts().changes + changes;
     let folder = disk.root().join("log");
     let mut states = BTreeMap::new();
     disk.stop_after(changes);
@@ -82,7 +85,7 @@ async fn check_power_cut(changes: u64, cut: PowerCut) -> bool {
         disk.stop_after(0);
         lanes.close().await;
     }
-    let is_over = disk.counts().changes < changes;
+    let is_over = disk.counts().changes < changes_max;
     disk.cut_power(cut);
     let context = format!("{cut:?} after change {changes}");
     let (lanes, recovery) =
@@ -131,9 +134,9 @@ async fn check_power_cut(changes: u64, cut: PowerCut) -> bool {
 
 #[tokio::test]
 async fn power_cut_after_any_step_keeps_durable_data() {
-    for cut in [PowerCut::Clean, PowerCut::Torn] {
+    for (cut, is_windows) in [(PowerCut::Clean, false), (PowerCut::Torn, false), (PowerCut::Torn, true)] {
         let mut changes = 1;
-        while !check_power_cut(changes, cut).await {
+        while !check_power_cut(changes, cut, is_windows).await {
             changes += 1;
         }
         assert!(changes > 100, "only {changes} changes: the test did not cover the whole history");

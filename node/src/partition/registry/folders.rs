@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use flotilla_env::fs;
+use flotilla_env::{fs, names};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::tenant::{Isolation, Tenancy, check_tenant};
 use flotilla_raft::snapshot_receiver;
@@ -87,7 +87,9 @@ impl ReplicaFolders {
         if let Some(tenancy) = tenancy.filter(|tenancy| check_tenant("tenant", &tenancy.tenant).is_ok())
             && !self.is_on_disk(id)
         {
-            let folder = self.tenants.join(&tenancy.tenant).join(id.to_string());
+            // No tenant has this prefix.
+            let prefix = if names::is_portable(&tenancy.tenant) { "" } else { "_" };
+            let folder = self.tenants.join(format!("{prefix}{}", tenancy.tenant)).join(id.to_string());
             self.tenant_folders.write().insert(id, folder);
         }
         self.of(id)
@@ -207,6 +209,14 @@ mod tests {
             [PartitionId(1), PartitionId(2)].into(),
             "folders with a suffix must be removed, too"
         );
+    }
+
+    #[test]
+    fn name_that_windows_reserves_gets_a_prefix() {
+        let data = tempfile::tempdir().unwrap();
+        let folders = ReplicaFolders::new(data.path().join("partitions"));
+        let folder = folders.assign(PartitionId(1), Some(&tenancy("con", Isolation::Storage)));
+        assert_eq!(folder, data.path().join("tenants/_con/1"));
     }
 
     #[test]

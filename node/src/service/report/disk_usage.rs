@@ -99,14 +99,14 @@ impl FolderWalk {
             return;
         }
         // Merges delete files during the walk.
-        let Ok(allocation) = fs::allocation(path) else { return };
+        let Ok(info) = fs::info(path) else { return };
         self.files = self.files.saturating_add(1);
         // Names are sorted, so a shared file counts for its replica (`7`), not for a transfer (`7.out-1`).
-        if allocation.shared_id.is_some_and(|id| !self.visited.insert(id)) {
+        if (info.is_dir || info.links > 1) && !self.visited.insert(info.id) {
             return;
         }
-        self.bytes[DiskPurpose::of(components) as usize] += allocation.bytes;
-        if allocation.is_dir && components.len() < DEPTH_MAX {
+        self.bytes[DiskPurpose::of(components) as usize] += info.allocated_bytes;
+        if info.is_dir && components.len() < DEPTH_MAX {
             for name in fs::read_dir(path).unwrap_or_default() {
                 self.visit(&path.join(&name), &[components, &[&name]].concat());
             }
@@ -191,7 +191,7 @@ mod tests {
         fs::hard_link(&files[0], &files[1]).unwrap();
         let mut walk = FolderWalk::default();
         walk.visit(folder.path(), &[]);
-        assert_eq!(walk.bytes[DiskPurpose::Vectors as usize], fs::allocation(&files[0]).unwrap().bytes);
+        assert_eq!(walk.bytes[DiskPurpose::Vectors as usize], fs::info(&files[0]).unwrap().allocated_bytes);
         assert!(walk.bytes[DiskPurpose::Transfers as usize] < 1 << 20);
     }
 }

@@ -242,5 +242,5 @@ fn is_partition_file(path: &str) -> bool {
 fn is_file_name(name: &str) -> bool {
     name.len() <= 128
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-        && name.bytes().any(|byte| byte != b'.')
+        && flotilla_env::names::is_portable(name)
 }

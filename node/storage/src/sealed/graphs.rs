@@ -59,7 +59,6 @@ impl SealedSegment {
         let graph = job.dispatch().map_err(|_| Fault::Cancelled)?;
         assert_eq!(graph.len(), column.rows.len(), "an index covers all vectors of its segment");
         let name = graph_name(ordinal);
-        // A damaged index of this name may still be mapped or linked, so a rename replaces it.
         let staged = format!("{}.new", graph_name(ordinal));
         let result = FileWriter::create(dir, &staged).and_then(|mut file| {
             graph.sections().iter().try_for_each(|section| file.write(section))?;
@@ -70,6 +69,10 @@ impl SealedSegment {
             let _ = fs::remove_file(&dir.join(&staged));
         }
         let entry = result?;
+        // A damaged index of this name may still be mapped, and Windows cannot replace such a file.
+        if fs::exists(&dir.join(&name)).at_path(dir)? {
+            fs::remove_file(&dir.join(&name)).at_path(dir)?;
+        }
         fs::rename(&dir.join(&staged), &dir.join(&name)).at_path(dir)?;
         fs::sync_dir(dir).at_path(dir)?;
         let ordinal = u16::try_from(ordinal).unwrap_or(u16::MAX);

@@ -10,16 +10,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use flotilla_platform::socket::HANGUP;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// The interest in urgent data includes the end of the input, but no ordinary data.
-#[cfg(target_os = "linux")]
-const HANGUP: Interest = Interest::PRIORITY;
-/// Other systems only report a reset.
-#[cfg(not(target_os = "linux"))]
-const HANGUP: Interest = Interest::ERROR;
 /// In this time, a request can reach the end of its input, and report that its body is incomplete.
 const HANGUP_DELAY: Duration = Duration::from_millis(3);
 

@@ -126,8 +126,7 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: &Path, bytes_max: u64) -> std::io::Result<LogFile> {
-        use std::os::unix::fs::OpenOptionsExt as _;
-        let file = File::options().create(true).append(true).mode(0o600).open(path)?;
+        let file = flotilla_platform::private::open(File::options().append(true), path)?;
         let bytes = file.metadata()?.len();
         Ok(LogFile { path: path.to_owned(), file: BufWriter::new(file), bytes, bytes_max })
     }

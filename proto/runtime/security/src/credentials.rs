@@ -11,7 +11,6 @@ mod wire;
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -273,8 +272,7 @@ impl KeyFile {
                 format!("would have {} bytes, but servers read at most {FILE_BYTES_MAX}", text.len() + 1);
             return Err(FileError::new(path, reason));
         }
-        let mode = std::fs::metadata(path).map_or(0o600, |old| old.permissions().mode() & 0o777);
-        replace_file(path, &text, mode).map_err(|error| FileError::new(path, error))
+        replace_file(path, &text).map_err(|error| FileError::new(path, error))
     }
 
     /// Adds a key and returns it. This is the only time that the secret part is available.
@@ -319,15 +317,19 @@ impl KeyFile {
 }
 
 /// Writes and syncs a temporary file and renames it, so that readers never see a partial file.
-fn replace_file(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
+fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary_path = path.with_extension("tmp");
+    // The file of an interrupted call can have other permissions.
+    let _ = std::fs::remove_file(&temporary_path);
     let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
+    let mut file = flotilla_platform::private::open(options.write(true).truncate(true), &temporary_path)?;
     file.write_all(text.as_bytes())?;
     file.write_all(b"\n")?;
-    file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+    if let Ok(old) = path.metadata() {
+        file.set_permissions(old.permissions())?;
+    }
     file.sync_all()?;
-    std::fs::rename(&temporary_path, path)
+    flotilla_platform::file::rename(&temporary_path, path)
 }
 
 impl KeyRow {

@@ -100,10 +100,10 @@ fn parse_files<T>(files: &[PathBuf], parse: &Parser<T>) -> Result<T, FileError> 
 }
 
 fn file_stamps(files: &[PathBuf]) -> Vec<Option<FileStamp>> {
-    use std::os::unix::fs::MetadataExt as _;
     let stamps = files.iter().map(|file| {
         let metadata = std::fs::metadata(file).ok()?;
-        Some(FileStamp { changed: metadata.modified().ok(), bytes: metadata.len(), inode: metadata.ino() })
+        let (_, inode) = flotilla_platform::file::info_at(file).ok()?.id;
+        Some(FileStamp { changed: metadata.modified().ok(), bytes: metadata.len(), inode })
     });
     stamps.collect()
 }

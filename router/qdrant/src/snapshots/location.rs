@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use axum::http::StatusCode;
+use flotilla_platform::names::path_of_url;
 use flotilla_proto::api_error::ApiError;
 use percent_encoding::percent_decode_str;
 use tonic::Status;
@@ -48,7 +49,7 @@ pub(super) async fn open(store: &dyn SnapshotStore, location: &str) -> Result<Fi
 
 /// Returns the stored name of the collection, and the name of the snapshot.
 fn names_in_folder<'a>(folder: &Path, path: &'a str) -> Result<Option<(String, &'a str)>, Failure> {
-    let own = Path::new(path).strip_prefix(folder).ok();
+    let own = Path::new(path_of_url(path)).strip_prefix(folder).ok();
     let Some(rest) = own.or(Path::new(path).strip_prefix(QDRANT_FOLDER).ok()).and_then(Path::to_str) else {
         let reason = "Snapshot file path must be inside the snapshots directory, see qdrant.snapshots_dir";
         // The status must not show whether a file exists.

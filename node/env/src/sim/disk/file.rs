@@ -1,15 +1,15 @@
 //! An open file of a simulated disk.
 
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_platform::file::FileExt;
 use rand::Rng as _;
 
 use super::content::FileContent;
-use super::tree::error;
 use super::{Disk, DiskState, random_event};
+use crate::fault_injection::Failure;
 use crate::open_mode::OpenMode;
 use crate::planted::{self, Bug};
 
@@ -27,7 +27,7 @@ pub(crate) struct SimulatedFile {
     disk: Arc<Disk>,
     number: u64,
     process: u64,
-    appends: bool,
+    mode: OpenMode,
     position: u64,
 }
 
@@ -36,12 +36,14 @@ impl Disk {
         let mut state = self.state.lock();
         let path = self.relative_path(path);
         let number = match state.tree.find(path) {
-            Ok(inode) if inode.is_dir => return Err(error(libc::EISDIR)),
-            Ok(_) if mode == OpenMode::CreateNew => return Err(error(libc::EEXIST)),
+            Ok(inode) if inode.is_dir => return Err(ErrorKind::IsADirectory.into()),
+            Ok(_) if mode == OpenMode::CreateNew => return Err(ErrorKind::AlreadyExists.into()),
+            Ok(inode) if mode == OpenMode::Create => state.check_unused(path).map(|()| inode.number)?,
             Ok(inode) => inode.number,
             Err(e) if matches!(mode, OpenMode::Read | OpenMode::Existing) => return Err(e),
             Err(_) => {
                 state.count_change()?;
+                state.check_new_path(path)?;
                 let number = state.tree.create(path)?;
                 state.files.insert(number, FileContent::default());
                 number
@@ -53,8 +55,8 @@ impl Disk {
         {
             file.resize(0);
         }
-        let appends = mode == OpenMode::Append;
-        Ok(SimulatedFile { disk: self.clone(), number, process: state.process, appends, position: 0 })
+        *state.handles.entry(number).or_default() += 1;
+        Ok(SimulatedFile { disk: self.clone(), number, process: state.process, mode, position: 0 })
     }
 }
 
@@ -63,7 +65,7 @@ impl SimulatedFile {
     fn with_file<T>(&self, work: impl FnOnce(&mut DiskState, u64) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.disk.state.lock();
         if state.process != self.process {
-            return Err(error(libc::EIO));
+            return Err(Failure::Io.error());
         }
         work(&mut state, self.number)
     }
@@ -81,6 +83,9 @@ impl SimulatedFile {
     pub(crate) fn set_len(&self, len: u64) -> io::Result<()> {
         self.with_file(|state, number| {
             state.count_change()?;
+            state.check_rule("to resize a file that is open for appending", || {
+                self.mode == OpenMode::Append
+            })?;
             let old_len = state.files.get(&number).map_or(0, FileContent::len);
             state.check_space(len.saturating_sub(old_len))?;
             state.files.entry(number).or_default().resize(len);
@@ -91,6 +96,7 @@ impl SimulatedFile {
     pub(crate) fn sync_data(&self) -> io::Result<()> {
         self.with_file(|state, number| {
             state.count_change()?;
+            state.check_rule("to sync a file that is open for reading", || self.mode == OpenMode::Read)?;
             let failed = state.inject_write_error();
             let stop_at = state.count_sync();
             let is_skipped = skips_sync(|| state.tree.path_of(number));
@@ -124,13 +130,22 @@ impl SimulatedFile {
     }
 }
 
+impl Drop for SimulatedFile {
+    fn drop(&mut self) {
+        let mut state = self.disk.state.lock();
+        if state.process == self.process {
+            state.handles.entry(self.number).and_modify(|count| *count -= 1);
+        }
+    }
+}
+
 impl FileExt for SimulatedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         self.with_file(|state, number| {
             let DiskState { files, rng, rates, counts, .. } = state;
             if random_event(rng, rates.read_errors) {
                 counts.read_errors += 1;
-                return Err(error(libc::EIO));
+                return Err(Failure::Io.error());
             }
             let Some(file) = files.get(&number) else { return Ok(0) };
             let begin = file.visible.len().min(offset as usize);
@@ -166,7 +181,7 @@ impl io::Read for SimulatedFile {
 
 impl io::Write for SimulatedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let offset = if self.appends { self.len()? } else { self.position };
+        let offset = if self.mode == OpenMode::Append { self.len()? } else { self.position };
         let count = self.write_at(bytes, offset)?;
         self.position = offset + count as u64;
         Ok(count)
@@ -180,7 +195,7 @@ impl io::Write for SimulatedFile {
 impl io::Seek for SimulatedFile {
     fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
         let offset_from =
-            |base: u64, delta: i64| base.checked_add_signed(delta).ok_or_else(|| error(libc::EINVAL));
+            |base: u64, delta: i64| base.checked_add_signed(delta).ok_or(ErrorKind::InvalidInput);
         self.position = match to {
             io::SeekFrom::Start(offset) => offset,
             io::SeekFrom::End(delta) => offset_from(self.len()?, delta)?,

@@ -1,7 +1,7 @@
 //! Folders and names: the visible and the durable ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
 const ROOT: u64 = 0;
@@ -36,8 +36,8 @@ impl Default for Tree {
 fn names(path: &Path) -> io::Result<Vec<&str>> {
     path.components()
         .map(|part| match part {
-            Component::Normal(name) => name.to_str().ok_or_else(|| error(libc::EINVAL)),
-            _ => Err(error(libc::EINVAL)),
+            Component::Normal(name) => name.to_str().ok_or(ErrorKind::InvalidInput.into()),
+            _ => Err(ErrorKind::InvalidInput.into()),
         })
         .collect()
 }
@@ -47,18 +47,18 @@ impl Tree {
         let mut inode = Inode { number: ROOT, is_dir: true };
         for name in names(path)? {
             let folder = self.folders.get(&inode.number).filter(|_| inode.is_dir);
-            let folder = folder.ok_or_else(|| error(libc::ENOTDIR))?;
-            inode = *folder.visible.get(name).ok_or_else(|| error(libc::ENOENT))?;
+            let folder = folder.ok_or(ErrorKind::NotADirectory)?;
+            inode = *folder.visible.get(name).ok_or(ErrorKind::NotFound)?;
         }
         Ok(inode)
     }
 
     /// Returns the names in the parent folder, and the last component of the path.
     fn parent_entries<'a>(&mut self, path: &'a Path) -> io::Result<(&mut FolderEntries, &'a str)> {
-        let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| error(libc::EINVAL))?;
+        let name = path.file_name().and_then(|name| name.to_str()).ok_or(ErrorKind::InvalidInput)?;
         let folder = self.find(path.parent().unwrap_or(Path::new("")))?;
         let names = self.folders.get_mut(&folder.number).filter(|_| folder.is_dir);
-        Ok((&mut names.ok_or_else(|| error(libc::ENOTDIR))?.visible, name))
+        Ok((&mut names.ok_or(ErrorKind::NotADirectory)?.visible, name))
     }
 
     fn next_number(&mut self) -> u64 {
@@ -69,7 +69,7 @@ impl Tree {
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let inode = self.find(path)?;
         let folder = self.folders.get(&inode.number).filter(|_| inode.is_dir);
-        Ok(folder.ok_or_else(|| error(libc::ENOTDIR))?.visible.keys().cloned().collect())
+        Ok(folder.ok_or(ErrorKind::NotADirectory)?.visible.keys().cloned().collect())
     }
 
     /// Creates a name for a new file and returns the number of the file.
@@ -84,10 +84,12 @@ impl Tree {
         let mut parent = ROOT;
         for name in names(path)? {
             let number = self.next_number();
-            let Some(folder) = self.folders.get_mut(&parent) else { return Err(error(libc::ENOTDIR)) };
+            let Some(folder) = self.folders.get_mut(&parent) else {
+                return Err(ErrorKind::NotADirectory.into());
+            };
             let inode = *folder.visible.entry(name.to_owned()).or_insert(Inode { number, is_dir: true });
             if !inode.is_dir {
-                return Err(error(libc::ENOTDIR));
+                return Err(ErrorKind::NotADirectory.into());
             }
             self.folders.entry(inode.number).or_default();
             parent = inode.number;
@@ -103,9 +105,9 @@ impl Tree {
                 .get(&target.number)
                 .is_some_and(|folder| target.is_dir && !folder.visible.is_empty());
             match (source.is_dir, target.is_dir) {
-                (true, true) if is_full => return Err(error(libc::ENOTEMPTY)),
-                (true, false) => return Err(error(libc::ENOTDIR)),
-                (false, true) => return Err(error(libc::EISDIR)),
+                (true, true) if is_full => return Err(ErrorKind::DirectoryNotEmpty.into()),
+                (true, false) => return Err(ErrorKind::NotADirectory.into()),
+                (false, true) => return Err(ErrorKind::IsADirectory.into()),
                 _ => {}
             }
         }
@@ -119,11 +121,11 @@ impl Tree {
     pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let inode = self.find(from)?;
         if inode.is_dir {
-            return Err(error(libc::EPERM));
+            return Err(ErrorKind::PermissionDenied.into());
         }
         let (names, name) = self.parent_entries(to)?;
         if names.contains_key(name) {
-            return Err(error(libc::EEXIST));
+            return Err(ErrorKind::AlreadyExists.into());
         }
         names.insert(name.to_owned(), inode);
         Ok(())
@@ -138,7 +140,7 @@ impl Tree {
     /// Deletes a file, or a folder with its content.
     pub(super) fn remove(&mut self, path: &Path, is_dir: bool) -> io::Result<()> {
         if self.find(path)?.is_dir != is_dir {
-            return Err(error(if is_dir { libc::ENOTDIR } else { libc::EISDIR }));
+            return Err(if is_dir { ErrorKind::NotADirectory } else { ErrorKind::IsADirectory }.into());
         }
         let (names, name) = self.parent_entries(path)?;
         names.remove(name);
@@ -148,7 +150,7 @@ impl Tree {
     pub(super) fn sync(&mut self, path: &Path) -> io::Result<()> {
         let inode = self.find(path)?;
         let folder = self.folders.get_mut(&inode.number).filter(|_| inode.is_dir);
-        let folder = folder.ok_or_else(|| error(libc::ENOTDIR))?;
+        let folder = folder.ok_or(ErrorKind::NotADirectory)?;
         folder.durable = folder.visible.clone();
         Ok(())
     }
@@ -212,8 +214,4 @@ impl Tree {
         files.sort();
         files
     }
-}
-
-pub(super) fn error(number: i32) -> io::Error {
-    io::Error::from_raw_os_error(number)
 }

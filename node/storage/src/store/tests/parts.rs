@@ -1,6 +1,5 @@
 //! Tests of vectors in several files, which merges link instead of copying.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use flotilla_env::sim::{Disk, PowerCut};
@@ -65,7 +64,7 @@ fn part_paths(store: &Store) -> Vec<PathBuf> {
 }
 
 fn inodes(store: &Store) -> Vec<u64> {
-    part_paths(store).iter().map(|path| path.metadata().unwrap().ino()).collect()
+    part_paths(store).iter().map(|path| flotilla_env::fs::info(path).unwrap().id.1).collect()
 }
 
 fn assert_complete(store: &Store, deleted: &[u64]) {
@@ -110,7 +109,7 @@ fn deleted_row_costs_one_part_and_leaves_the_disk() {
     assert!(!store.retains_dead_data(4));
     let erased = vector_of(50);
     for path in part_paths(&store) {
-        assert_eq!(path.metadata().unwrap().nlink(), 1);
+        assert_eq!(flotilla_env::fs::link_count(&path).unwrap(), 1);
         assert!(memchr::memmem::find(&std::fs::read(path).unwrap(), bytemuck::cast_slice(&erased)).is_none());
     }
     assert_complete(&store, &[50]);

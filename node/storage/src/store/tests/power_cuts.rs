@@ -69,11 +69,14 @@ fn run_until_disk_stops(dir: &Path, states: &[(Command, Oracle)]) -> (LogIndex, 
 }
 
 fn crash(name: &str, after: u64, power_cut: PowerCut, states: &[(Command, Oracle)]) -> bool {
-    let disk = Disk::mount(PathBuf::from(format!("/simulated/steps-{name}")), after);
+    let disk = Disk::mount(PathBuf::from(format!("/simulated/steps-{name}")), after)
+        .with_windows_rules(after.is_multiple_of(2));
+    flotilla_env::fs::prepare_folder(disk.root()).unwrap();
     let dir = disk.root().join("p");
+    let changes_max = disk.counts().changes + after;
     disk.stop_after(after);
     let (last_sealed, last_attempted) = run_until_disk_stops(&dir, states);
-    let is_complete = disk.counts().changes < after;
+    let is_complete = disk.counts().changes < changes_max;
     disk.cut_power(power_cut);
     let context = format!("{power_cut:?} after step {after}");
     let (store, restored) =

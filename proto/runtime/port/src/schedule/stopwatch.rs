@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use flotilla_platform::process::thread_cpu_time;
+
 /// The CPU clock needs a system call. So shorter work counts with its wall time, and a reading serves as the
 /// start of all work within this time.
 const PRECISION: Duration = Duration::from_millis(1);
@@ -34,8 +36,4 @@ impl Stopwatch {
             elapsed.min(thread_cpu_time().saturating_sub(self.cpu_before))
         }
     }
-}
-
-fn thread_cpu_time() -> Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

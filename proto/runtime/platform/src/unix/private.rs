@@ -1,0 +1,28 @@
+//! Files and folders that only their owner and the administrators can use.
+
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use tempfile::TempDir;
+
+/// Opens a file, and creates a private one if it is missing.
+pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    options.create(true).mode(0o600).open(path)
+}
+
+/// Creates a private folder and its parents. An existing folder keeps its permissions.
+pub fn create_dir_all(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Creates a private folder with a random name.
+pub fn temp_dir_in(parent: &Path, prefix: &str) -> io::Result<TempDir> {
+    tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)
+}
+
+/// Whether a folder from [`temp_dir_in`] belongs to the user of this process.
+pub fn is_own(folder: &Path) -> io::Result<bool> {
+    Ok(folder.symlink_metadata()?.uid() == rustix::process::geteuid().as_raw())
+}

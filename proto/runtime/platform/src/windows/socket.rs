@@ -1,0 +1,83 @@
+//! Sockets and named pipes on Windows.
+
+use std::io;
+use std::path::Path;
+
+use tokio::io::Interest;
+use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient, NamedPipeServer, ServerOptions};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use super::private::with_attributes;
+
+/// Tokio, Python and Node.js do not support them on Windows.
+pub const HAS_UNIX_SOCKETS: bool = false;
+/// The path is that of an ordinary file.
+pub const PATH_BYTES_MAX: usize = 1_024;
+/// Reports only a reset.
+pub const HANGUP: Interest = Interest::ERROR;
+
+/// A type with the same methods, so that callers compile. No function returns a value of it.
+pub type UnixListener = TcpListener;
+/// See [`UnixListener`].
+pub type UnixStream = TcpStream;
+
+/// This is the default. With `SO_REUSEADDR`, two servers could listen on one port.
+pub fn allow_rebinding(_: &TcpSocket) -> io::Result<()> {
+    Ok(())
+}
+
+fn unsupported() -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not supported on Windows")
+}
+
+/// Returns `Unsupported`.
+pub fn bind_unix(_: &Path) -> io::Result<UnixListener> {
+    Err(unsupported())
+}
+
+/// Returns `Unsupported`.
+pub async fn connect_unix(_: &Path) -> io::Result<UnixStream> {
+    Err(unsupported())
+}
+
+/// The accepting side of a connection to a [`PrivateListener`].
+pub type ServerStream = NamedPipeServer;
+/// The other side.
+pub type ClientStream = NamedPipeClient;
+
+/// A private named pipe with a random name. It rejects clients on other machines.
+#[derive(Debug)]
+pub struct PrivateListener {
+    name: String,
+    /// Each connection uses one instance of the pipe.
+    next: NamedPipeServer,
+}
+
+fn create_instance(options: &ServerOptions, name: &str) -> io::Result<NamedPipeServer> {
+    // SAFETY: the attributes are valid during the call.
+    with_attributes(|attributes| unsafe {
+        options.create_with_security_attributes_raw(name, attributes.cast())
+    })
+}
+
+impl PrivateListener {
+    /// Writes the name of the pipe to the file `path`.
+    pub fn bind(path: &Path) -> io::Result<PrivateListener> {
+        let name = format!(r"\\.\pipe\flotilla-{}", uuid::Uuid::new_v4());
+        let next = create_instance(ServerOptions::new().first_pipe_instance(true), &name)?;
+        std::fs::write(path, &name)?;
+        Ok(PrivateListener { name, next })
+    }
+
+    /// Waits for a connection. A cancelled call loses none.
+    pub async fn accept(&mut self) -> io::Result<ServerStream> {
+        let connected = self.next.connect().await;
+        let used = std::mem::replace(&mut self.next, create_instance(&ServerOptions::new(), &self.name)?);
+        connected.map(|()| used)
+    }
+}
+
+/// Fails while the listener has no free instance.
+pub async fn connect_private(path: &Path) -> io::Result<ClientStream> {
+    ClientOptions::new().open(std::fs::read_to_string(path)?)
+}
