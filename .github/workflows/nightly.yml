@@ -13,4 +13,4 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       mode: long
-      minutes: 300
+      minutes: 360
