@@ -1,7 +1,6 @@
 """Rolling upgrades under load, and downgrades."""
 
 import json
-import os
 import re
 import subprocess
 import time
@@ -10,10 +9,10 @@ from pathlib import Path
 from kubernetes.load import WRITE_MS_MAX, steady_load
 from kubernetes.release import SHARDS, is_ready, until
 from report import Skip
-from tools import CHART, HOME, ROOT, helms, quiet
+from tools import CHART, HOME, ROOT, helms
 
-# A version without the operator. The first upgrade starts from its program and its chart.
-PREVIOUS = "a94f00c7"
+# The commit of .ci/previous. The first upgrade starts from its program and its chart.
+PREVIOUS = re.search(r"^commit=(.{8})", (ROOT / ".ci/previous").read_text(), re.MULTILINE)[1]
 UPGRADES = 10
 
 
@@ -31,13 +30,7 @@ def previous_source():
 
 
 def previous_binary():
-    if prebuilt := os.environ.get("FLOTILLA_PREVIOUS_BIN"):
-        return Path(prebuilt).resolve()
-    source = previous_source()
-    code, output = quiet("cargo", "build", "--release", "--locked", "--target-dir", "target", cwd=source,
-                         env={**os.environ, "RUSTC_WORKSPACE_WRAPPER": ""})
-    assert code == 0, output[-2000:]
-    return source / "target/release/flotilla"
+    return Path(subprocess.check_output([ROOT / ".ci/previous"], text=True).strip())
 
 
 def rolling_upgrades(release):
