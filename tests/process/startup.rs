@@ -183,7 +183,7 @@ fn unwritable_folder_is_rejected() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "slow"]
 fn file_system_without_links_or_locks_is_rejected() {
     let faults =
         [("linkat:error=EPERM", "hard links"), ("flock:error=ENOLCK", "locks"), ("flock:retval=0", "locks")];
