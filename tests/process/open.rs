@@ -87,6 +87,21 @@ fn users_arrive_while_the_server_starts_and_stops() {
 }
 
 #[test]
+fn server_waits_for_the_command_that_has_started_it() {
+    let dir = crate::folder();
+    let mut serve = command(crate::binary(), &["open", "--serve"]);
+    let mut server = serve.arg(dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    for _ in 0..2 {
+        let other = User::open(dir.path());
+        assert_eq!(other.server, Pid::from_child(&server));
+        other.close();
+    }
+    // This closes the input, as the end of that command would.
+    assert!(server.wait().unwrap().success());
+}
+
+#[test]
 fn killed_server_is_reported_and_replaced() {
     let dir = crate::folder();
     let mut first = User::open(dir.path());

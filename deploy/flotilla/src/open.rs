@@ -29,7 +29,9 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 
 pub use self::browser::ConsoleArgs;
-use self::lease::{LoopbackPort, Notice, PORT_REQUEST, RELEASE_REQUEST, ServerLock, end_of_input};
+use self::lease::{
+    LoopbackPort, Notice, PORT_REQUEST, RELEASE_REQUEST, STARTER_MESSAGE, ServerLock, end_of_input,
+};
 pub(crate) use self::shared_folder::SharedFolder;
 use crate::models::ModelArgs;
 
@@ -149,9 +151,9 @@ impl OpenArgs {
         };
         let lock = ServerLock::open(&self.folder)?;
         if let Some(Notice::Ready { socket, pid, models }) = notice {
-            if lease.server.as_ref().is_none_or(|server| server.id() != pid)
-                && let Some(missing) = self.models.model.iter().find(|name| !models.contains(name))
-            {
+            if lease.server.as_ref().is_some_and(|server| server.id() == pid) {
+                let _ = lease.connection.get_mut().write_u8(STARTER_MESSAGE).await;
+            } else if let Some(missing) = self.models.model.iter().find(|name| !models.contains(name)) {
                 bail!(
                     "the server of this folder (process {pid}) already runs without the model `{missing}`: close all its \
                      clients, also in notebooks and agents, or stop its `flotilla up`, and open the folder again"

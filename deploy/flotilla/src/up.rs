@@ -102,7 +102,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf, has_config_file: bool) -
     announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
     tokio::select! {
         () = stop => {}
-        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve_forever())) => {}
+        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve(std::future::pending()))) => {}
     }
     tracing::info!("stopping");
     config_watcher.abort();

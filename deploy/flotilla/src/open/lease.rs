@@ -17,6 +17,8 @@ pub(super) const API_SOCKET: &str = "api";
 pub(super) const SIGN_IN_FILE: &str = "console.html";
 /// A message from a command to the server. The response is [`Notice::Listening`].
 pub(super) const PORT_REQUEST: u8 = b'p';
+/// The first message of the command that has started the server. It has no response.
+pub(super) const STARTER_MESSAGE: u8 = b's';
 /// The message that ends a lease.
 pub(super) const RELEASE_REQUEST: u8 = b'r';
 

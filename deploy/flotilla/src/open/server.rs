@@ -10,7 +10,7 @@ use flotilla_platform::process::reload_signal;
 use tokio::io::AsyncWriteExt as _;
 
 use super::SharedFolder;
-use super::lease::{Notice, ServerLock};
+use super::lease::{Notice, ServerLock, end_of_input};
 use crate::config::member::MemberRole;
 use crate::config::reload::WatchedConfig;
 use crate::embedded::{Embedded, Options};
@@ -31,6 +31,11 @@ pub(super) fn run(folder: PathBuf, config: Option<PathBuf>, models: &ModelArgs) 
 }
 
 fn configure_and_serve(folder: &Path, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
+    // The lock is first, because the configuration can be a pipe that only one server can read.
+    let lock = ServerLock::open(folder)?;
+    if !lock.try_acquire()? {
+        return Ok(());
+    }
     let watched = WatchedConfig::load(config, models.flag().into_iter().collect())?;
     if watched.member()?.kind != MemberRole::Standalone {
         bail!("the configuration describes a member of a cluster: start it with `flotilla up`");
@@ -38,16 +43,12 @@ fn configure_and_serve(folder: &Path, config: Option<PathBuf>, models: &ModelArg
     let config = watched.config();
     config.check_keys(MemberRole::Standalone)?;
     telemetry::set_log_format(config.log.format);
-    target::run(config.performance.threads, serve(watched, folder))
+    target::run(config.performance.threads, serve(lock, watched, folder))
 }
 
-async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
+async fn serve(lock: ServerLock, watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     let stop = stop_signal()?;
     let reloads = reload_signal()?;
-    let lock = ServerLock::open(folder)?;
-    if !lock.try_acquire()? {
-        return Ok(());
-    }
     let shared = SharedFolder::new(lock, folder)?;
     watch_folder(
         ServerLock(shared.lock.0.try_clone()?),
@@ -72,7 +73,7 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     let leases = shared.publish(&running, folder)?;
     let _ = io::stdout().write_all(&Notice::Started.line());
     let last = tokio::select! {
-        last = leases.serve_while_used() => Some(last),
+        last = leases.serve(end_of_input()) => Some(last),
         () = stop => None,
     };
     exit_if_detached(&shared.lock, folder, shared.sockets.path());

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, bail};
 use flotilla_platform::private;
@@ -17,7 +19,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, OnceCell};
 
-use super::lease::{API_SOCKET, LoopbackPort, Notice, PORT_REQUEST, SIGN_IN_FILE, ServerLock, end_of_input};
+use super::lease::{
+    API_SOCKET, LoopbackPort, Notice, PORT_REQUEST, SIGN_IN_FILE, STARTER_MESSAGE, ServerLock,
+};
 use super::owner::OwnerAuthenticator;
 use super::{FAILURES_MAX, RETRY_DELAY};
 use crate::embedded::Embedded;
@@ -82,6 +86,7 @@ impl SharedFolder {
             folder,
             listener: Mutex::new(listener),
             ready,
+            awaits_starter: AtomicBool::new(true),
             port: OnceCell::new(),
         })
     }
@@ -94,22 +99,32 @@ pub(crate) struct LeaseListener<'a> {
     folder: &'a Path,
     listener: Mutex<PrivateListener>,
     ready: Notice,
+    awaits_starter: AtomicBool,
     port: OnceCell<LoopbackPort>,
 }
 
 impl LeaseListener<'_> {
-    /// Accepts leases until all have ended, and returns the connection of the last one. Returns `None` if the
-    /// command that has started the server ends before the first lease.
-    pub async fn serve_while_used(self) -> Option<ServerStream> {
-        tokio::select! {
-            first = self.accept() => Some(self.serve(Some(first)).await),
-            () = end_of_input() => None,
+    /// Accepts leases until all have ended, and returns the connection of the last one, if any. Waits for the
+    /// lease of the command that has started the server, unless `starter_end` resolves.
+    pub async fn serve(self, starter_end: impl Future<Output = ()>) -> Option<ServerStream> {
+        let mut starter_end = pin!(starter_end);
+        let mut leases = FuturesUnordered::new();
+        loop {
+            let mut ended = None;
+            tokio::select! {
+                connection = self.accept() => leases.push(self.hold(connection)),
+                Some(connection) = leases.next() => ended = Some(connection),
+                () = &mut starter_end, if self.awaits_starter.load(Ordering::Relaxed) => {
+                    self.awaits_starter.store(false, Ordering::Relaxed);
+                }
+            }
+            if leases.is_empty() && !self.awaits_starter.load(Ordering::Relaxed) {
+                return ended;
+            }
+            if let Some(mut ended) = ended {
+                let _ = ended.write_all(&Notice::Released.line()).await;
+            }
         }
-    }
-
-    /// Accepts leases for a server that does not depend on its users.
-    pub async fn serve_forever(self) {
-        self.serve(None).await;
     }
 
     async fn accept(&self) -> ServerStream {
@@ -122,27 +137,15 @@ impl LeaseListener<'_> {
         }
     }
 
-    async fn serve(&self, first: Option<ServerStream>) -> ServerStream {
-        let ends_with_leases = first.is_some();
-        let mut leases = FuturesUnordered::from_iter(first.map(|first| self.hold(first)));
-        loop {
-            tokio::select! {
-                connection = self.accept() => leases.push(self.hold(connection)),
-                Some(mut ended) = leases.next() => {
-                    if ends_with_leases && leases.is_empty() {
-                        return ended;
-                    }
-                    let _ = ended.write_all(&Notice::Released.line()).await;
-                }
-            }
-        }
-    }
-
     /// Returns when the command ends its lease. An error means that the command was killed, which has the
     /// same effect.
     async fn hold(&self, mut connection: ServerStream) -> ServerStream {
         let _ = connection.write_all(&self.ready.line()).await;
-        while let Ok(PORT_REQUEST) = connection.read_u8().await {
+        while let Ok(message @ (PORT_REQUEST | STARTER_MESSAGE)) = connection.read_u8().await {
+            if message == STARTER_MESSAGE {
+                self.awaits_starter.store(false, Ordering::Relaxed);
+                continue;
+            }
             let notice = match self.port.get_or_try_init(async || self.open_port()).await {
                 Ok(port) => Notice::Listening(port.clone()),
                 Err(error) => Notice::Failed(format!("cannot open a port: {error:#}")),
