@@ -58,9 +58,13 @@ fn names_in_folder<'a>(folder: &Path, path: &'a str) -> Result<Option<(String, &
         }
         return Err(Failure::new(StatusCode::FORBIDDEN, format!("Forbidden: {reason}")));
     };
-    Ok(match rest.split_once('/') {
+    Ok(match rest.split_once(std::path::is_separator) {
         None => Some((String::new(), rest)),
-        Some((collection, name)) if own.is_some() => Some((collection.to_owned(), name)),
+        Some((folder, name)) if own.is_some() => {
+            // Some collections have the folder `~NAME-NUMBER`.
+            let escaped = folder.strip_prefix('~').and_then(|rest| rest.rsplit_once('-'));
+            Some((escaped.map_or(folder, |(collection, _)| collection).to_owned(), name))
+        }
         Some(names) => with_stored_name(names),
     })
 }
