@@ -64,6 +64,8 @@ pub struct Repository {
     pub(crate) envelope: Envelope,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) parallelism: usize,
+    /// `None` for a bucket.
+    pub(crate) folder: Option<std::path::PathBuf>,
 }
 
 impl Repository {
@@ -75,7 +77,8 @@ impl Repository {
     /// not match.
     pub async fn open(url: &str, options: RepositoryOptions) -> anyhow::Result<Repository> {
         let (store, prefix) = location::open(url, &options)?;
-        Repository::in_store(store, prefix, url, options).await
+        let repository = Repository::in_store(store, prefix, url, options).await?;
+        Ok(Repository { folder: location::folder_of(url).map(Into::into), ..repository })
     }
 
     /// Like [`Repository::open`], below `prefix` in any store. `url` is the name in errors.
@@ -91,6 +94,7 @@ impl Repository {
             envelope: Envelope::new(options.key)?,
             throttle: Arc::new(Throttle::new(options.bytes_per_second)),
             parallelism: options.parallelism.max(1),
+            folder: None,
         };
         repository.check_format(options.may_create).await?;
         Ok(repository)
@@ -143,7 +147,13 @@ impl Repository {
         let envelope = self.envelope.clone();
         let sealed_name = name.to_owned();
         let sealed = task::spawn_background(move || envelope.seal(&sealed_name, &content)).await??;
-        self.objects.put(name, sealed.into()).await
+        self.objects.put(name, sealed.into()).await?;
+        // On Windows, the library syncs only the file, and not its new name.
+        if let Some(mut folder) = self.folder.as_ref().map(|root| root.join(name)) {
+            folder.pop();
+            task::spawn_cpu(move || flotilla_env::fs::sync_dir(&folder)).await??;
+        }
+        Ok(())
     }
 
     /// Returns the checked content of an object.
