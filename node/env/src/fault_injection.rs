@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_platform::names::with_slashes;
 use parking_lot::RwLock;
 
 use super::file_op::FileOp;
@@ -64,7 +65,13 @@ impl Drop for InjectedFault {
 /// Makes the next `times` calls of type `op` fail for paths that contain `path`. `None`: all calls.
 pub fn inject(path: impl Into<String>, op: FileOp, failure: Failure, times: Option<u64>) -> InjectedFault {
     let left = AtomicU64::new(times.unwrap_or(u64::MAX));
-    let fault = Arc::new(FaultState { path: path.into(), op, failure, left, failed: AtomicU64::new(0) });
+    let fault = Arc::new(FaultState {
+        path: with_slashes(&path.into()),
+        op,
+        failure,
+        left,
+        failed: AtomicU64::new(0),
+    });
     ACTIVE_FAULTS.write().push(fault.clone());
     InjectedFault(fault)
 }
@@ -75,7 +82,7 @@ pub(super) fn check(op: FileOp, path: &Path) -> io::Result<()> {
     if active_faults.is_empty() {
         return Ok(());
     }
-    let path = path.to_string_lossy();
+    let path = with_slashes(&path.to_string_lossy());
     for fault in active_faults.iter().filter(|fault| fault.op == op && path.contains(&fault.path)) {
         if fault.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             fault.failed.fetch_add(1, Ordering::SeqCst);
@@ -99,7 +106,7 @@ mod tests {
         for _ in 0..2 {
             let error = file.write_at(b"x", 0).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-            assert!(error.to_string().contains("/f: "), "{error}");
+            assert!(error.to_string().contains(&format!("{}: ", file.path().display())), "{error}");
         }
         file.write_at(b"x", 0).unwrap();
         assert_eq!((fault.failed_calls(), file.len().unwrap()), (2, 1));

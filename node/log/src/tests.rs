@@ -26,6 +26,9 @@ fn open(dir: &Path, options: Options) -> (Arc<Lanes>, RecoveryReport) {
 
 /// Creates a folder in memory if possible, for tests with many syncs.
 fn memory_dir() -> tempfile::TempDir {
+    if !cfg!(target_os = "linux") {
+        return tempfile::tempdir().unwrap();
+    }
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 

@@ -97,7 +97,7 @@ impl<'a> BackupOperator<'a> {
         router: Api,
         reader: Client,
     ) -> anyhow::Result<BackupOperator<'a>> {
-        Disk::mount(SCRATCH, plan.seed);
+        Disk::mount(SCRATCH, plan.seed).with_windows_rules(true);
         let options = RepositoryOptions { may_create: true, ..RepositoryOptions::default() };
         let repository =
             Repository::in_store(Arc::new(InMemory::new()), "sim".into(), "memory:///sim", options).await?;

@@ -47,7 +47,7 @@ fn reads_and_writes_at_offsets() {
     file.set_len(4097).unwrap();
     let error = file.read_exact_at(&mut bytes, 4096).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
-    assert!(error.to_string().contains("/f: "), "{error}");
+    assert!(error.to_string().contains(&format!("{}: ", file.path().display())), "{error}");
     assert_eq!(file.read_at(&mut bytes, 9999).unwrap(), 0);
 }
 

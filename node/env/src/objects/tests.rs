@@ -1,5 +1,8 @@
 //! Tests of the cache with a store in memory.
 
+// The cache of objects requires Linux.
+#![cfg(target_os = "linux")]
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -27,7 +27,9 @@ fn all_kinds_of_files_return_the_same_bytes() {
     let content = b"twelve bytes";
     let [mapped, removed, replaced] =
         ["mapped", "removed", "replaced"].map(|name| create(&dir.path().join(name), content));
-    fs::remove_file(&dir.path().join("removed")).unwrap();
+    for name in ["removed", "replaced"] {
+        fs::remove_file(&dir.path().join(name)).unwrap();
+    }
     let other = create(&dir.path().join("replaced"), b"OTHER CONTENT");
     let simulated = create(&disk.root().join("file"), content);
     disk.remove();

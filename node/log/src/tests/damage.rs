@@ -86,7 +86,7 @@ async fn check_recovery(folder: &Path, logs: &Logs, context: &str) -> usize {
 /// Copies the crashed folder and returns the copy with its segment files.
 fn copy_crashed_log(dir: &Path) -> (PathBuf, Vec<PathBuf>) {
     let folder = dir.join("damaged");
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = flotilla_env::fs::remove_dir_all(&folder);
     copy_folder(&dir.join("crashed"), &folder);
     let files = segment_files(&folder.join("lane-0"));
     (folder, files)
@@ -206,7 +206,7 @@ async fn lane_without_files_is_quarantined() {
     let dir = memory_dir();
     let logs = write_crashed_log(dir.path(), false).await;
     let (folder, _) = copy_crashed_log(dir.path());
-    std::fs::remove_dir_all(folder.join("lane-0")).unwrap();
+    flotilla_env::fs::remove_dir_all(folder.join("lane-0")).unwrap();
     assert_eq!(check_recovery(&folder, &logs, "no files").await, 3);
     let (lanes, _) = open(&folder, small_options());
     for group in [0, 1, 2] {
@@ -306,7 +306,7 @@ async fn damage_before_torn_tail_persists_after_recovery() {
         let crashed = dir.path().join(format!("crashed-{opening}"));
         copy_folder(&folder, &crashed);
         lanes.close().await;
-        std::fs::remove_dir_all(&folder).unwrap();
+        flotilla_env::fs::remove_dir_all(&folder).unwrap();
         std::fs::rename(&crashed, &folder).unwrap();
     }
 }
@@ -341,7 +341,7 @@ async fn damage_is_detected_after_torn_tail_was_removed() {
     let crashed = dir.path().join("at-once");
     copy_folder(&folder, &crashed);
     lanes.close().await;
-    std::fs::remove_dir_all(&folder).unwrap();
+    flotilla_env::fs::remove_dir_all(&folder).unwrap();
     std::fs::rename(&crashed, &folder).unwrap();
     flip(2, bytes.len());
     let (lanes, recovery) = open(&folder, small_options());

@@ -207,7 +207,7 @@ fn damaged_segment_is_not_exported() {
     let new = export();
     assert!(started.read(0, 0, 1).unwrap().is_some());
     let path = dir.path().join("seg-1/versions");
-    std::fs::remove_file(&path).unwrap();
+    flotilla_env::fs::remove_file(&path).unwrap();
     std::fs::write(&path, [9; 8]).unwrap();
     assert!([started, new].iter().all(|export| matches!(export.read(0, 1, 1), Err(Fault::Damaged { .. }))));
 }

@@ -118,18 +118,18 @@ fn flipped_bytes_are_detected_or_harmless() {
                 }
             }
             // The opened file may still be mapped, so it must be replaced instead of overwritten.
-            fs::remove_file(path).unwrap();
+            flotilla_env::fs::remove_file(path).unwrap();
             fs::write(path, &intact).unwrap();
         }
         // Truncated and missing files.
         for len in [0, intact.len() / 2] {
-            fs::remove_file(path).unwrap();
+            flotilla_env::fs::remove_file(path).unwrap();
             fs::write(path, &intact[..len]).unwrap();
             if let Ok((store, _)) = Store::open(dir.path(), spec(), options()) {
                 compare(&store.view(), &oracle, &mut TestRandom::new(3));
             }
         }
-        fs::remove_file(path).unwrap();
+        flotilla_env::fs::remove_file(path).unwrap();
         if let Ok((store, _)) = Store::open(dir.path(), spec(), options()) {
             compare(&store.view(), &oracle, &mut TestRandom::new(3));
         }
@@ -198,7 +198,7 @@ fn verify_next_rebuilds_damaged_graph() {
     let mut bytes = fs::read(&graph).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::remove_file(&graph).unwrap();
+    flotilla_env::fs::remove_file(&graph).unwrap();
     fs::write(&graph, bytes).unwrap();
     let mut check = store.verify_next(first, None).unwrap().unwrap();
     assert_eq!((check.number, check.faults().count()), (second, 1));
@@ -212,7 +212,7 @@ fn verify_next_rebuilds_damaged_graph() {
     let versions = dir.path().join(format!("seg-{second}/versions"));
     let mut bytes = fs::read(&versions).unwrap();
     bytes[3] ^= 1;
-    fs::remove_file(&versions).unwrap();
+    flotilla_env::fs::remove_file(&versions).unwrap();
     fs::write(&versions, bytes).unwrap();
     assert!(matches!(store.verify_next(first, None), Err(Fault::Damaged { file, .. }) if file == versions));
 }

@@ -1,5 +1,8 @@
 //! A store returns the same answers while its files move between the disk and an object store.
 
+// The cache of objects requires Linux.
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 
 use flotilla_env::objects::{CacheOptions, MemoryStore, ObjectCache, ObjectClient, ObjectFile, ObjectId};

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use flotilla_env::sim::{Disk, PowerCut};
-use flotilla_index::{Bitset, RowFilter, Rows, VectorQuery};
 use flotilla_model::schema;
 use flotilla_model::schema::{Hnsw, IndexKind, VectorSpec};
 
@@ -80,7 +79,7 @@ fn assert_complete(store: &Store, deleted: &[u64]) {
 fn flip_bit(path: &Path) {
     let mut bytes = std::fs::read(path).unwrap();
     bytes[5] ^= 1;
-    std::fs::remove_file(path).unwrap();
+    flotilla_env::fs::remove_file(path).unwrap();
     std::fs::write(path, bytes).unwrap();
 }
 
@@ -109,7 +108,8 @@ fn deleted_row_costs_one_part_and_leaves_the_disk() {
     assert!(!store.retains_dead_data(4));
     let erased = vector_of(50);
     for path in part_paths(&store) {
-        assert_eq!(flotilla_env::fs::link_count(&path).unwrap(), 1);
+        // On Windows, the former links of a mapped file can wait in the trash.
+        assert!(cfg!(windows) || flotilla_env::fs::link_count(&path).unwrap() == 1);
         assert!(memchr::memmem::find(&std::fs::read(path).unwrap(), bytemuck::cast_slice(&erased)).is_none());
     }
     assert_complete(&store, &[50]);
@@ -235,6 +235,8 @@ fn resident_kib(dir: &Path, name: &str) -> u64 {
 #[cfg(target_os = "linux")]
 #[test]
 fn vectors_on_disk_are_searched_without_becoming_resident() {
+    use flotilla_index::{Bitset, RowFilter, Rows, VectorQuery};
+
     let dir = tempfile::tempdir().unwrap();
     let index = IndexKind::Quantized(Hnsw::default(), schema::Quantization::Binary);
     let store = merged(dir.path(), index);
@@ -261,7 +263,7 @@ fn vectors_on_disk_are_read_after_their_folder_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let store = merged(dir.path(), IndexKind::Quantized(Hnsw::default(), schema::Quantization::Binary));
     let segment = store.state.lock().sealed[0].clone();
-    std::fs::remove_dir_all(segment.dir()).unwrap();
+    flotilla_env::fs::remove_dir_all(segment.dir()).unwrap();
     let rows = segment.column(0).unwrap().rows;
     let vectors = rows.file().unwrap().vectors(&[100, 3, u32::MAX], &|row| rows.row(row)).unwrap();
     assert_eq!(vectors, [vector_of(100).into(), vector_of(3).into(), Arc::from([])]);
