@@ -55,6 +55,9 @@ fn explain_listen_error(kind: ErrorKind, listen: SocketAddr) -> Option<String> {
     match kind {
         ErrorKind::AddrInUse => Some(format!("port {port} is in use on {ip}; choose another with --port")),
         ErrorKind::AddrNotAvailable => Some(format!("{ip} is not an address of this machine; see --bind")),
+        ErrorKind::PermissionDenied if port >= 1_024 => {
+            Some(format!("the system reserves port {port}; choose another with --port"))
+        }
         ErrorKind::PermissionDenied => {
             Some(format!("port {port} requires more privileges; choose 1024 or higher"))
         }

@@ -342,6 +342,7 @@ pub fn is_dir(path: &Path) -> io::Result<bool> {
 /// Creates a folder and its parents. Succeeds if it exists.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Create, path)?;
+    Trash::check_finished(path)?;
     simulate!(path, disk => disk.create_dir_all(path));
     real::create_dir_all(path).map_err(|error| with_path(path, error))
 }
@@ -373,6 +374,7 @@ pub fn read_dir(path: &Path) -> io::Result<Vec<String>> {
 /// [`sync_dir`] of both folders.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Rename, to)?;
+    [from, to].into_iter().try_for_each(Trash::check_finished)?;
     rename_entry(from, to).or_else(|error| match Trash::of(parent(from)) {
         Some(trash) if error.kind() == io::ErrorKind::PermissionDenied && is_dir(from)? && !exists(to)? => {
             trash.move_folder(from, to)
@@ -402,7 +404,7 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
         trash.remove_files(path);
     }
     simulate!(path, disk => disk.remove_dir_all(path));
-    real::remove_dir_all(path).map_err(|error| with_path(path, error))
+    system::remove_dir_all(path).map_err(|error| with_path(path, error))
 }
 
 /// Like [`remove_dir_all`], but succeeds if the folder does not exist.
@@ -469,7 +471,7 @@ pub fn info(path: &Path) -> io::Result<FileInfo> {
 /// Makes the names in a folder durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Sync, path)?;
-    Trash::check_finished(path).map_err(|error| with_path(path, error))?;
+    Trash::check_finished(path)?;
     simulate!(path, disk => disk.sync_dir(path));
     system::sync_dir(path).map_err(|error| with_path(path, error))
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use flotilla_env::{Fault, removal};
+use flotilla_env::{Fault, fs, removal};
 
 pub(crate) trait IoContext<T> {
     /// Converts the error with [`Fault::io`].
@@ -17,5 +17,9 @@ impl<T> IoContext<T> for std::io::Result<T> {
 
 /// Removes a folder with its contents, if it exists.
 pub(crate) fn remove_folder(dir: &Path) -> Result<(), Fault> {
-    removal::remove_folder(dir).at_path(dir)
+    match removal::remove_folder(dir) {
+        // On Windows, another program can keep a folder open. Without files, it is harmless.
+        Err(_) if fs::read_tree(dir).is_ok_and(|tree| tree.files.is_empty()) => Ok(()),
+        result => result.at_path(dir),
+    }
 }

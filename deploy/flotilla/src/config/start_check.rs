@@ -45,6 +45,10 @@ impl Config {
         problems.record(check_addresses("index.builders", &self.builder_addresses()));
         if let Some(url) = &self.storage.objects {
             problems.record(flotilla_backup::check_location(url).context("storage.objects"));
+            if !flotilla_platform::file::CAN_PUNCH_HOLES {
+                problems
+                    .add("storage.objects: requires Linux; backups to an object store work on all systems");
+            }
         }
         if let Some(schedule) = self.backup.schedule() {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));

@@ -9,7 +9,7 @@
 //!   in the trash names the folder that does not count: first the new one, then the old one. The next start
 //!   removes that folder, so a crash leaves exactly one of them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -20,11 +20,10 @@ use crate::{fs, random};
 
 const FOLDER: &str = ".flotilla-trash";
 const JOURNAL_EXTENSION: &str = "move";
-const ATTEMPTS: usize = 3;
 
-/// The data folders with a journal that failures have left. The next start would remove any new data in the
-/// folder that it names.
-static UNFINISHED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+/// The folders that a journal may still name after a failure, each with that journal. They accept no new
+/// data, because its completion would remove it.
+static UNFINISHED: Mutex<BTreeMap<PathBuf, PathBuf>> = Mutex::new(BTreeMap::new());
 
 /// The trash of one data folder.
 pub(super) struct Trash<'a> {
@@ -40,7 +39,7 @@ impl Trash<'_> {
 
     /// Creates the trash, and completes the work of an earlier process.
     pub fn recover(root: &Path) -> io::Result<()> {
-        UNFINISHED.lock().remove(root);
+        UNFINISHED.lock().retain(|folder, _| !folder.starts_with(root));
         let trash = Trash { root };
         if fs::protects_open_files(root) {
             fs::make_dir(&trash.folder())?;
@@ -59,10 +58,10 @@ impl Trash<'_> {
         fs::sync_dir(&trash.folder())
     }
 
-    /// Fails if changes in this folder could be lost at the next start.
-    pub fn check_finished(folder: &Path) -> io::Result<()> {
-        if UNFINISHED.lock().iter().any(|root| folder.starts_with(root)) {
-            return Err(io::Error::other("the move of a folder has failed; a restart completes it"));
+    /// Fails if a journal could remove this path later.
+    pub fn check_finished(path: &Path) -> io::Result<()> {
+        if UNFINISHED.lock().keys().any(|folder| path.starts_with(folder)) {
+            return Err(fs::with_path(path, io::Error::other("the folder is still being moved")));
         }
         Ok(())
     }
@@ -79,8 +78,14 @@ impl Trash<'_> {
         self.folder().join(format!("{:016x}", random::u64()))
     }
 
-    /// Deletes the files that are no longer in use.
+    /// Deletes the files that are no longer in use, and completes moves. Calls must not overlap.
     pub fn empty(&self) {
+        let unfinished = UNFINISHED.lock().clone();
+        for (folder, journal) in unfinished {
+            if folder.starts_with(self.root) && self.complete(&journal).is_ok() {
+                UNFINISHED.lock().remove(&folder);
+            }
+        }
         for path in self.entries().unwrap_or_default().iter().filter(|path| path.extension().is_none()) {
             let _ = fs::unlink(path);
         }
@@ -97,9 +102,17 @@ impl Trash<'_> {
     }
 
     /// Removes the files at all levels. The removal of the folder reports any that remain.
-    pub fn remove_files(&self, folder: &Path) {
-        for file in fs::read_tree(folder).map(|tree| tree.files).unwrap_or_default() {
-            let _ = self.remove_file(&folder.join(file));
+    pub fn remove_files(&self, path: &Path) {
+        // The target of a symbolic link or junction must stay.
+        if path.is_symlink() {
+            return;
+        }
+        for entry in fs::read_dir(path).unwrap_or_default().iter().map(|name| path.join(name)) {
+            if fs::is_dir(&entry).unwrap_or(false) {
+                self.remove_files(&entry);
+            } else {
+                let _ = self.remove_file(&entry);
+            }
         }
     }
 
@@ -112,12 +125,12 @@ impl Trash<'_> {
             .write_journal(&journal, to)
             .and_then(|()| link_tree(from, to))
             .and_then(|()| self.write_journal(&journal, from));
-        let completed =
-            (1..ATTEMPTS).fold(self.complete(&journal), |last, _| last.or_else(|_| self.complete(&journal)));
-        if completed.is_err() {
-            UNFINISHED.lock().insert(self.root.to_owned());
+        if let Err(error) = self.complete(&journal) {
+            tracing::warn!(%error, "cannot complete the move of a folder yet");
+            let doubtful = [from].into_iter().chain(moved.is_err().then_some(to));
+            UNFINISHED.lock().extend(doubtful.map(|folder| (folder.to_owned(), journal.clone())));
+            return moved.map_err(fs::as_permanent_error);
         }
-        completed.map_err(fs::as_permanent_error)?;
         // The last write can take effect despite an error.
         if fs::exists(from)? { moved } else { Ok(()) }
     }
@@ -168,6 +181,8 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::SegmentFile;
     use crate::sim::{Disk, PowerCut};
@@ -216,6 +231,33 @@ mod tests {
             fs::create(&path("LINK")).map(drop),
         ];
         assert_eq!(results.map(|result| result.is_err()), [true; 9]);
+    }
+
+    #[test]
+    fn incomplete_move_blocks_only_its_folder_until_a_retry() {
+        let mut blocked_count = 0;
+        for step in 0..60 {
+            let disk = Disk::mount("/simulated/incomplete-move", step).with_windows_rules(true);
+            let [from, to, other] = ["old", "new", "other"].map(|name| disk.root().join(name));
+            fs::prepare_folder(disk.root()).unwrap();
+            let _mapped = folder_in_use(&from);
+            disk.stop_after(step);
+            let is_done = fs::rename(&from, &to).is_ok();
+            disk.stop_after(u64::MAX);
+            fs::make_dir(&other).unwrap();
+            if is_done {
+                if fs::make_dir(&from).is_err() {
+                    blocked_count += 1;
+                    fs::empty_trash(disk.root());
+                }
+                folder_in_use(&from);
+                disk.cut_power(PowerCut::Clean);
+                fs::prepare_folder(disk.root()).unwrap();
+                assert_eq!(disk.files().len(), 2 * FILES.len(), "{step}");
+            }
+            disk.remove();
+        }
+        assert!(blocked_count > 5, "{blocked_count}");
     }
 
     #[test]

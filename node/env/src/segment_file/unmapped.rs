@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use flotilla_platform::file::{FileExt as _, info, open_for_random_reads, read_cached};
+use flotilla_platform::file::{CAN_READ_CACHED, FileExt as _, info, open_for_random_reads, read_cached};
 
 /// Maximum number of descriptors that all readers keep open together: a quarter of the usual soft limit.
 const KEPT_FILES_MAX: usize = 256;
@@ -53,7 +53,8 @@ impl UnmappedReader {
 
     /// Like [`UnmappedReader::read`], but does not wait for the disk. Returns false if `bytes` is incomplete.
     pub fn read_cached(&self, bytes: &mut [u8], offset: u64) -> bool {
-        self.with_file(|file| read_cached(file, bytes, offset)).is_ok_and(|len| len == bytes.len())
+        CAN_READ_CACHED
+            && self.with_file(|file| read_cached(file, bytes, offset)).is_ok_and(|len| len == bytes.len())
     }
 
     fn with_file<T>(&self, read: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::staged::StagedSegment;
 use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir, segment_number};
 use crate::growing::GrowingSegment;
-use crate::io_context::IoContext;
+use crate::io_context::{IoContext, remove_folder};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry, SegmentOrigin};
 use crate::past::{HistoryEntry, PastSegment};
 use crate::payload_index::VerifyMode;
@@ -204,7 +204,7 @@ fn remove_orphans(dir: &Path, manifest: &Manifest) -> Result<(), Fault> {
             segment_number(&name).filter(|number| manifest.numbers().all(|listed| listed != *number));
         if orphan.is_some() {
             tracing::info!(folder = %dir.join(&name).display(), "removing a segment that is not in the manifest");
-            fs::remove_dir_all(&dir.join(&name)).at_path(dir)?;
+            remove_folder(&dir.join(&name))?;
         } else if is_staged {
             fs::remove_file(&dir.join(&name)).at_path(dir)?;
         }

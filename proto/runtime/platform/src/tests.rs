@@ -47,6 +47,7 @@ fn identity_follows_the_file() {
     file::reserve(&created, 1).unwrap();
     let before = file::info(&created).unwrap();
     assert_ne!(file::info_at(&old).unwrap().id, before.id);
+    private::copy_permissions(&old, &new).unwrap();
     file::rename(&new, &old).unwrap();
     fs::hard_link(&old, &link).unwrap();
     file::sync_dir(&folder).unwrap();
@@ -103,7 +104,7 @@ async fn private_listener_accepts_several_clients() {
 async fn port_has_only_one_listener() {
     let listen = |address| {
         let socket = TcpSocket::new_v4()?;
-        socket::allow_rebinding(&socket)?;
+        socket::prepare_bind(&socket, false)?;
         socket.bind(address)?;
         socket.listen(1)
     };

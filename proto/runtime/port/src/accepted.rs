@@ -22,7 +22,7 @@ pub const BACKLOG: u32 = 4_096;
 /// If the address is not available.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    flotilla_platform::socket::allow_rebinding(&socket)?;
+    flotilla_platform::socket::prepare_bind(&socket, address.is_ipv6())?;
     socket.bind(address)?;
     Ok(socket)
 }

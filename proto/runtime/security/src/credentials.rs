@@ -325,8 +325,8 @@ fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
     let mut file = flotilla_platform::private::open(options.write(true).truncate(true), &temporary_path)?;
     file.write_all(text.as_bytes())?;
     file.write_all(b"\n")?;
-    if let Ok(old) = path.metadata() {
-        file.set_permissions(old.permissions())?;
+    if path.exists() {
+        flotilla_platform::private::copy_permissions(path, &temporary_path)?;
     }
     file.sync_all()?;
     flotilla_platform::file::rename(&temporary_path, path)

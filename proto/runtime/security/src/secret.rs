@@ -35,7 +35,9 @@ impl Secret {
     /// The content is not UTF-8.
     pub fn lines(bytes: &[u8]) -> Result<Vec<Secret>, String> {
         let text = std::str::from_utf8(bytes).map_err(|_| "is not UTF-8 text".to_owned())?;
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        // Editors on Windows can write a byte order mark.
+        let lines =
+            text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty());
         Ok(lines.map(|line| Secret::new(line.to_owned())).collect())
     }
 

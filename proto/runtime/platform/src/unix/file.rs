@@ -14,6 +14,10 @@ use crate::file_info::{DiskSpace, FileInfo};
 
 /// Whether an open or mapped file can prevent its removal, its replacement, and a rename of its folders.
 pub const PROTECTS_OPEN_FILES: bool = false;
+/// Whether [`punch_hole`] can work.
+pub const CAN_PUNCH_HOLES: bool = cfg!(target_os = "linux");
+/// Whether [`read_cached`] can work.
+pub const CAN_READ_CACHED: bool = cfg!(target_os = "linux");
 /// The unit of `st_blocks`, on every file system.
 const BLOCK_BYTES: u64 = 512;
 
@@ -54,6 +58,11 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 /// Renames a file or folder atomically, and replaces an existing file.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)
+}
+
+/// Removes a folder with its content. Does not follow symbolic links.
+pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(path)
 }
 
 /// Locks a file until it is closed. Returns false if another handle has the lock. Others can still read it.

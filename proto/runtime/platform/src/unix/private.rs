@@ -26,3 +26,8 @@ pub fn temp_dir_in(parent: &Path, prefix: &str) -> io::Result<TempDir> {
 pub fn is_own(folder: &Path) -> io::Result<bool> {
     Ok(folder.symlink_metadata()?.uid() == rustix::process::geteuid().as_raw())
 }
+
+/// Gives a new file the permissions of the one that it will replace.
+pub fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::set_permissions(to, Permissions::from_mode(from.metadata()?.mode() & 0o777))
+}

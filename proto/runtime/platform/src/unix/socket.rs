@@ -18,8 +18,8 @@ pub const HANGUP: Interest = cfg_select! {
     _ => Interest::ERROR,
 };
 
-/// Lets a socket bind a port that still has closed connections, but no listener.
-pub fn allow_rebinding(socket: &TcpSocket) -> io::Result<()> {
+/// Lets a socket bind a port that still has closed connections, and accept IPv4 on the address `::`.
+pub fn prepare_bind(socket: &TcpSocket, _is_ipv6: bool) -> io::Result<()> {
     socket.set_reuseaddr(true)
 }
 

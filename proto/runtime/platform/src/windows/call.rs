@@ -3,10 +3,21 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::windows::ffi::OsStrExt as _;
+use std::path::{Component, Path, Prefix};
 
 /// Returns the text in UTF-16, with a final zero.
 pub(super) fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
     text.as_ref().encode_wide().chain([0]).collect()
+}
+
+/// Like [`wide`]. For a path on a drive, returns the form that has no limit of 260 characters.
+pub(super) fn long_path(path: &Path) -> io::Result<Vec<u16>> {
+    let path = std::path::absolute(path)?;
+    let start = match path.components().next() {
+        Some(Component::Prefix(prefix)) if matches!(prefix.kind(), Prefix::Disk(_)) => r"\\?\",
+        _ => "",
+    };
+    Ok(start.encode_utf16().chain(wide(path)).collect())
 }
 
 /// Converts the result of a function that returns 0 after a failure.

@@ -9,20 +9,27 @@ use std::ptr::null_mut;
 use std::time::Duration;
 
 use windows_sys::Win32::Foundation::{
-    ERROR_ACCESS_DENIED, ERROR_INVALID_FUNCTION, ERROR_LOCK_VIOLATION, ERROR_SHARING_VIOLATION,
+    ERROR_ACCESS_DENIED, ERROR_DIR_NOT_EMPTY, ERROR_INVALID_FUNCTION, ERROR_LOCK_VIOLATION,
+    ERROR_SHARING_VIOLATION,
 };
 use windows_sys::Win32::Storage::FileSystem::{
     BY_HANDLE_FILE_INFORMATION, FILE_ADD_SUBDIRECTORY, FILE_ATTRIBUTE_DIRECTORY, FILE_FLAG_BACKUP_SEMANTICS,
     FILE_FLAG_RANDOM_ACCESS, GetDiskFreeSpaceExW, GetFileInformationByHandle, LockFile,
 };
 
-use super::call::{check, has_code, wide};
+use super::call::{check, has_code, long_path};
 use crate::file_info::{DiskSpace, FileInfo};
 
 /// The exact rules depend on the version of Windows and on the file system.
 pub const PROTECTS_OPEN_FILES: bool = true;
-/// The pauses between the attempts of a rename double from 1 ms, and total 8 s.
-const RENAME_PAUSES: u32 = 13;
+/// Windows cannot free parts of a mapped file.
+pub const CAN_PUNCH_HOLES: bool = false;
+/// Each read can wait for the disk.
+pub const CAN_READ_CACHED: bool = false;
+/// The longest pause for a file in use. All pauses together take twice as long.
+const FILE_PAUSE_MAX: Duration = Duration::from_millis(4_096);
+/// The same for a folder. Callers can continue after this failure.
+const FOLDER_PAUSE_MAX: Duration = Duration::from_millis(256);
 
 /// Reads and writes at an offset. Unlike on Unix, they move the position of the file.
 pub trait FileExt {
@@ -95,8 +102,8 @@ fn open_entry(path: &Path, access: u32) -> io::Result<File> {
 
 /// Both figures respect the quota of the user.
 pub fn disk_space(folder: &Path) -> io::Result<DiskSpace> {
-    // A canonical path has no limit of 260 characters. That of a network share must end with a separator.
-    let name = wide(folder.canonicalize()?.join(""));
+    // The path of a network share must end with a separator.
+    let name = long_path(&folder.join(""))?;
     let mut space = DiskSpace { free_bytes: 0, total_bytes: 0 };
     // SAFETY: the name ends with a zero, and the last result is optional.
     check(unsafe {
@@ -118,18 +125,32 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 /// Waits for a file that is open for a short time, for example in a virus scanner. Returns `PermissionDenied`
 /// at once for a folder that is in use.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    for pause in 0..RENAME_PAUSES {
-        match std::fs::rename(from, to) {
-            Err(error) if has_code(&error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION]) => {
-                if from.is_dir() || to.is_dir() {
-                    return Err(io::Error::new(ErrorKind::PermissionDenied, error));
-                }
-                std::thread::sleep(Duration::from_millis(1 << pause));
-            }
+    if !from.is_dir() && !to.is_dir() {
+        return retry_while_in_use(FILE_PAUSE_MAX, || std::fs::rename(from, to));
+    }
+    std::fs::rename(from, to).map_err(|error| {
+        if is_in_use(&error) { io::Error::new(ErrorKind::PermissionDenied, error) } else { error }
+    })
+}
+
+/// Waits for entries that are open for a short time.
+pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    retry_while_in_use(FOLDER_PAUSE_MAX, || std::fs::remove_dir_all(path))
+}
+
+fn is_in_use(error: &io::Error) -> bool {
+    has_code(error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION, ERROR_DIR_NOT_EMPTY])
+}
+
+fn retry_while_in_use(pause_max: Duration, call: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let mut pause = Duration::from_millis(1);
+    loop {
+        match call() {
+            Err(error) if is_in_use(&error) && pause <= pause_max => std::thread::sleep(pause),
             result => return result,
         }
+        pause *= 2;
     }
-    std::fs::rename(from, to)
 }
 
 /// Locks one byte far beyond the content, because others cannot read a locked range.

@@ -14,8 +14,8 @@ use windows_sys::Win32::Security::Authorization::{
     SDDL_REVISION_1, SE_FILE_OBJECT,
 };
 use windows_sys::Win32::Security::{
-    GetTokenInformation, OWNER_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER,
-    TokenUser,
+    DACL_SECURITY_INFORMATION, GetTokenInformation, OWNER_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES,
+    SetFileSecurityW, TOKEN_QUERY, TOKEN_USER, TokenUser,
 };
 use windows_sys::Win32::Storage::FileSystem::{
     CreateDirectoryW, CreateFileW, FILE_ATTRIBUTE_NORMAL, FILE_SHARE_DELETE, FILE_SHARE_READ,
@@ -23,7 +23,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 };
 use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
 
-use super::call::{check, wide};
+use super::call::{check, long_path, wide};
 
 /// Memory that a function of the system has allocated for its result.
 #[derive(Default)]
@@ -93,13 +93,6 @@ pub(super) fn with_attributes<T>(
     })
 }
 
-/// Returns the path of a new entry in the form that has no limit of 260 characters.
-fn long_path(path: &Path) -> io::Result<Vec<u16>> {
-    let path = std::path::absolute(path)?;
-    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
-    Ok(wide(parent.canonicalize()?.join(name)))
-}
-
 /// Creates a missing file first, because the standard library cannot pass security attributes.
 pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let name = long_path(path)?;
@@ -142,25 +135,39 @@ pub fn temp_dir_in(parent: &Path, prefix: &str) -> io::Result<TempDir> {
     Ok(folder)
 }
 
-/// Compares the owner of the folder with the user of this process.
-pub fn is_own(folder: &Path) -> io::Result<bool> {
-    let name = long_path(folder)?;
+/// Returns the security descriptor of a file, and its owner, which is null or points into it.
+fn read_descriptor(path: &Path) -> io::Result<(SystemBuffer, PSID)> {
+    let name = long_path(path)?;
+    let parts = OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION;
     let mut owner = null_mut();
     let mut descriptor = SystemBuffer::default();
-    // SAFETY: the name ends with a zero, and `owner` points into the descriptor after a success.
-    unsafe {
-        match GetNamedSecurityInfoW(
+    // SAFETY: the name ends with a zero, and the omitted results are optional.
+    let code = unsafe {
+        GetNamedSecurityInfoW(
             name.as_ptr(),
             SE_FILE_OBJECT,
-            OWNER_SECURITY_INFORMATION,
+            parts,
             &mut owner,
             null_mut(),
             null_mut(),
             null_mut(),
             &mut descriptor.0,
-        ) {
-            0 => Ok(!owner.is_null() && sid_text(owner)? == current_user()?),
-            code => Err(io::Error::from_raw_os_error(code.cast_signed())),
-        }
-    }
+        )
+    };
+    if code == 0 { Ok((descriptor, owner)) } else { Err(io::Error::from_raw_os_error(code.cast_signed())) }
+}
+
+/// Compares the owner of the folder with the user of this process.
+pub fn is_own(folder: &Path) -> io::Result<bool> {
+    let (_descriptor, owner) = read_descriptor(folder)?;
+    // SAFETY: the descriptor still exists.
+    Ok(!owner.is_null() && unsafe { sid_text(owner) }? == current_user()?)
+}
+
+/// Copies the access control list.
+pub fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
+    let (descriptor, _) = read_descriptor(from)?;
+    let name = long_path(to)?;
+    // SAFETY: the name ends with a zero, and the descriptor is valid.
+    check(unsafe { SetFileSecurityW(name.as_ptr(), DACL_SECURITY_INFORMATION, descriptor.0) })
 }

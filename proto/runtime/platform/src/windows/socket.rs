@@ -1,11 +1,14 @@
 //! Sockets and named pipes on Windows.
 
+use std::fs::File;
 use std::io;
+use std::os::windows::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use tokio::io::Interest;
 use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient, NamedPipeServer, ServerOptions};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use windows_sys::Win32::Storage::FileSystem::FILE_SHARE_READ;
 
 use super::private::with_attributes;
 
@@ -21,9 +24,9 @@ pub type UnixListener = TcpListener;
 /// See [`UnixListener`].
 pub type UnixStream = TcpStream;
 
-/// This is the default. With `SO_REUSEADDR`, two servers could listen on one port.
-pub fn allow_rebinding(_: &TcpSocket) -> io::Result<()> {
-    Ok(())
+/// Both defaults are the opposite of those on Unix. With `SO_REUSEADDR`, two servers could share one port.
+pub fn prepare_bind(socket: &TcpSocket, is_ipv6: bool) -> io::Result<()> {
+    if is_ipv6 { socket2::SockRef::from(socket).set_only_v6(false) } else { Ok(()) }
 }
 
 fn unsupported() -> io::Error {
@@ -51,6 +54,8 @@ pub struct PrivateListener {
     name: String,
     /// Each connection uses one instance of the pipe.
     next: NamedPipeServer,
+    /// Protects the file from the cleanup of old temporary files.
+    _file: File,
 }
 
 fn create_instance(options: &ServerOptions, name: &str) -> io::Result<NamedPipeServer> {
@@ -66,7 +71,8 @@ impl PrivateListener {
         let name = format!(r"\\.\pipe\flotilla-{}", uuid::Uuid::new_v4());
         let next = create_instance(ServerOptions::new().first_pipe_instance(true), &name)?;
         std::fs::write(path, &name)?;
-        Ok(PrivateListener { name, next })
+        let _file = File::options().read(true).share_mode(FILE_SHARE_READ).open(path)?;
+        Ok(PrivateListener { name, next, _file })
     }
 
     /// Waits for a connection. A cancelled call loses none.
