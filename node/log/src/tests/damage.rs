@@ -206,7 +206,7 @@ async fn lane_without_files_is_quarantined() {
     let dir = memory_dir();
     let logs = write_crashed_log(dir.path(), false).await;
     let (folder, _) = copy_crashed_log(dir.path());
-    flotilla_env::fs::remove_dir_all(folder.join("lane-0")).unwrap();
+    flotilla_env::fs::remove_dir_all(&folder.join("lane-0")).unwrap();
     assert_eq!(check_recovery(&folder, &logs, "no files").await, 3);
     let (lanes, _) = open(&folder, small_options());
     for group in [0, 1, 2] {
