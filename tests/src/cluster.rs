@@ -288,10 +288,9 @@ impl Cluster {
     /// # Errors
     /// Returns an error if one of the nodes is not running, or if the host does not support power cuts.
     pub fn power_cut(&mut self, disk: &Disk, indexes: &[usize]) -> anyhow::Result<()> {
-        for index in indexes {
-            self.nodes[*index].freeze(InFlight::DiskCalls)?;
-        }
-        disk.cut()?;
+        disk.cut_after(|| {
+            indexes.iter().try_for_each(|index| self.nodes[*index].freeze(InFlight::DiskCalls))
+        })?;
         indexes.iter().for_each(|index| self.kill9(*index));
         disk.restore_power()
     }
@@ -302,8 +301,7 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the node is not running, or if the host does not support power cuts.
     pub fn fail_disk(&self, disk: &Disk, index: usize) -> anyhow::Result<()> {
-        self.nodes[index].freeze(InFlight::Nothing)?;
-        disk.cut()?;
+        disk.cut_after(|| self.nodes[index].freeze(InFlight::Nothing))?;
         self.resume(index)
     }
 

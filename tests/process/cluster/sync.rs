@@ -89,7 +89,7 @@ async fn no_write_is_acknowledged_without_a_disk() {
     })
     .await
     .unwrap();
-    disk.cut().unwrap();
+    disk.cut_after(|| Ok(())).unwrap();
     (0..3).for_each(|index| test.cluster.kill9(index));
     let injected: usize = tracers.into_iter().map(|tracer| tracer.detach().unwrap()).sum();
     println!("{injected} calls failed");

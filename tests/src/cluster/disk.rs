@@ -4,16 +4,19 @@
 //! every call fails, and all data that was not synced is lost after the next mount. A real disk that honors
 //! syncs behaves the same way in a power cut. This requires root, `mkfs.ext4`, `mount` and `python3`.
 
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 
 use crate::process::{Finished, run};
 
-/// Python script that shuts down the file system of its argument. The request number is
-/// `_IOR('X', 125, __u32)`, the flag `EXT4_GOING_FLAGS_NOLOGFLUSH`.
+/// Python script that prints a byte, waits for the end of its input, and shuts down the file system of its
+/// argument. The request number is `_IOR('X', 125, __u32)`, the flag `EXT4_GOING_FLAGS_NOLOGFLUSH`.
 const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
+                   os.write(1, b'.')\n\
+                   os.read(0, 1)\n\
                    fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))\n";
 
 /// A mounted disk. Dropping it unmounts and deletes it.
@@ -45,7 +48,7 @@ impl Disk {
         std::fs::File::open(&kept)?.sync_all()?;
         std::fs::File::open(self.path())?.sync_all()?;
         std::fs::write(&lost, "lost")?;
-        self.cut()?;
+        self.cut_after(|| Ok(()))?;
         self.restore_power()?;
         ensure!(std::fs::read(&kept).is_ok_and(|bytes| bytes == b"kept"), "a power cut lost synced data");
         ensure!(
@@ -68,12 +71,24 @@ impl Disk {
         run_command("mount", &["-o", "loop"], &[&self.image(), &self.path()])
     }
 
-    /// Cuts the power: all further writes fail, and unsynced data is lost.
+    /// Calls `freeze`, then cuts the power: all further writes fail, and unsynced data is lost. Python starts
+    /// first, because a busy machine needs a second for that, which would prolong the outage of frozen nodes.
     ///
     /// # Errors
-    /// Returns an error if the shutdown request fails.
-    pub fn cut(&self) -> anyhow::Result<()> {
-        run_command("python3", &["-c", SHUTDOWN_SCRIPT], &[&self.path()])
+    /// Returns an error if `freeze` or the shutdown request fails.
+    pub fn cut_after(&self, freeze: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut script = Command::new("python3")
+            .args(["-S", "-c", SHUTDOWN_SCRIPT])
+            .arg(self.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("cannot start python3")?;
+        script.stdout.take().context("no output")?.read_exact(&mut [0]).context("python3 has ended")?;
+        let frozen = freeze();
+        // This closes the input first.
+        ensure!(script.wait()?.success(), "the shutdown request failed");
+        frozen
     }
 
     /// Restores the power by mounting the disk again. No process may have a file open on it.
@@ -95,7 +110,6 @@ impl Disk {
     /// # Errors
     /// Returns an error if a write fails for another reason than a full disk.
     pub fn fill(&self) -> anyhow::Result<()> {
-        use std::io::Write as _;
         let mut ballast =
             std::fs::File::create(&self.ballast).context("cannot create the file that fills the disk")?;
         let block = vec![0xA5; 64 << 10];
