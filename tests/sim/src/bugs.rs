@@ -36,16 +36,19 @@ impl PlantedBug {
     /// that has found them last, to save time.
     fn first_seed(self) -> u64 {
         match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 27,
-            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start + 5,
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 34,
+            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start + 12,
             PlantedBug::Alias => ALIAS_SEEDS.start,
             PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
             PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
-            PlantedBug::Node(Bug::BootGateOff, _) => 100,
+            PlantedBug::Node(Bug::BootGateOff, _) => 118,
             PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
             PlantedBug::Node(Bug::EpochUnchecked, _) => 87,
             PlantedBug::Node(Bug::WindowDropped, _) => 36,
-            _ => 1,
+            PlantedBug::Node(Bug::NoSync | Bug::ManifestFirst, _) => 3,
+            PlantedBug::Node(Bug::LocalRead, _) => 4,
+            PlantedBug::Coverage => 5,
+            PlantedBug::Node(..) => 1,
         }
     }
 
