@@ -15,6 +15,8 @@ const LOCK_ERROR: &str = "could not acquire lock";
 const LOCK_TRIES: usize = 250;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
+/// The file that sled syncs when it closes.
+const DATA_FILE: &str = "db";
 /// The name of the value.
 const NAME: &str = "catalogue";
 
@@ -22,6 +24,7 @@ const NAME: &str = "catalogue";
 pub struct DerivedStore {
     /// `None` on a simulated disk, which sled cannot use. Each boot then finds no value.
     db: Option<sled::Db>,
+    folder: PathBuf,
 }
 
 impl DerivedStore {
@@ -29,7 +32,7 @@ impl DerivedStore {
     pub fn open(folder: &Path) -> Result<DerivedStore, String> {
         #[cfg(any(test, feature = "sim"))]
         if flotilla_env::sim::is_simulated(folder) {
-            return Ok(DerivedStore { db: None });
+            return Ok(DerivedStore { db: None, folder: folder.to_owned() });
         }
         let mut opened = DerivedStore::try_open(folder);
         // A store that was just closed keeps its lock until its last thread ends. This is not damage.
@@ -57,7 +60,7 @@ impl DerivedStore {
         match std::panic::catch_unwind(move || {
             sled::Config::new().path(path).cache_capacity(4 << 20).flush_every_ms(None).open()
         }) {
-            Ok(Ok(db)) => Ok(DerivedStore { db: Some(db) }),
+            Ok(Ok(db)) => Ok(DerivedStore { db: Some(db), folder: folder.to_owned() }),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("sled panicked while opening its files".to_owned()),
         }
@@ -89,9 +92,34 @@ impl DerivedStore {
     }
 }
 
+impl Drop for DerivedStore {
+    /// sled panics if its last sync fails. On a failing disk, it stays open until the process ends.
+    fn drop(&mut self) {
+        let Some(db) = self.db.take() else { return };
+        if let Err(error) = fs::open_write(&self.folder.join(DATA_FILE)).and_then(|file| file.sync_all())
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "could not close the derived store");
+            std::mem::forget(db);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use flotilla_env::fault_injection::{Failure, inject};
+    use flotilla_env::fs::FileOp;
+
     use super::*;
+
+    #[test]
+    fn store_stays_open_on_a_failing_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = DerivedStore::open(folder.path()).unwrap();
+        let _fault = inject(folder.path().display().to_string(), FileOp::Sync, Failure::Io, None);
+        drop(store);
+        assert!(DerivedStore::try_open(folder.path()).is_err_and(|error| error.contains(LOCK_ERROR)));
+    }
 
     #[test]
     fn store_returns_the_last_value() {
