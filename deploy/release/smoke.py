@@ -77,9 +77,16 @@ def test_npm_packages(packages, version):
 def test_archive(archive):
     shutil.unpack_archive(archive, "archive")
     (program,) = Path.cwd().glob("archive/*/flotilla*")
-    output = run(program, "count", "--collection=notes", f"--data={FOLDER}")
-    if json.loads(output)["count"] != 3:
-        sys.exit(f"FAILED  {program} printed {output}, expected 3 records")
+    data = f"--data={FOLDER}"
+    # These commands link, rename and remove open files. No other test does so on NTFS or APFS.
+    run(program, "backup", "create", "--into=backups", data)
+    run(program, "restore", "--from=backups", "--collection=notes", "--as=restored", data)
+    run(program, "branch", "restored", "branch", data)
+    run(program, "collections", "delete", "restored", "--permanent", "--yes", data)
+    for collection in ["notes", "branch"]:
+        output = run(program, "count", f"--collection={collection}", data)
+        if json.loads(output)["count"] != 3:
+            sys.exit(f"FAILED  {program} printed {output} for {collection}, expected 3 records")
 
 
 def main(target, out_dir):
