@@ -33,6 +33,8 @@ class ProgramHook(BuildHookInterface):
         platform = os.environ.get("FLOTILLA_WHEEL_PLATFORM") or next(platform_tags())
         name = "flotilla.exe" if platform.startswith("win") else "flotilla"
         build_data.update(pure_python=False, tag=f"py3-none-{platform}", shared_scripts={program: name})
+        if (notices := Path(program).with_name("NOTICES")).exists():
+            build_data["extra_metadata"][str(notices)] = notices.name
         if os.environ.get("FLOTILLA_WHEEL_UNCOMPRESSED"):
             # hatchling has no setting for the level.
             zlib.Z_DEFAULT_COMPRESSION = zlib.Z_NO_COMPRESSION

@@ -56,6 +56,9 @@ class Package:
         for name in ["LICENSE-APACHE", "LICENSE-MIT"]:
             self.require(self.read(folder + name) == (ROOT / name).read_bytes(), f"has a different {name}")
 
+    def require_notices(self, folder=""):
+        self.require(b"Tokio Contributors" in self.read(f"{folder}NOTICES"), "lacks the licences of the libraries")
+
     def require_fields(self, fields, expected):
         for name, value in expected.items():
             self.require(fields.get(name) == value, f"has {name} {fields.get(name)}, expected {value}")
@@ -77,6 +80,7 @@ class TargetPackages:
         extension = "zip" if "windows" in self.target else "tar.gz"
         archive = Package(self.folder / f"flotilla-{self.version}-{self.target}.{extension}")
         archive.require_licenses()
+        archive.require_notices()
         program = archive.read_program(self.program_name)
         with tempfile.NamedTemporaryFile() as file:
             Path(file.name).write_bytes(program)
@@ -94,6 +98,7 @@ class TargetPackages:
         info = f"{stem}.dist-info"
         wheel = Package(self.folder / f"{stem}-{tag}.whl")
         wheel.require_licenses(f"{info}/licenses/")
+        wheel.require_notices(f"{info}/extra_metadata/")
         wheel.require(wheel.read_program(f"{stem}.data/scripts/{self.program_name}") == program, "has another program")
         wheel.require_fields(email.message_from_bytes(wheel.read(f"{info}/WHEEL")), {"Tag": tag})
         wheel.require_fields(email.message_from_bytes(wheel.read(f"{info}/METADATA")), {"Version": self.version})
@@ -108,6 +113,7 @@ class TargetPackages:
         name = f"flotilla-db-{self.npm_platform}"
         package = Package(self.folder / f"{name}-{self.version}.tgz")
         package.require_licenses()
+        package.require_notices()
         package.require(package.read_program(self.program_name) == program, "has another program")
         system, cpu = self.npm_platform.split("-")
         libc = ["glibc"] if system == "linux" else None

@@ -1,7 +1,16 @@
 // Writes the tarball of the main package, and one with the program for each given platform.
 
 import { execFileSync } from "node:child_process";
-import { chmodSync, cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  chmodSync,
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
@@ -100,5 +109,7 @@ for (const { platform, path } of programs) {
     preferUnplugged: true,
   };
   const program = os === "win32" ? "flotilla.exe" : "flotilla";
-  pack(destination, platformManifest, { [program]: path }, program);
+  const notices = join(dirname(path), "NOTICES");
+  const files = { [program]: path, ...(existsSync(notices) && { NOTICES: notices }) };
+  pack(destination, platformManifest, files, program);
 }
