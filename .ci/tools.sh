@@ -49,6 +49,14 @@ provide() (
     echo "$2" > "$stamp"
 )
 
+# provide_debian PACKAGE...
+provide_debian() {
+    if ! dpkg --status "$@" &> /dev/null; then
+        apt-get update -qq
+        DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends "$@" > /dev/null
+    fi
+}
+
 # provide_conda NAME PACKAGE...
 # Installs packages from conda-forge into $tools/NAME.
 provide_conda() {
