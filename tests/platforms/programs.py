@@ -4,13 +4,15 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import tempfile
 import time
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http.client import HTTPConnection
 from pathlib import Path
+from weakref import WeakSet
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -120,12 +122,23 @@ class Process(subprocess.Popen):
         return output
 
 
+class Overloaded(Exception):
+    """The server has refused a request with the status 429."""
+
+
 @dataclass
 class Server:
     platform: Platform
     process: Process
     url: str
     api_key: str = ""
+    sockets: WeakSet = field(default_factory=WeakSet)
+
+    def disconnect(self):
+        """Ends the requests that wait for a response."""
+        for waiting in list(self.sockets):
+            with suppress(OSError):
+                waiting.shutdown(socket.SHUT_RDWR)
 
     def request(self, path, body=None):
         """Returns the status and the text of the response."""
@@ -134,11 +147,14 @@ class Server:
             headers["authorization"] = f"Bearer {self.api_key}"
         with closing(HTTPConnection(self.url.removeprefix("http://"), timeout=TIMEOUT_S)) as connection:
             connection.request("POST" if body else "GET", path, body, headers)
+            self.sockets.add(connection.sock)
             response = connection.getresponse()
             return response.status, response.read().decode()
 
     def call(self, method, **request):
         status, text = self.request(f"/v1/{method}?timeout_ms={TIMEOUT_S * 1000}", json.dumps(request))
+        if status == 429:
+            raise Overloaded(f"{method}: {text}")
         assert status == 200, f"{method}: {text}"
         return json.loads(text)
 

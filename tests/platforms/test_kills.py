@@ -1,11 +1,11 @@
 """Kills a server during concurrent writes, and compares all records after each restart."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from http.client import HTTPException
 from random import Random
 
-from programs import TIMEOUT_S
+from programs import TIMEOUT_S, Overloaded
 
 WRITERS = 3
 KEYS_PER_WRITER = 150
@@ -56,8 +56,13 @@ def kill_during_writes(server, writers, random):
     def keep_writing(writer, random):
         try:
             while True:
-                writer.write(server, random)
-                acknowledgements.release()
+                try:
+                    writer.write(server, random)
+                    acknowledgements.release()
+                except Overloaded:
+                    # The seals lag on a busy machine. A refused write must have no effect.
+                    print("a write was refused")
+                    writer.pending = {}
         except (OSError, HTTPException):
             if not killed.is_set():
                 raise
@@ -73,6 +78,11 @@ def kill_during_writes(server, writers, random):
         finally:
             killed.set()
             server.process.kill()
+            server.process.wait()
+            # Under Wine, a connection can outlive its killed process.
+            while wait(tasks, timeout=1).not_done:
+                print("a connection is still open")
+                server.disconnect()
     for task in tasks:
         task.result()
 
