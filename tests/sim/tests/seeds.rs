@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 
 /// Seeds that have found bugs. They run before all others.
 const FAILED_SEEDS: &str = include_str!("found.txt");
-const FIXED_SEEDS: SeedCount = SeedCount { default: 24, long: 300 };
+const FIXED_SEEDS: SeedCount = SeedCount { default: 40, long: 300 };
 /// Number of additional seeds per day. They differ each day, so that the tests cover new seeds over time.
-const DAILY_SEEDS: SeedCount = SeedCount { default: 8, long: 100 };
+const DAILY_SEEDS: SeedCount = SeedCount { default: 15, long: 100 };
 /// Start of the daily seeds, far above the seeds of manual sweeps.
 const DAILY_SEEDS_START: u64 = 1 << 32;
 /// The first seed of a self-running cluster: see `SELF_RUNNING_SEEDS` in `src/plan.rs`.
 const SELF_RUNNING_SEEDS_START: u64 = 80_000;
-const SELF_RUNNING_SEEDS: SeedCount = SeedCount { default: 8, long: 200 };
+const SELF_RUNNING_SEEDS: SeedCount = SeedCount { default: 16, long: 200 };
 /// The first seed with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
 const BACKUP_SEEDS_START: u64 = 100_000;
 const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };
