@@ -48,7 +48,7 @@ impl FakeServer {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Records for FakeServer {
     async fn upsert(&self, r: Request<v1::UpsertRequest>) -> Result<Response<v1::UpsertResponse>, Status> {
         self.writes.lock().unwrap().push(r.get_ref().request.unwrap());

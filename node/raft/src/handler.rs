@@ -20,7 +20,7 @@ use super::snapshot_sender::OfferHead;
 use super::types::{Entry, Types, Vote, decode_entry, encode};
 
 /// Calls that a group accepts from other nodes.
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 pub trait RaftHandler: Send + Sync {
     /// Appends entries from the leader.
     async fn append(&self, head: Bytes, entries: Vec<Bytes>) -> Result<Bytes, ApiError>;
@@ -67,7 +67,7 @@ pub fn offer_end(head: &Bytes) -> Result<LogIndex, ApiError> {
         .ok_or_else(|| ApiError::Internal("the offered snapshot contains no applied entry".to_owned()))
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl RaftHandler for Group {
     async fn append(&self, head: Bytes, entries: Vec<Bytes>) -> Result<Bytes, ApiError> {
         let (vote, prev_log_id, leader_commit): AppendHead = decode(&head)?;

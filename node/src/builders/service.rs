@@ -90,7 +90,7 @@ impl BuilderService {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Builder for BuilderService {
     type BuildStream = ReceiverStream<Result<BuildPiece, Status>>;
 

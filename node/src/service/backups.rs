@@ -178,7 +178,7 @@ fn export_kind(request: &v1::DescribeCutRequest) -> ExportKind {
     request.base.map_or(ExportKind::Complete, |base| ExportKind::Since((base != 0).then_some(base)))
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl backups_server::Backups for BackupService {
     async fn pin(&self, request: Request<shard::PinRequest>) -> RpcResult<shard::PinResponse> {
         let timeout = time_left(&request);

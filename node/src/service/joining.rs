@@ -16,7 +16,7 @@ fn not_a_member<T>() -> RpcResult<T> {
     Err(ApiError::Unavailable("this node has not joined a cluster yet: retry".to_owned()).into())
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl peer_server::Peer for JoiningPeerService {
     async fn submit(&self, _: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         not_a_member()

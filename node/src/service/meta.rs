@@ -188,7 +188,7 @@ impl MetaService {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl meta_server::Meta for MetaService {
     async fn plan(&self, request: Request<v1::PlanRequest>) -> RpcResult<v1::PlanResponse> {
         respond(time_left(&request), self.mover.plan(request.into_inner())).await

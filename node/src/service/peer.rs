@@ -87,7 +87,7 @@ impl PeerService {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl peer_server::Peer for PeerService {
     async fn submit(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let timeout = time_left(&request);

@@ -100,7 +100,7 @@ async fn next_piece(
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl raft_server::Raft for RaftService {
     type AppendStream = AppendResults;
 

@@ -303,7 +303,7 @@ fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::Unkn
     shard::UnknownFieldsResponse { log_index, has_records, unknown: unknown.collect() }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl shard_server::Shard for ShardService {
     async fn write(&self, mut request: Request<shard::WriteRequest>) -> RpcResult<shard::WriteResponse> {
         let timeout = time_left(&request);

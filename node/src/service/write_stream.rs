@@ -54,7 +54,7 @@ impl WriteStreamService {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl writes_server::Writes for WriteStreamService {
     type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
 

@@ -561,7 +561,7 @@ pub mod raft_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Raft traffic of all groups.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Raft: Send + Sync + 'static {
         type AppendStream: tokio_stream::Stream<
                 Item = Result<super::Appended, tonic::Status>,
@@ -801,7 +801,7 @@ pub mod peer_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Cluster management between nodes.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Peer: Send + Sync + 'static {
         ///Forwards a change of the catalogue to the leader of the meta group.
         async fn submit(
@@ -992,7 +992,7 @@ pub mod builder_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///The only service of a builder: a process without data that builds vector indexes for the nodes.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Builder: Send + Sync + 'static {
         type BuildStream: tokio_stream::Stream<
                 Item = Result<super::BuildPiece, tonic::Status>,

@@ -1677,7 +1677,7 @@ pub mod shard_server {
     ///Data access to the partitions of one node. Methods without a comment do the same as those of flotilla.v1.Records, Search and
     ///Collections, for one partition. Besides their errors, every method can return FAILED_PRECONDITION: with the reason STALE_EPOCH
     ///if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Shard: Send + Sync + 'static {
         ///Returns the present state of a partition, and parts of its history.
         async fn timeline(
@@ -1902,7 +1902,7 @@ pub mod writes_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Small writes of many clients over one stream. A message costs much more than a small write.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Writes: Send + Sync + 'static {
         type ApplyStream: tokio_stream::Stream<
                 Item = Result<super::WriteResults, tonic::Status>,
@@ -2220,7 +2220,7 @@ pub mod meta_server {
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///The meta group: the Raft group that owns the placement map. Routers forward calls of flotilla.v1.Cluster and Collections to it.
     ///Methods without a comment are described there.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Meta: Send + Sync + 'static {
         ///Creates a collection from the replicas that Shard.Fork has prepared. Idempotent.
         async fn commit_branch(
@@ -2647,7 +2647,7 @@ pub mod backups_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Backups and restores on one node. Methods without a comment are described in flotilla.v1.Backups.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Backups: Send + Sync + 'static {
         ///First phase of a cut: the leader keeps the present state of the partition.
         async fn pin(

@@ -2088,7 +2088,7 @@ pub mod collections_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Collections: Send + Sync + 'static {
         ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
         ///1,000,000 collections or the tenant has reached max_collections.
@@ -3727,7 +3727,7 @@ pub mod search_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Returns the same errors as the service Records.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Search: Send + Sync + 'static {
         ///Returns the records with the best scores, or groups of them.
         async fn search(
@@ -4508,7 +4508,7 @@ pub mod records_server {
     ///
     ///Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
     ///remembers the RequestId of a retry.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Records: Send + Sync + 'static {
         ///Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
         async fn upsert(
@@ -6562,7 +6562,7 @@ pub mod cluster_server {
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
     ///require the role admin on all collections.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Cluster: Send + Sync + 'static {
         ///Returns the placement map. It contains only the collections that the caller may read.
         async fn describe(
@@ -7588,7 +7588,7 @@ pub mod backups_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///All methods require the role `backup` or `admin` on all collections.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Backups: Send + Sync + 'static {
         ///Returns the configured repository and its backups. Each call reads the repository.
         async fn list(

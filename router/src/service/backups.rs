@@ -50,7 +50,7 @@ impl PublicApi {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Backups for PublicApi {
     async fn list(&self, request: Request<v1::ListBackupsRequest>) -> Reply<v1::ListBackupsResponse> {
         self.0.run(Operation::background("backup_list"), request, jobs::list).await

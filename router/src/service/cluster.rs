@@ -22,7 +22,7 @@ use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Cluster for PublicApi {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Reply<v1::DescribeResponse> {
         let scope = self.0.scope(&request)?;

@@ -13,7 +13,7 @@ use crate::request::record_request::RecordRequest;
 use crate::request::router::Operation;
 use crate::request::tenant::TenantIdentity;
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Collections for PublicApi {
     async fn create(
         &self,

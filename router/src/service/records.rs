@@ -61,7 +61,7 @@ impl PublicApi {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Records for PublicApi {
     async fn upsert(&self, request: Request<passed::UpsertRequest>) -> Reply<v1::UpsertResponse> {
         let response = self.serve(Operation::write("upsert"), request, write::write).await?;

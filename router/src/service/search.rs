@@ -38,7 +38,7 @@ impl PublicApi {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Search for PublicApi {
     async fn search(&self, request: Request<v1::SearchRequest>) -> Reply<passed::SearchResponse> {
         self.run_search(request.map(SearchMessage::from)).await

@@ -328,7 +328,7 @@ impl FakeNode {
     }
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Shard for FakeNode {
     async fn digests(
         &self,

@@ -266,7 +266,7 @@ mod tests {
 
     type ResponseStream = Pin<Box<dyn Stream<Item = Result<peer::Appended, Status>> + Send>>;
 
-    #[tonic::async_trait]
+    #[flotilla_proto::async_service]
     impl Raft for Echo {
         type AppendStream = ResponseStream;
 

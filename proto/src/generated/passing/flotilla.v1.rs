@@ -62,7 +62,7 @@ pub mod search_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
     ///Returns the same errors as the service Records.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Search: Send + Sync + 'static {
         ///Returns the records with the best scores, or groups of them.
         async fn search(
@@ -334,7 +334,7 @@ pub mod records_server {
     ///
     ///Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
     ///remembers the RequestId of a retry.
-    #[async_trait]
+    #[crate::async_service]
     pub trait Records: Send + Sync + 'static {
         ///Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
         async fn upsert(

@@ -20,7 +20,7 @@ fn unsupported<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("the fake node does not implement this"))
 }
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Meta for FakeNode {
     async fn commit_branch(
         &self,

@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{FakeNode, Fault, Store};
 use crate::nodes::task::AbortOnDrop;
 
-#[tonic::async_trait]
+#[flotilla_proto::async_service]
 impl Writes for FakeNode {
     type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
 
