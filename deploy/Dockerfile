@@ -12,7 +12,9 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --profile dist --locked -p flotilla --features operator,gpu,onnx,mcp,documents,postgres \
-    && cp target/dist/flotilla /flotilla
+    && cp target/dist/flotilla /flotilla \
+    && install -D -m 644 -t /licenses LICENSE-APACHE LICENSE-MIT \
+    && python3 deploy/release/notices.py "$(rustc --print host-tuple)" > /licenses/NOTICES
 
 FROM debian:bookworm-slim AS root
 RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates
@@ -27,6 +29,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* \
     && install -d -o 65532 -g 65532 /var/lib/flotilla
 COPY --from=build /flotilla /usr/local/bin/flotilla
+COPY --from=build /licenses /licenses
 ENV NVIDIA_DRIVER_CAPABILITIES=compute,graphics,utility
 ENV HF_HOME=/var/lib/flotilla/models
 USER 65532:65532
@@ -37,6 +40,7 @@ CMD ["up", "--data=/var/lib/flotilla/data", "--bind=0.0.0.0", "--insecure-bind"]
 
 FROM scratch
 COPY --from=root /rootfs /
+COPY --from=build /licenses /licenses
 ENV PATH=/usr/local/bin
 ENV HF_HOME=/var/lib/flotilla/models
 USER 65532:65532

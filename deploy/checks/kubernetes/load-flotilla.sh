@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Loads a flotilla binary as an image with the same files as that of deploy/Dockerfile: load-flotilla.sh DIR BINARY TAG.
+# Loads a flotilla binary as an image like that of deploy/Dockerfile: load-flotilla.sh DIR BINARY TAG.
 set -euo pipefail
 
 [ $# = 3 ] || { echo "usage: load-flotilla.sh DIR BINARY TAG" >&2; exit 2; }
