@@ -104,10 +104,10 @@ pub fn run_each(runs: &[Vec<String>], jobs: usize, each: impl FnMut(usize, RunOu
                     let Some(arguments) = runs.get(index) else { return };
                     let output = run(arguments);
                     let mut each = each.lock().unwrap_or_else(PoisonError::into_inner);
+                    each.1 = each.1 && (each.0)(index, output);
                     if !each.1 {
                         return;
                     }
-                    each.1 = (each.0)(index, output);
                 }
             });
         }
