@@ -21,8 +21,10 @@ FEATURES = "operator,gpu,onnx,mcp,documents,postgres"
 def compile_program(workspace: Path) -> str:
     if not shutil.which("cargo"):
         raise SystemExit("this build requires Rust, but cargo is missing; see docs/src/install.md")
-    command = ["cargo", "build", "--release", "--locked", "--bin=flotilla", f"--features={FEATURES}"]
-    output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=workspace)
+    command = ["cargo", "rustc", "--release", "--locked", "--package=flotilla", "--bin=flotilla"]
+    # Symbols would add a fifth to the size of the wheel.
+    command += [f"--features={FEATURES}", "--message-format=json-render-diagnostics", "--", "-Cstrip=symbols"]
+    output = subprocess.check_output(command, cwd=workspace)
     (program,) = filter(None, (json.loads(line).get("executable") for line in output.splitlines()))
     return program
 
