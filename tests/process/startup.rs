@@ -162,6 +162,30 @@ fn damaged_identity_is_not_replaced() {
 }
 
 #[test]
+fn new_database_deletes_no_existing_file() {
+    for name in ["partitions/2024/a.csv", "tenants/acme/7/a.csv", "cache/1", "restores/a", "RESERVE", "RESET"]
+    {
+        let dir = crate::folder();
+        let file = dir.path().join(name);
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(&file, "mine").unwrap();
+        let line = startup_error(&["--data", path_str(dir.path()), "--port", "0"]);
+        assert_contains(&line, &[&format!("`{}`, but no file `NODE`", name.split('/').next().unwrap())]);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "mine");
+        assert!(!dir.path().join("NODE").exists());
+    }
+
+    let dir = crate::folder();
+    let page = dir.path().join("console.html");
+    std::fs::write(&page, "mine").unwrap();
+    // An empty volume, and the remainder of an interrupted reset.
+    std::fs::create_dir_all(dir.path().join("cache/lost+found")).unwrap();
+    std::fs::write(dir.path().join("RESET"), "").unwrap();
+    Server::start(crate::binary(), dir.path(), &[]).unwrap().terminate().unwrap();
+    assert_eq!(std::fs::read_to_string(&page).unwrap(), "mine");
+}
+
+#[test]
 fn file_instead_of_folder_is_rejected() {
     let dir = crate::folder();
     let file = dir.path().join("file");

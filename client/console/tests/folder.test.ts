@@ -20,7 +20,7 @@ tourTest("the private file and the link of an opened folder sign in", async ({ c
   const signOut = page.getByRole("button", { name: "Sign out" });
 
   // The second address changes only the fragment of the open page.
-  for (const address of [pathToFileURL(join(folder, "console.html")).href, link]) {
+  for (const address of [pathToFileURL(join(folder, "flotilla-console.html")).href, link]) {
     await page.goto(address, { waitUntil: "commit" });
     await signOut.waitFor();
     assert.equal(page.url(), `${url}/dashboard/#/`);

@@ -77,7 +77,7 @@ def test_misspelled_folder_is_not_created(command):
 def test_port_requires_the_key_and_ends_with_the_server():
     with flotilla_db.open("data") as db:
         db.create_collection("items")
-        assert not Path("data/console.html").exists()
+        assert not Path("data/flotilla-console.html").exists()
         with flotilla_db.connect(db.url, api_key=db.api_key) as other:
             assert other.collections() == db.collections()
         assert "items" in run("collections list", FLOTILLA_URL=db.url, FLOTILLA_API_KEY=db.api_key)
@@ -88,7 +88,7 @@ def test_port_requires_the_key_and_ends_with_the_server():
         assert status(db.url, "GET /collections", **key) == 200
         assert status(db.url, "GET /collections", **key, host="rebound.example") == 403
         assert status(db.url, "GET /collections", **key, origin="http://127.0.0.1:1") == 403
-    assert not Path("data/console.html").exists()
+    assert not Path("data/flotilla-console.html").exists()
     with pytest.raises(ConnectionRefusedError):
         status(db.url, "GET /")
     with pytest.raises(flotilla_db.UnavailableError):

@@ -24,6 +24,21 @@ pub const FORMAT: u32 = 8;
 /// folder.
 const RESET_FILE: &str = "RESET";
 
+/// The entries of the folder whose contents a node may delete, in the order of a reset.
+const OWNED_ENTRIES: [&str; 11] = [
+    "log",
+    "meta",
+    "partitions",
+    "tenants",
+    "restores",
+    "cache",
+    "LOST",
+    "MARKS",
+    "RESERVE",
+    "NODE",
+    RESET_FILE,
+];
+
 /// The cluster that a data folder belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
@@ -65,6 +80,7 @@ impl DataFolder {
         fs::make_dir(path).map_err(|e| io_fault(path, &e))?;
         let lock = fs::lock_folder(path).map_err(|e| io_fault(path, &e))?;
         fs::prepare_folder(path).map_err(|e| io_fault(path, &e))?;
+        reject_foreign_files(path).map_err(|e| io_fault(path, &e))?;
         reset_if_marked(path).map_err(|e| io_fault(path, &e))?;
         let file = path.join("NODE");
         let (uuid, membership) = if fs::exists(&file).map_err(|e| io_fault(path, &e))? {
@@ -144,15 +160,42 @@ impl DataFolder {
     }
 }
 
+/// Rejects a folder without a database if a node would mistake files in it for its own, and delete them.
+fn reject_foreign_files(path: &Path) -> io::Result<()> {
+    let identity = path.join("NODE");
+    // On macOS and Windows, this name also matches a folder `node`.
+    if fs::exists(&identity)? && !fs::is_dir(&identity)? {
+        return Ok(());
+    }
+    for name in OWNED_ENTRIES {
+        if has_contents(&path.join(name))? {
+            return Err(io::Error::other(format!(
+                "it contains `{name}`, but no file `NODE`, and a new database could delete these files. Choose \
+                 another folder. If this one is a database, move its file `NODE` back"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// False for an empty file, and for an empty folder or volume.
+fn has_contents(path: &Path) -> io::Result<bool> {
+    if !fs::exists(path)? {
+        Ok(false)
+    } else if fs::is_dir(path)? {
+        Ok(fs::read_dir(path)?.iter().any(|name| name != "lost+found"))
+    } else {
+        Ok(fs::open(path)?.len()? > 0)
+    }
+}
+
 /// Deletes the data of a removed node. The mark is deleted last, so the next start repeats an interrupted
 /// reset.
 fn reset_if_marked(path: &Path) -> io::Result<()> {
     if !fs::exists(&path.join(RESET_FILE))? {
         return Ok(());
     }
-    for name in
-        ["log", "meta", "partitions", "tenants", "restores", "cache", "LOST", "MARKS", "NODE", RESET_FILE]
-    {
+    for name in OWNED_ENTRIES {
         let entry = path.join(name);
         if fs::exists(&entry)? {
             if fs::is_dir(&entry)? {

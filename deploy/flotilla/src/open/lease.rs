@@ -14,7 +14,7 @@ const LOCK_FILE: &str = "server.lock";
 /// The name of the socket for calls.
 pub(super) const API_SOCKET: &str = "api";
 /// The page in the data folder that redirects a browser to [`LoopbackPort::console`].
-pub(super) const SIGN_IN_FILE: &str = "console.html";
+pub(super) const SIGN_IN_FILE: &str = "flotilla-console.html";
 /// A message from a command to the server. The response is [`Notice::Listening`].
 pub(super) const PORT_REQUEST: u8 = b'p';
 /// The first message of the command that has started the server. It has no response.
