@@ -211,6 +211,11 @@ impl Replica {
         });
         let (store, restored, quarantine) = opened.await.map_err(|_| Fault::Cancelled)??;
         let store = Arc::new(store);
+        // The first manifest has no history, so the replay of a dropped vector would end it.
+        if shared.home.peers.version().active.load(std::sync::atomic::Ordering::SeqCst) >= HISTORY_COMMAND_SET
+        {
+            store.allow_history();
+        }
         let signals = WorkerSignals { quarantine: Arc::new(quarantine), ..WorkerSignals::default() };
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
         let published_state = machine.published_state();

@@ -1,5 +1,6 @@
 //! Branches, undo and the history, with the commands of a user.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::ops::Range;
 use std::path::Path;
@@ -266,6 +267,37 @@ async fn watch_follows_a_filter_and_continues_at_a_token() {
     let request = v1::ChangesRequest { collection: "other".into(), next, ..Default::default() };
     let refusal = database.server.client().await.unwrap().changes(request).await.unwrap_err();
     assert!(refusal.message().contains("is not a token of these collections"), "{refusal:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_continues_after_a_kill_during_growth() {
+    let dir = crate::folder();
+    let database = Database { server: start(dir.path(), "data"), dir };
+    database.ok("collections create docs --vector default:4 --vector extra:4 --partitions 1");
+    database.write("docs", 0..20, "first").await;
+    database.ok("collections update docs --drop-vector extra --yes");
+    let request = v1::ChangesRequest { collection: "docs".into(), follow: true, ..Default::default() };
+    let client = database.server.client().await.unwrap();
+    let mut tokens = BTreeSet::from([client.changes(request.clone()).await.unwrap().next]);
+    let mut growth = database.command("grow docs --partitions 2").stdout(Stdio::null()).spawn().unwrap();
+    // The new partition has dropped the vector, too, when it begins its first segment.
+    let segment = database.dir.path().join("data/partitions/2/seg-1");
+    while !segment.exists() && growth.try_wait().unwrap().is_none() {
+        tokens.extend(client.changes(request.clone()).await.map(|page| page.next));
+    }
+    let database = database.restart("data");
+    growth.kill().and_then(|()| growth.wait()).unwrap();
+
+    database.write("docs", 0..20, "second").await;
+    let client = database.server.client().await.unwrap();
+    for next in tokens {
+        let request = v1::ChangesRequest { next, ..request.clone() };
+        let attempt = async || match client.changes(request.clone()).await {
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => panic!("{status:?}"),
+            result => result.ok(),
+        };
+        eventually("the watch continues", TIMEOUT, attempt).await.unwrap();
+    }
 }
 
 #[test]
