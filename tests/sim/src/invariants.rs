@@ -1,13 +1,13 @@
 //! Invariants over several nodes or process starts, checked after every step (`node/raft/src/invariants.rs`
 //! lists all invariants).
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
-use flotilla_node::env::objects::ObjectId;
+use flotilla_node::env::objects::{ObjectFile, ObjectId, stub_path};
 use flotilla_node::env::sim::Disk;
 use flotilla_node::raft::DurableProgress;
 
@@ -137,11 +137,35 @@ pub fn check_deletion(
 /// Returns a file on the disk of a running member that belongs to a partition which its map lacks.
 pub fn leaked_file(registry: &NodeRegistry, member: &str, disk: &Disk) -> Option<PathBuf> {
     let map = registry.running().iter().find(|(name, ..)| **name == *member)?.2.map();
-    disk.files().into_iter().find(|path| {
-        let folder = path.iter().skip_while(|part| *part != "partitions").nth(1);
-        let id = folder.and_then(|name| name.to_str()?.parse().ok()).map(PartitionId);
-        id.is_some_and(|id| id != META_GROUP && map.partition(id).is_none())
-    })
+    let is_deleted = |id| id != META_GROUP && map.partition(id).is_none();
+    disk.files().into_iter().find(|path| partition_of(path).is_some_and(is_deleted))
+}
+
+/// Returns the objects that the replicas of a running member use. For a closed replica, it reads the stubs
+/// from the disk: an opening would start work that could hide a leak.
+pub fn used_objects(registry: &NodeRegistry, member: &str, disk: &Disk) -> Vec<ObjectId> {
+    let running = registry.running();
+    let Some((.., node)) = running.iter().find(|(name, ..)| **name == *member) else { return Vec::new() };
+    let mut objects = node.used_objects();
+    let closed = BTreeSet::from_iter(node.closed_replicas());
+    if closed.is_empty() {
+        return objects;
+    }
+    for path in disk.files() {
+        let file = path.with_extension("");
+        if stub_path(&file) == path
+            && partition_of(&path).is_some_and(|id| closed.contains(&id))
+            && let Ok(Some(stub)) = ObjectFile::open(&file)
+        {
+            objects.push(stub.location().object.id);
+        }
+    }
+    objects
+}
+
+fn partition_of(path: &Path) -> Option<PartitionId> {
+    let folder = path.iter().skip_while(|part| *part != "partitions").nth(1)?;
+    folder.to_str()?.parse().ok().map(PartitionId)
 }
 
 fn check_synced_state(

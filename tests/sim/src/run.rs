@@ -85,7 +85,7 @@ pub fn run(seed: u64) -> Report {
     let outcome = started.and_then(|()| {
         storm.inject(&plan, state)?;
         storm.recover(&plan, state, recorder, &mut healed)?;
-        storm.wait_for_deletions(&plan)?;
+        storm.wait_for_deletions(&plan, names, disks)?;
         if plan.has_branches { storm.wait_for_removed_folders(names, disks) } else { Ok(()) }
     });
     let faults = storm.fault_injector.injected().iter().map(|(kind, times)| (format!("{kind:?}"), *times));
@@ -187,16 +187,19 @@ impl Storm<'_> {
     }
 
     /// Waits until the store contains only objects that a replica uses (invariant `no-leaks`).
-    fn wait_for_deletions(&mut self, plan: &Plan) -> Result<(), String> {
+    fn wait_for_deletions(
+        &mut self,
+        plan: &Plan,
+        names: &[String],
+        disks: &[Arc<Disk>],
+    ) -> Result<(), String> {
         let Some(store) = self.store else { return Ok(()) };
         let start = self.elapsed();
-        let mut used = BTreeSet::new();
         loop {
-            // Closed replicas show their objects only while a comparison opens them.
-            if !plan.node_settings.closes_replicas {
-                used.clear();
-            }
-            used.extend(self.registry.running().iter().flat_map(|(.., node)| node.used_objects()));
+            let members = names.iter().zip(disks);
+            let used: BTreeSet<_> = members
+                .flat_map(|(name, disk)| invariants::used_objects(self.registry, name, disk))
+                .collect();
             let Some(leaked) = store.objects().difference(&used).next().copied() else { return Ok(()) };
             if self.elapsed() - start > DELETION_TIMEOUT {
                 return Err(format!("invariant no-leaks: no replica uses {}", leaked.chunk_name(0)));
