@@ -187,6 +187,17 @@ def test_branch_shares_the_objects_and_survives_its_parent(store):
         wait_until(lambda: not store.objects(), "the objects of all collections are deleted")
 
 
+def test_erasure_ends_after_the_store_is_turned_off(store):
+    with store.server() as client:
+        store.load(client)
+    del store.environment["FLOTILLA_STORAGE_OBJECTS"]
+    with store.server():
+        wait_until(lambda: not list(store.bucket.objects.all()), "the store is empty")
+    with store.server() as client:
+        client["docs"].delete(filter="n < 3")
+        assert store.run("collections", "compact", "docs", "--wait").returncode == 0
+
+
 def test_small_segments_arrive_together(store):
     with store.server() as client:
         docs = store.load(client)

@@ -117,12 +117,17 @@ impl ObjectTier {
         }
     }
 
+    /// Whether the setting was removed, and the store has become empty. No sweep runs any more.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.options.url.is_none() && Claim::of(&self.meta.map()).is_some_and(|claim| claim.is_drained)
+    }
+
     /// Decides whether this node may write and delete, and writes the next claim if that is its task.
     pub(super) async fn renew_claim(&self) -> Result<(), String> {
         let is_enabled = self.options.url.is_some();
         let url = self.connected_url();
         let Some((client, url)) = self.client().zip(url) else { return Ok(()) };
-        if !is_enabled && Claim::of(&self.meta.map()).is_some_and(|claim| claim.is_drained) {
+        if self.is_drained() {
             self.is_owner.store(false, Ordering::SeqCst);
             return Ok(());
         }

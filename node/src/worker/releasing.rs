@@ -97,7 +97,9 @@ impl WorkerState {
 
     /// Whether this replica leads, and the store may have objects that belong to none of its segments.
     pub(super) fn has_garbage(&self) -> bool {
-        let Some(tier) = self.tier().filter(|_| self.group.is_leader()) else { return false };
+        let Some(tier) = self.tier().filter(|tier| self.group.is_leader() && !tier.is_drained()) else {
+            return false;
+        };
         let stored = self.offloading.signals.state();
         let placed = if self.remote_conditions().is_some() { &stored.files[..] } else { &[] };
         let mut unused = stored.without(&self.store.stored_files(placed, tier.cache.block_bytes()));
