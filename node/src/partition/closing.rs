@@ -45,6 +45,8 @@ pub(super) struct ClosingState {
     pub is_requested: AtomicBool,
     /// On the leader: the log index at which all other members have closed, except for these silent ones.
     pub agreement: Mutex<Option<(LogIndex, Vec<NodeId>)>>,
+    /// If the replica was closed before: its log index then, and the time for which it stayed closed.
+    pub previous: Mutex<Option<(LogIndex, Duration)>>,
 }
 
 /// The description of a closed replica. A note that a version cannot decode only causes an opening.
@@ -168,7 +170,8 @@ impl Replica {
         if !self.store.expired_keys(soon_ms, 1, 1).ok()?.is_empty() {
             return None;
         }
-        let offloading_ms = self.worker.offloading_pause().map(|pause| soon_ms + pause.as_millis() as u64);
+        let offloading_pause = self.worker.offloading_pause(*self.closing.previous.lock());
+        let offloading_ms = offloading_pause.map(|pause| soon_ms + pause.as_millis() as u64);
         if self.history_due_ms().is_some_and(|due_ms| due_ms <= soon_ms) {
             return None;
         }

@@ -1,6 +1,7 @@
 //! Reads and moves on three nodes in one process, connected over TCP.
 
 mod hibernation;
+mod objects;
 
 use std::time::Duration;
 

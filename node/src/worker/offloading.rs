@@ -86,11 +86,20 @@ struct Offloader {
 
 impl Worker {
     /// Returns the time after which a closing replica must open again, if its objects need further work.
-    pub fn offloading_pause(&self) -> Option<Duration> {
-        let offloading = &self.state.offloading;
+    /// `last_closing` is the log index at which it has closed before, and the time for which it stayed closed.
+    pub fn offloading_pause(&self, last_closing: Option<(LogIndex, Duration)>) -> Option<Duration> {
+        let WorkerState { offloading, group, .. } = &*self.state;
+        let tier = self.state.tier()?;
         let has_lent = offloading.sweep.lock().as_ref().is_some_and(|sweep| !sweep.borrowed.is_empty());
-        let tier = self.state.tier().filter(|_| has_lent || offloading.is_pending.load(Ordering::SeqCst))?;
-        Some(tier.options.interval * REOPENING_INTERVALS)
+        if has_lent || offloading.is_pending.load(Ordering::SeqCst) {
+            return Some(tier.options.interval * REOPENING_INTERVALS);
+        }
+        // An abandoned upload can arrive after its release, so one sweep must follow much later. A leader
+        // sweeps after each opening. Half of the pause counts, because the closing takes a part of it.
+        let pause = tier.options.interval * SWEEP_INTERVALS;
+        let swept_index = last_closing.filter(|(_, time)| *time >= pause / 2).map_or(0, |(index, _)| index);
+        let needs_sweep = offloading.signals.state().released_at > swept_index && !tier.is_drained();
+        (group.is_leader() && needs_sweep).then_some(pause)
     }
 }
 

@@ -116,12 +116,14 @@ impl Registry {
         let lanes = self.lanes.clone();
         let shared = self.shared.clone();
         let peers = shared.home.peers.clone();
+        let previous = closed.note().map(|note| (note.position.log_index, closed.stopped_at.elapsed()));
         let open = task::spawn(async move {
             let mut opened =
                 Replica::open(id, start, closed.placement.id, spec, folder, &lanes, &shared).await;
             if let Ok(replica) = &mut opened {
                 replica.apply_placement(&closed.placement);
                 replica.group.count_quiet_from(closed.stopped_at);
+                *replica.closing.previous.lock() = previous;
                 if !replica.group.members().is_only_voter(replica.group.node()) {
                     replica.leader_search = OnceCell::new();
                 }
