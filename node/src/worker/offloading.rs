@@ -86,7 +86,7 @@ struct Offloader {
 
 impl Worker {
     /// Returns the time after which a closing replica must open again, if its objects need further work.
-    /// `last_closing` is the log index at which it has closed before, and the time for which it stayed closed.
+    /// `last_closing` is the log index at which it has closed before, and how long it stayed closed.
     pub fn offloading_pause(&self, last_closing: Option<(LogIndex, Duration)>) -> Option<Duration> {
         let WorkerState { offloading, group, .. } = &*self.state;
         let tier = self.state.tier()?;
