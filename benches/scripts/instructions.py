@@ -2,8 +2,9 @@
 
   python instructions.py --bin PREVIOUS --bin CURRENT
 
-Runs each server under callgrind, with 10,000 records of 384 dimensions that it has written itself. The counts hardly depend on the
-load of the machine. Prints them per call, and their ratio to those of the first server. Requires x86-64, valgrind, grpcio, protobuf and numpy.
+Runs each server under callgrind, with 10,000 records of 384 dimensions that it has written itself. Prints the counts per call, and their
+ratio to those of the first server. They include background work, so leave a core free: on a busy machine, those of upserts were up to 42 % higher.
+Repeat a `--bin` to see the variation. Requires x86-64, valgrind, grpcio, protobuf and numpy.
 """
 import argparse
 import ctypes
