@@ -435,3 +435,29 @@ async fn connection_limit_changes_at_run_time() {
     let log = server.terminate().unwrap();
     assert_eq!(log.matches("the previous configuration stays active").count(), 1, "{log}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_leave_open_files_for_the_storage() {
+    const FILES: usize = 450;
+    let dir = crate::folder();
+    let settings = "server: {connection_timeout_ms: 600000}\nstorage: {seal_rows: 200}";
+    let args = ["--config", &write_settings(dir.path(), settings)];
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &args).unwrap();
+    let limit = [format!("--pid={}", server.id()), format!("--nofile={FILES}")];
+    assert!(std::process::Command::new("prlimit").args(limit).status().unwrap().success());
+    let client = server.client().await.unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..FILES {
+        idle.push(TcpStream::connect(server.address()).await.unwrap());
+    }
+    eventually("the port rejects connections", TIMEOUT, async || {
+        server.log().contains("rejecting connections").then_some(())
+    })
+    .await
+    .unwrap();
+    fill(&client).await;
+    assert_eq!(client.count_matching("crowd", None).await.unwrap(), RECORDS);
+    drop(idle);
+    let log = server.terminate().unwrap();
+    assert!(!log.contains("Too many open files"), "{log}");
+}

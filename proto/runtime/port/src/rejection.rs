@@ -21,7 +21,7 @@ pub(crate) fn rejection(exceeded_limit: Option<usize>, connection: &ConnectionSt
     let unread_bytes = connection.unread_bytes();
     let what = match (exceeded_limit, unread_bytes > CONNECTION_UNREAD_BYTES_MAX) {
         (Some(limit), _) => format!(
-            "server.max_connections and memory.max_heap_mb: the limit of {limit} connections is reached"
+            "server.max_connections, memory.max_heap_mb and `ulimit -n`: the limit of {limit} connections is reached"
         ),
         (None, true) => {
             format!(

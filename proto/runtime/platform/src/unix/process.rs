@@ -49,6 +49,11 @@ fn raise_file_limit() {
     }
 }
 
+/// Returns the maximum number of open files and sockets of this process, if it has one.
+pub fn file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// Returns the memory of this process that the system cannot reclaim, in bytes. Mapped files do not count.
 #[cfg(not(target_os = "macos"))]
 pub fn used_memory() -> Option<u64> {

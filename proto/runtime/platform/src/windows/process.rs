@@ -54,6 +54,11 @@ pub fn run_main<T: Send>(main: impl FnOnce() -> T + Send) -> T {
     })
 }
 
+/// Returns `None`, because a process can have millions of handles.
+pub fn file_limit() -> Option<u64> {
+    None
+}
+
 /// Returns the committed private memory in bytes.
 pub fn used_memory() -> Option<u64> {
     let mut counters = PROCESS_MEMORY_COUNTERS::default();

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use flotilla_platform::process;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -27,6 +28,8 @@ const INCLUDED_BYTES: usize = 32 << 10;
 /// The fractions (1/n) of the budget for connections, and for their further buffered data.
 const CONNECTIONS_DIVISOR: usize = 3;
 const BUFFERS_DIVISOR: usize = 4;
+/// Clients leave this fraction (1/n) of the open files, because a replica fails if it cannot open a file.
+const STORAGE_FILES_DIVISOR: u64 = 3;
 /// An owner may have this multiple of the connections that remain for others.
 const CONNECTIONS_PER_FREE: usize = 3;
 /// The memory of a request before it reads its body.
@@ -42,9 +45,10 @@ pub(super) struct ConnectionTotals {
 }
 
 impl MemoryBudget {
-    /// Returns the number of connections of clients that fit.
+    /// Returns the number of connections of clients that fit into the memory and the limit of open files.
     pub(crate) fn connections_max(&self) -> usize {
-        self.limit() / CONNECTIONS_DIVISOR / CONNECTION_BYTES
+        let sockets = process::file_limit().map_or(u64::MAX, |limit| limit - limit / STORAGE_FILES_DIVISOR);
+        (self.limit() / CONNECTIONS_DIVISOR / CONNECTION_BYTES).min(sockets as usize)
     }
 
     pub(crate) fn has_room_for_connection(&self) -> bool {
