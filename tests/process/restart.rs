@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
+use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
 use flotilla_tests::wait::eventually;
@@ -253,4 +254,45 @@ async fn drain_completes_running_requests() {
         assert_eq!(found, keys, "an acknowledged write is lost");
     }
     server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn folder_that_moves_under_a_server_keeps_all_writes() {
+    let dir = crate::folder();
+    let data = dir.path().join("data");
+    let moved = dir.path().join("moved");
+    let config = dir.path().join("flotilla.yaml");
+    std::fs::write(&config, "storage: {seal_rows: 200}").unwrap();
+    let server = Server::start(crate::binary(), &data, &["--config", config.to_str().unwrap()]).unwrap();
+    let client = server.client().await.unwrap().with_deadline(Duration::from_secs(20));
+    fill(&client).await;
+    let mut acknowledged = client.count_matching(COLLECTION, None).await.unwrap();
+
+    std::fs::rename(&data, &moved).unwrap();
+    for first in (ROWS..2 * ROWS).step_by(100) {
+        if client.upsert_records(COLLECTION, (first..first + 100).map(record).collect()).await.is_err() {
+            break;
+        }
+        acknowledged += 100;
+    }
+    let exit = server.wait_for_drain().unwrap_err().to_string();
+    assert!(exit.starts_with("ended with exit status: 1") && exit.contains("was deleted or moved"), "{exit}");
+    assert!(!data.exists());
+
+    let server = Server::start(crate::binary(), &moved, &[]).unwrap();
+    let count = server.client().await.unwrap().count_matching(COLLECTION, None).await.unwrap();
+    assert!((acknowledged..=acknowledged + 100).contains(&count), "{count} of {acknowledged} records");
+}
+
+#[tokio::test]
+async fn node_ends_if_its_folder_moves() {
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 0, 1)).await.unwrap();
+    let data = cluster.node(0).data().to_owned();
+    let moved = data.with_extension("moved");
+    std::fs::rename(&data, &moved).unwrap();
+    let timeout = Duration::from_secs(60);
+    eventually("the node ends", timeout, async || cluster.has_exited(0).then_some(())).await.unwrap();
+    std::fs::rename(&moved, &data).unwrap();
+    cluster.kill9(0);
+    cluster.restart(0).await.unwrap();
 }

@@ -224,3 +224,14 @@ fn file_system_without_links_or_locks_is_rejected() {
         }
     }
 }
+
+#[test]
+fn path_without_room_for_the_files_is_rejected() {
+    let dir = crate::folder();
+    let mut data = dir.path().to_owned();
+    while data.as_os_str().len() < 4_000 {
+        data.push("x".repeat(30));
+    }
+    let line = startup_error(&["--data", path_str(&data), "--port", "0"]);
+    assert_contains(&line, &[&format!("its path has {} bytes", data.as_os_str().len())]);
+}

@@ -4,12 +4,15 @@
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
 use flotilla_platform::process;
 use tokio::sync::watch;
+
+const FOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves at the first Ctrl-C or request to terminate after this call.
 pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
@@ -18,6 +21,16 @@ pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
         signal.await;
         notify_systemd("STOPPING=1");
     })
+}
+
+/// Resolves with the reason when the open data folder was deleted, moved or replaced.
+pub(crate) async fn wait_for_lost_folder(folder: &Path) -> anyhow::Error {
+    loop {
+        tokio::time::sleep(FOLDER_CHECK_INTERVAL).await;
+        if let Err(error) = flotilla_node::env::fs::check_in_place(folder) {
+            return error.into();
+        }
+    }
 }
 
 /// Prints the line that shows that the server accepts calls, and reports this to systemd.

@@ -338,6 +338,10 @@ async fn serve(
         tokio::select! {
             () = &mut stop => {}
             replaced = node.wait_replaced() => return Err(stop_rejected(&node, replaced).await),
+            error = lifecycle::wait_for_lost_folder(&folder) => {
+                node.stop().await;
+                return Err(error);
+            }
         }
     }
     tracing::info!("draining");

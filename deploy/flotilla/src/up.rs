@@ -20,7 +20,7 @@ use crate::config::member::MemberRole;
 use crate::config::reload::WatchedConfig;
 use crate::embedded::{Embedded, Options};
 use crate::folder_models::FolderModels;
-use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
+use crate::lifecycle::{announce_ready, explain_start_error, stop_signal, wait_for_lost_folder};
 use crate::node::NodeArgs;
 use crate::open::SharedFolder;
 use crate::router::RouterArgs;
@@ -100,13 +100,15 @@ async fn serve(watched: WatchedConfig, folder: PathBuf, has_config_file: bool) -
     let config_watcher = tokio::spawn(watched.follow(reloads, reload_trigger, running.config_updater()));
     tracing::info!("the console is at {}", crate::console::url(scheme, address));
     announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
-    tokio::select! {
-        () = stop => {}
-        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve(std::future::pending()))) => {}
-    }
+    let outcome = tokio::select! {
+        () = stop => Ok(()),
+        error = wait_for_lost_folder(&folder) => Err(error),
+        Some(_) = OptionFuture::from(leases.map(|leases| leases.serve(std::future::pending()))) => Ok(()),
+    };
     tracing::info!("stopping");
     config_watcher.abort();
-    running.stop().await.context("stopping")
+    let stopped = running.stop().await.context("stopping");
+    outcome.and(stopped)
 }
 
 fn warn_unshared(error: &impl std::fmt::Display) {

@@ -7,6 +7,7 @@
 //! A call with an offset leaves the current position of its file unspecified. A sync requires a file that is
 //! open for writing. Below a [prepared](prepare_folder) folder, open files can be removed on every system.
 
+mod folder_lock;
 mod trash;
 
 use std::fs as real;
@@ -18,11 +19,14 @@ use std::time::UNIX_EPOCH;
 pub use flotilla_platform::FileInfo;
 use flotilla_platform::file::{self as system, FileExt as _};
 
+pub use self::folder_lock::{FolderLock, check_in_place, lock_folder};
 use self::trash::Trash;
 pub use super::file_identity::FileIdentity;
 pub use super::file_op::FileOp;
 use super::open_mode::OpenMode;
 
+/// The room that the path of a data folder must leave for the names within it.
+const INNER_PATH_BYTES: usize = 400;
 /// Bytes per read in [`File::read_data`].
 const READ_CHUNK_BYTES: usize = 256 << 10;
 /// A new file is synced after this many bytes, because a sync of the log waits for all data that the disk is
@@ -111,6 +115,9 @@ impl File {
         if let Some(disk) = super::sim::disk::of(path) {
             let file = disk.open(path, mode).map_err(|error| with_path(path, error))?;
             return Ok(File { file: Inner::Simulated(file), path: path.to_owned(), step_bytes });
+        }
+        if mode != OpenMode::Read {
+            check_in_place(path)?;
         }
         let file = mode.options().open(path).map_err(|error| with_path(path, error))?;
         Ok(File { file: Inner::Real(file), path: path.to_owned(), step_bytes })
@@ -344,6 +351,7 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Create, path)?;
     Trash::check_finished(path)?;
     simulate!(path, disk => disk.create_dir_all(path));
+    check_in_place(path)?;
     real::create_dir_all(path).map_err(|error| with_path(path, error))
 }
 
@@ -385,6 +393,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 fn rename_entry(from: &Path, to: &Path) -> io::Result<()> {
     simulate!(from, disk => disk.rename(from, to));
+    check_in_place(to)?;
     system::rename(from, to).map_err(|error| with_path(from, error))
 }
 
@@ -395,6 +404,7 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 fn unlink(path: &Path) -> io::Result<()> {
     simulate!(path, disk => disk.remove_file(path));
+    check_in_place(path)?;
     real::remove_file(path).map_err(|error| with_path(path, error))
 }
 
@@ -404,6 +414,7 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
         trash.remove_files(path);
     }
     simulate!(path, disk => disk.remove_dir_all(path));
+    check_in_place(path)?;
     system::remove_dir_all(path).map_err(|error| with_path(path, error))
 }
 
@@ -445,6 +456,7 @@ pub fn is_full(error: &io::Error) -> bool {
 pub fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Link, to)?;
     simulate!(from, disk => disk.hard_link(from, to));
+    check_in_place(to)?;
     match real::hard_link(from, to) {
         // NTFS allows 1,024 names, and a collection can have more branches.
         Err(error) if error.kind() == io::ErrorKind::TooManyLinks => {
@@ -473,6 +485,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Sync, path)?;
     Trash::check_finished(path)?;
     simulate!(path, disk => disk.sync_dir(path));
+    check_in_place(path)?;
     system::sync_dir(path).map_err(|error| with_path(path, error))
 }
 
@@ -500,7 +513,8 @@ pub(super) fn protects_open_files(path: &Path) -> bool {
 
 /// Prepares a locked data folder for all other calls, and completes renames that a crash has interrupted.
 ///
-/// Returns `Unsupported` if its file system lacks hard links or working locks.
+/// Returns `Unsupported` if its file system lacks hard links or working locks, and `InvalidFilename` if its
+/// path is too long.
 pub fn prepare_folder(dir: &Path) -> io::Result<()> {
     match check_file_system(dir) {
         // A node must start on a full disk, so that records can be deleted.
@@ -511,6 +525,17 @@ pub fn prepare_folder(dir: &Path) -> io::Result<()> {
 
 fn check_file_system(dir: &Path) -> io::Result<()> {
     simulate!(dir, _disk => Ok(()));
+    if dir
+        .join("./".repeat(INNER_PATH_BYTES / 2))
+        .try_exists()
+        .is_err_and(|error| error.kind() == io::ErrorKind::InvalidFilename)
+    {
+        let bytes = dir.as_os_str().len();
+        let reason = format!(
+            "its path has {bytes} bytes, and the system must allow {INNER_PATH_BYTES} more for its files"
+        );
+        return Err(with_path(dir, io::Error::new(io::ErrorKind::InvalidFilename, reason)));
+    }
     let names = [".probe", ".probe-link"].map(|name| dir.join(name));
     let [probe, link] = &names;
     let _ = real::remove_file(link);
@@ -535,36 +560,6 @@ fn unsupported(dir: &Path, feature: &str) -> io::Error {
 /// Frees the space of removed files that were still open. Only Windows needs this call.
 pub fn empty_trash(dir: &Path) {
     Trash::of(dir).inspect(Trash::empty);
-}
-
-/// An exclusive lock on a folder. Dropping it releases the lock; so does the end of the process.
-#[derive(Debug)]
-pub struct FolderLock {
-    file: File,
-}
-
-/// Locks the folder `dir` exclusively through its file `LOCK`. Creates the folder if necessary.
-///
-/// Returns `WouldBlock` with the path if the folder is already locked, by this or another process.
-pub fn lock_folder(dir: &Path) -> io::Result<FolderLock> {
-    create_dir_all(dir)?;
-    let file = append(&dir.join("LOCK"))?;
-    if file.try_lock().map_err(|error| unsupported(dir, &format!("locks ({error})")))? {
-        return Ok(FolderLock { file });
-    }
-    let reason = format!("{}: the folder is in use by another process", dir.display());
-    Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
-}
-
-impl Drop for FolderLock {
-    fn drop(&mut self) {
-        match &self.file.file {
-            // The operating system releases the lock when the file is closed.
-            Inner::Real(_) => {}
-            #[cfg(any(test, feature = "sim"))]
-            Inner::Simulated(file) => file.unlock(),
-        }
-    }
 }
 
 #[cfg(test)]

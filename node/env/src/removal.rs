@@ -44,6 +44,7 @@ pub fn close_in_background(file: fs::File) {
 /// stays readable, but other open files can lose their content.
 pub fn remove_folder(path: &Path) -> io::Result<()> {
     if !task::is_simulated() {
+        fs::check_in_place(path)?;
         // The second pass reports any error that matters.
         let _ = remove_large_files(path);
     }

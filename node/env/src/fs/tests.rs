@@ -109,3 +109,34 @@ fn new_files_are_synced_in_steps() {
     // The log repeats failed writes, so they must not contain a sync.
     open_write(&path).unwrap().write_at(&bytes, 0).unwrap();
 }
+
+#[test]
+fn locked_folder_rejects_changes_after_it_is_moved_or_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("data");
+    let lock = lock_folder(&folder).unwrap();
+    if let Err(error) = real::rename(&folder, dir.path().join("moved")) {
+        assert!(protects_open_files(&folder), "{error}");
+        return;
+    }
+    create_dir_all(&folder.join("segment")).unwrap_err();
+    assert!(!folder.exists());
+
+    let file = folder.join("LOCK");
+    real::create_dir(&folder).unwrap();
+    real::write(&file, "of another database").unwrap();
+    for result in [
+        create(&file).map(drop),
+        hard_link(&file, &folder.join("link")),
+        rename(&file, &folder.join("renamed")),
+        remove_file(&file),
+        remove_dir_all(&folder),
+        sync_dir(&folder),
+        lock_folder(&folder).map(drop),
+    ] {
+        assert!(result.unwrap_err().to_string().contains("was deleted or moved"));
+    }
+    assert_eq!(read(&file).unwrap(), b"of another database");
+    drop(lock);
+    lock_folder(&folder).unwrap();
+}
