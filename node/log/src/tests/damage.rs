@@ -194,10 +194,9 @@ async fn lost_segment_quarantines_groups_until_removed() {
             assert!(lanes.group(1000).is_ok());
             lanes.close().await;
         }
-        assert!(
-            open(&folder, small_options()).1.damage.is_empty(),
-            "the gap is before the oldest segment now"
-        );
+        let (lanes, recovery) = open(&folder, small_options());
+        assert!(recovery.damage.is_empty(), "the gap is before the oldest segment now");
+        lanes.close().await;
     }
 }
 
@@ -255,6 +254,7 @@ async fn hole_in_last_run_is_a_torn_tail() {
             let (lanes, recovery) = open(&folder, small_options());
             assert!(recovery.torn.is_empty() && recovery.damage.is_empty());
             assert_eq!(read_all(&lanes.group(1).unwrap()).pop(), Some(entry(hole, 2, 100)));
+            lanes.close().await;
         } else {
             assert!(recovery.torn.is_empty(), "{recovery:?}");
             assert_eq!(recovery.quarantined.len(), 1);
