@@ -393,7 +393,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 fn rename_entry(from: &Path, to: &Path) -> io::Result<()> {
     simulate!(from, disk => disk.rename(from, to));
-    check_in_place(to)?;
+    [from, to].into_iter().try_for_each(check_in_place)?;
     system::rename(from, to).map_err(|error| with_path(from, error))
 }
 

@@ -128,7 +128,8 @@ fn locked_folder_rejects_changes_after_it_is_moved_or_replaced() {
     for result in [
         create(&file).map(drop),
         hard_link(&file, &folder.join("link")),
-        rename(&file, &folder.join("renamed")),
+        rename(&file, &dir.path().join("outside")),
+        rename(&dir.path().join("moved/LOCK"), &file),
         remove_file(&file),
         remove_dir_all(&folder),
         sync_dir(&folder),
