@@ -274,4 +274,7 @@ def http_status(call, code, content):
     is_failure = content.startswith(b'{"failure"') or call.path == "/mcp" and re.search(rb'"isError":true|"error":{', content)
     if code == 200 and is_failure:
         return next((status for pattern, status in ERROR_TEXTS.items() if re.search(pattern, content)), "internal")
+    # Qdrant's clients repeat a request after the status 429, so its API has 400 for one that can never fit.
+    if code == 400 and re.search(rb"Wrong input: the request needs at least \d+ bytes of memory", content):
+        return "exhausted"
     return HTTP_STATUSES.get(code, str(code))
