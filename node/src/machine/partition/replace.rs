@@ -128,7 +128,7 @@ impl PartitionMachine {
             version: if row.version == UNCHANGED { UNCHANGED } else { self.new_version(index, &row.key) },
             ..row.clone()
         });
-        match self.store.stage(index, staged.begun, rows.collect()) {
+        match self.store.stage(index, staged.begun, rows) {
             Ok(()) => self.replaces.clear_buffer(position),
             Err(Fault::Io { is_full: true, .. }) => return Ok(false),
             Err(fault) => return Err(fault),

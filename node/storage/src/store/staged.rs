@@ -28,6 +28,8 @@ const FULL_BUFFERS: u32 = 4;
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// A buffer may always have this fraction of the staged bytes, so that a large set has few segments: 1/64.
 const STAGED_BYTES_DIVISOR: u64 = 64;
+/// The rows of a new segment are copied in parts of this size.
+const PART_BYTES: usize = 8 << 20;
 
 pub(super) struct StagedSegment {
     segment: Arc<SealedSegment>,
@@ -65,18 +67,34 @@ impl Store {
     ///
     /// # Errors
     /// [`Fault::Damaged`] if a row does not fit the collection, or an I/O error. Nothing is staged then.
-    pub fn stage(&self, index: LogIndex, set: u64, rows: Vec<StoredRow>) -> Result<(), Fault> {
+    pub fn stage(
+        &self,
+        index: LogIndex,
+        set: u64,
+        rows: impl Iterator<Item = StoredRow>,
+    ) -> Result<(), Fault> {
         let mut state = self.state.lock();
         let number = state.take_number();
         let shapes = Arc::clone(&state.shapes);
         drop(state);
-        if !rows.iter().all(|row| fits(row, &shapes)) {
-            let reason = format!("a row that is staged at log index {index} does not fit the collection");
-            return Err(Fault::damaged(&self.dir, index, reason));
-        }
         let mut growing = GrowingSegment::default();
-        growing.append(index, &rows, &shapes);
-        drop(rows);
+        let mut part = Vec::new();
+        let mut part_bytes = 0;
+        for row in rows {
+            if !fits(&row, &shapes) {
+                let reason = format!("a row that is staged at log index {index} does not fit the collection");
+                return Err(Fault::damaged(&self.dir, index, reason));
+            }
+            part_bytes += row.size();
+            part.push(row);
+            if part_bytes >= PART_BYTES {
+                growing.append(index, &part, &shapes);
+                part.clear();
+                part_bytes = 0;
+            }
+        }
+        growing.append(index, &part, &shapes);
+        drop(part);
         let draft = Draft::new(vec![Source::Frozen(growing.chunks())], index);
         assert_eq!(draft.rows(), growing.rows(), "a staged segment contains all rows of its command");
         self.create_manifest()?;
