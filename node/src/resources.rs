@@ -61,8 +61,12 @@ impl Options {
     /// Returns the memory limit of the process in bytes: the configured one, or that of the system. 0 means
     /// unknown.
     pub fn memory_limit(&self) -> u64 {
+        self.memory_limit_or(memory::limit())
+    }
+
+    fn memory_limit_or(&self, system_limit: Option<u64>) -> u64 {
         match self.memory_bytes {
-            0 => memory::limit().unwrap_or(0),
+            0 => system_limit.unwrap_or(0),
             limit => limit,
         }
     }
@@ -133,7 +137,7 @@ pub struct ResourceLimits {
     step: AtomicU8,
     replicas: AtomicU64,
     /// The memory at which the system ends the process, in bytes.
-    system_limit: u64,
+    system_limit: AtomicU64,
     allowances: Mutex<WriteAllowances>,
     disk: Mutex<DiskSpace>,
     /// Size of the writes since the last sample of the disk, in bytes.
@@ -161,7 +165,7 @@ impl ResourceLimits {
             limit: AtomicU64::new(0),
             step: AtomicU8::new(0),
             replicas: AtomicU64::new(0),
-            system_limit: memory::limit().unwrap_or(u64::MAX),
+            system_limit: AtomicU64::new(u64::MAX),
             allowances: Mutex::default(),
             disk: Mutex::default(),
             written_bytes: AtomicU64::new(0),
@@ -180,7 +184,9 @@ impl ResourceLimits {
 
     /// Samples the memory usage. Returns the previous and the new step.
     pub fn sample_memory(&self) -> (PressureStep, PressureStep) {
-        self.apply_memory_sample(memory::used().unwrap_or(0), self.options.memory_limit())
+        let system_limit = memory::limit();
+        self.system_limit.store(system_limit.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.apply_memory_sample(memory::used().unwrap_or(0), self.options.memory_limit_or(system_limit))
     }
 
     /// Applies a sample of the memory usage. A limit of 0 means that the limit is unknown.
@@ -346,8 +352,9 @@ impl ResourceLimits {
     /// Whether a write of this size to this collection continues in spite of memory pressure.
     pub(crate) fn take_allowance(&self, collection: &str, bytes: u64) -> bool {
         let (used, limit) = self.memory();
+        let system_limit = self.system_limit.load(Ordering::Relaxed);
         // Unlike the limit of the system, a configured one may be exceeded by 20 %.
-        let used_max = (limit + limit / 5).min(self.system_limit - self.system_limit / 50);
+        let used_max = (limit + limit / 5).min(system_limit - system_limit / 50);
         used < used_max && self.allowances.lock().take(collection, bytes, limit)
     }
 

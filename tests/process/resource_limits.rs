@@ -142,6 +142,30 @@ async fn low_memory_refuses_writes_temporarily() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn large_requests_follow_a_changed_memory_limit() {
+    let dir = crate::folder();
+    let group = MemoryGroup::new().unwrap();
+    let server = start(dir.path(), &dir.path().join("data"), "memory:\n  max_heap_mb: 0\n");
+    let client = server.client().await.unwrap();
+    create(&client).await;
+    group.add_process(server.process()).unwrap();
+    let upsert_with_limit = async |bytes: u64| {
+        group.limit(bytes).unwrap();
+        let is_logged = |line: &str| line.contains("limit has changed") && line.contains(&bytes.to_string());
+        let is_known = async || server.log().lines().any(is_logged).then_some(());
+        eventually("the server reads the new limit", TIMEOUT, is_known).await.unwrap();
+        // The server needs three times the size of the request.
+        let pad = || vec![("pad", api::text("x".repeat(1_000_000)))];
+        let records = (0..65).map(|n| api::record(api::number_key(n), unit_vector(n, DIMS), pad()));
+        client.upsert_records(COLLECTION, records.collect()).await
+    };
+    assert_refusal(&upsert_with_limit(192 << 20).await.unwrap_err(), "the server is short of memory");
+    upsert_with_limit(1 << 30).await.unwrap();
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn low_disk_space_refuses_writes_temporarily() {
     let disk = Disk::new(DISK_MIB).unwrap();
     let dir = crate::folder();

@@ -66,7 +66,7 @@ async fn serve(config: &Config, port: u16) -> anyhow::Result<()> {
     let address = SocketAddr::new(config.server.bind, port);
     let listener =
         flotilla_port::listen(address).map_err(|error| lifecycle::explain_bind_error(error, address))?;
-    crate::memory_monitor::start(config.memory_limit())?;
+    crate::memory_monitor::start(config)?;
     let threads = match config.performance.threads {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         threads => threads,

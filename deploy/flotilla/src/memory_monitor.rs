@@ -13,8 +13,12 @@ use flotilla_port::budget::set_free_process_memory;
 use mimalloc as _;
 use tokio::runtime::Handle;
 
+use crate::config::Config;
+
 /// An idle server uses about 70 MiB. With a limit below this one, it would refuse most large requests.
 const LIMIT_MIN: u64 = 192 << 20;
+/// Interval at which the limit is read. That of a container can change while it runs.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of idle threads that release their memory between two samples.
 const THREADS_PER_SAMPLE: u32 = 4;
 /// The process is idle if it uses less CPU time than this in a period.
@@ -31,18 +35,28 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
-/// Starts a thread that runs until the process ends. `limit` is in bytes; 0 means that it is unknown.
-pub(crate) fn start(limit: u64) -> io::Result<()> {
+/// Starts a thread that runs until the process ends. Does nothing if the memory limit is unknown.
+pub(crate) fn start(config: &Config) -> io::Result<()> {
+    let limit = config.memory_limit();
+    let is_system_limit = config.memory.max_heap_mb == 0;
     if limit > 0 && memory::used().is_some() {
         let runtime = Handle::current();
-        thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit, &runtime))?;
+        thread::Builder::new()
+            .name("memory".to_owned())
+            .spawn(move || run(limit, is_system_limit, &runtime))?;
     }
     Ok(())
 }
 
-fn run(limit: u64, runtime: &Handle) {
+fn run(mut limit: u64, is_system_limit: bool, runtime: &Handle) {
     let mut period = (Instant::now(), memory::cpu_seconds());
+    let mut limit_read_at = Instant::now();
     loop {
+        let previous_limit = limit;
+        if is_system_limit && limit_read_at.elapsed() >= LIMIT_INTERVAL {
+            limit_read_at = Instant::now();
+            limit = memory::limit().unwrap_or(limit);
+        }
         if period.0.elapsed() >= IDLE_PERIOD {
             let (_, cpu_seconds) = std::mem::replace(&mut period, (Instant::now(), memory::cpu_seconds()));
             if period.1 - cpu_seconds < IDLE_CPU_SECONDS_MAX && memory::used() > Some(IDLE_BYTES_MAX) {
@@ -56,6 +70,9 @@ fn run(limit: u64, runtime: &Handle) {
             used = memory::used().unwrap_or(0);
         }
         set_free_process_memory(limit.max(LIMIT_MIN).saturating_sub(used));
+        if limit != previous_limit {
+            tracing::info!(previous_limit, limit, "the memory limit has changed");
+        }
         if used <= limit / 3 * 2 {
             thread::sleep(interval);
             continue;

@@ -276,7 +276,7 @@ async fn serve(
     });
     let (data_tls, peer_tls) = security.member_tls.clone().unzip();
     let scheme = security::scheme(data_tls.as_ref());
-    crate::memory_monitor::start(config.memory_limit())?;
+    crate::memory_monitor::start(&config)?;
     let ports = Ports::new(config.port_limits())?;
     ports.budget().set_process_limit(config.memory_limit());
     let data_port = ports.port(PortKind::ROUTERS).with_tls(data_tls);

@@ -100,7 +100,7 @@ impl RouterArgs {
             flotilla_port::listen(address).map_err(|error| lifecycle::explain_bind_error(error, address))?;
         let address = listener.local_addr()?;
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses())?;
-        crate::memory_monitor::start(config.memory_limit())?;
+        crate::memory_monitor::start(&config)?;
         let options = flotilla_router::Options {
             nodes,
             memory_bytes: config.memory_limit(),

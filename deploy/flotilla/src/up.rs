@@ -81,7 +81,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf, has_config_file: bool) -
     if !has_config_file {
         models.allow(&mut config.models)?;
     }
-    crate::memory_monitor::start(config.memory_limit())?;
+    crate::memory_monitor::start(&config)?;
     let listen = SocketAddr::new(config.server.bind, config.server.port);
     let options = Options::from_config(&config, &folder)?;
     let scheme =
