@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from random import Random
 
 import pytest
-from programs import NATIVE, wait_until
+from programs import NATIVE, Overloaded, wait_until
 from suite import free_port
 
 PARTITIONS = 3
@@ -16,6 +16,20 @@ SETTINGS = {
     # An emulated node must not lose its leadership because it is slow.
     "raft_heartbeat_ms": 1000,
 }
+
+
+def upsert_with_retries(router, records):
+    """With a seal after each write, an emulated node on a busy machine falls behind and asks for a retry."""
+
+    def is_accepted():
+        try:
+            router.upsert("items", records)
+        except Overloaded as refusal:
+            assert "too many rows wait to be written" in str(refusal)
+            return False
+        return True
+
+    wait_until(is_accepted, "the seals catch up")
 
 
 class Cluster(ExitStack):
@@ -50,7 +64,7 @@ class Cluster(ExitStack):
     def write(self):
         for router in self.routers * 2:
             keys = list(itertools.islice(self.keys, 60))
-            router.upsert("items", [record(key) for key in keys])
+            upsert_with_retries(router, [record(key) for key in keys])
             router.call("records/delete", collection="items", keys=keys[:5])
             self.written.update(keys[5:])
 
