@@ -3,7 +3,7 @@
 //!
 //! A control group limits the memory (`flotilla_tests::cluster::memory`), and a small file system limits the
 //! disk (`flotilla_tests::cluster::disk`). Without control groups the test sets the memory limit in the
-//! configuration. Without a separate disk the disk test prints a message and is skipped.
+//! configuration. The test of a changed limit requires a control group, and the disk test a separate disk.
 
 use std::path::Path;
 use std::sync::Arc;
