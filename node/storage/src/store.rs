@@ -267,7 +267,7 @@ struct State {
     conditions: WorkConditions,
     allows_history: bool,
     history_start: LogIndex,
-    /// The start of the history in the manifest; the highest log index if it has none.
+    /// The start of the history in the manifest; its log index if it has none.
     durable_history_start: LogIndex,
     /// The highest log index of an erasure since the store was opened.
     erased_until: LogIndex,

@@ -420,7 +420,7 @@ impl Store {
         *commit = next;
         self.swap(commit, &change, next_history);
         self.state.lock().durable_history_start =
-            manifest.history.map_or(LogIndex::MAX, |history| history.start);
+            manifest.history.map_or(manifest.applied, |history| history.start);
         Ok(())
     }
 

@@ -255,7 +255,10 @@ impl State {
                 || super::reclaim::has_dead_data(&past.segment, index, &self.shapes)
         });
         let drops = self.drops.iter().map(|drop| drop.index);
-        let own = (self.durable_history_start < index).then_some(index);
+        // A replay of the log also rebuilds the history that the manifest lacks.
+        let is_readable =
+            self.history_start < index || self.keeps_history() && self.durable_history_start < index;
+        let own = is_readable.then_some(index);
         segments.map(|past| past.entry.last_mark).chain(drops).chain(own).max()
     }
 

@@ -118,7 +118,7 @@ impl Store {
             presence: Arc::default(),
             allows_history: has_history,
             history_start,
-            durable_history_start: if has_history { history.start } else { LogIndex::MAX },
+            durable_history_start: history.start,
             erased_until: 0,
             past,
             drops: history.drops,
