@@ -68,11 +68,14 @@ pub(crate) struct ClosingNote {
     pub history_ms: Option<u64>,
     /// The members that may lack entries. Only the note of the leader lists them.
     pub lagging: Vec<NodeId>,
+    /// See [`Replica::history_usage`].
+    pub history_bytes: u64,
 }
 
 impl ClosingNote {
     pub fn read(lanes: &Lanes, id: PartitionId) -> Option<ClosingNote> {
-        postcard::from_bytes(&read_note(&lanes.group(id.0).ok()?)?).ok()
+        // Older notes lack the last field.
+        postcard::from_bytes(&[&read_note(&lanes.group(id.0).ok()?)?[..], &[0]].concat()).ok()
     }
 }
 
@@ -192,6 +195,7 @@ impl Replica {
                 return None;
             }
         }
+        let history = self.history_usage();
         Some(ClosingNote {
             position,
             digest_hash: self.digest_hash(),
@@ -201,7 +205,8 @@ impl Replica {
             disk_bytes: status.disk_bytes,
             stored_bytes: status.stored_bytes,
             due_ms,
-            history_ms: self.store.history_size().oldest.map(|(time_ms, _)| time_ms),
+            history_ms: history.map(|(time_ms, _)| time_ms),
+            history_bytes: history.map_or(0, |(_, bytes)| bytes),
             lagging,
         })
     }

@@ -186,6 +186,13 @@ impl Replica {
         })
     }
 
+    /// Returns the time of the oldest part of the history that needs space, and the size of all parts.
+    pub(crate) fn history_usage(&self) -> Option<(u64, u64)> {
+        let size = self.store.history_size();
+        // Dropped vectors stay in the present segments.
+        Some((size.oldest?.0, if size.disk_bytes == 0 { self.status().disk_bytes } else { size.disk_bytes }))
+    }
+
     /// Ends the history that is older than the collection keeps it.
     pub(crate) async fn expire_history(&self) {
         let now_ms = clock::unix_millis();

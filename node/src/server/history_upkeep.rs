@@ -1,6 +1,7 @@
 //! Ends the history of this node's replicas, and removes the deleted collections that nobody has restored.
 //!
-//! History gives way long before the disk is full, the oldest first. So it never causes a rejected write.
+//! History gives way long before the disk is full, so it never causes a rejected write. The user with the
+//! largest history loses its oldest part first. A user is a tenant, or a collection without a tenant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use std::time::Duration;
 use flotilla_env::{clock, fs};
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
-use flotilla_model::history::{format_time, removed_at_ms};
-use flotilla_model::ids::META_GROUP;
+use flotilla_model::history::{format_time, removed_at_ms, split_moment};
+use flotilla_model::ids::{META_GROUP, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::annotation_bytes;
 
@@ -38,8 +39,8 @@ pub(super) async fn run(registry: Arc<Registry>, meta: Arc<MetaGroup>) {
     let mut batch = 1;
     loop {
         clock::sleep(INTERVAL).await;
-        let replicas = registry.serving();
-        for replica in &replicas {
+        let replicas = registry.serving_by_id();
+        for replica in replicas.values() {
             replica.expire_history().await;
         }
         if meta.group().is_leader() {
@@ -93,60 +94,112 @@ fn lacks_space(registry: &Registry) -> bool {
         || resources.is_space_claimed()
 }
 
-/// Ends the oldest parts of the history while disk space or memory is short. Returns whether it still is.
-async fn relieve_pressure(
-    registry: &Registry,
-    meta: &MetaGroup,
-    replicas: &[Arc<Replica>],
-    batch: usize,
-) -> bool {
-    loop {
-        let sizes: Vec<_> = replicas.iter().map(|replica| (replica.store.history_size(), replica)).collect();
-        let memory_bytes: u64 = sizes.iter().map(|(size, _)| size.memory_bytes).sum();
-        let lacks_space = lacks_space(registry);
-        if !lacks_space && memory_bytes <= registry.resources().memory_fraction(MEMORY_DIVISOR) {
-            return false;
-        }
-        let oldest = sizes.iter().filter_map(|(size, replica)| Some((size.oldest?.0, *replica)));
-        let oldest = oldest.min_by_key(|(time_ms, _)| *time_ms);
-        if lacks_space {
-            let oldest_ms = oldest.map_or(u64::MAX, |(time_ms, _)| time_ms);
-            registry.open_with_history(oldest_ms, batch);
-            // Their space is free only when the registry has followed the map.
-            if remove_older(registry, meta, oldest_ms, batch).await == batch {
-                return true;
-            }
-        }
-        let Some((time_ms, replica)) = oldest else { return true };
-        let resource = if lacks_space { "disk space" } else { "memory" };
-        tracing::warn!(
-            collection = replica.spec().name,
-            until = format_time(time_ms),
-            "{resource} is short: ending the oldest history"
-        );
-        if !replica.forget_oldest().await {
-            return true;
+type OpenReplicas = BTreeMap<PartitionId, Arc<Replica>>;
+
+/// The history of a replica, or a deleted collection.
+struct HistoryPart<'a> {
+    collection: &'a CollectionPlacement,
+    /// `None`: the whole collection.
+    partition: Option<PartitionId>,
+    oldest_ms: u64,
+    bytes: u64,
+}
+
+impl<'a> HistoryPart<'a> {
+    fn of_replica(map: &'a PlacementMap, id: PartitionId, (oldest_ms, bytes): (u64, u64)) -> Option<Self> {
+        Some(HistoryPart { collection: map.partition(id)?.0, partition: Some(id), oldest_ms, bytes })
+    }
+
+    fn user(&self) -> (&'a str, &'a str) {
+        match &self.collection.tenancy {
+            Some(tenancy) => (&tenancy.tenant, ""),
+            None => ("", split_moment(&self.collection.spec.name).0),
         }
     }
 }
 
-/// Removes at most `count` collections of this node that were deleted before a time. Returns their number.
-async fn remove_older(registry: &Registry, meta: &MetaGroup, before_ms: u64, count: usize) -> usize {
-    let map = meta.map();
-    let older = removed_collections(&map).into_iter().filter(|(time_ms, collection)| {
-        let mut nodes = collection.partitions.iter().flat_map(|partition| partition.replica_nodes());
-        *time_ms <= before_ms && nodes.any(|node| node == registry.node())
-    });
-    let mut removed = 0;
-    for (_, collection) in older.take(count) {
-        tracing::warn!(
-            collection = collection.spec.name,
-            "disk space is short: removing a deleted collection for good"
-        );
-        if !remove(meta, collection).await {
+fn parts_in_memory<'a>(map: &'a PlacementMap, replicas: &OpenReplicas) -> Vec<HistoryPart<'a>> {
+    let sizes = replicas.iter().map(|(id, replica)| (*id, replica.store.history_size()));
+    sizes
+        .filter_map(|(id, size)| HistoryPart::of_replica(map, id, (size.oldest?.0, size.memory_bytes)))
+        .collect()
+}
+
+fn parts_on_disk<'a>(
+    registry: &Registry,
+    map: &'a PlacementMap,
+    replicas: &OpenReplicas,
+) -> Vec<HistoryPart<'a>> {
+    let open = replicas.iter().filter_map(|(id, replica)| Some((*id, replica.history_usage()?)));
+    let usages = open.chain(registry.closed_with_history());
+    let mut parts: Vec<_> =
+        usages.filter_map(|(id, usage)| HistoryPart::of_replica(map, id, usage)).collect();
+    for (oldest_ms, collection) in removed_collections(map) {
+        let sizes = collection.partitions.iter().filter_map(|partition| match replicas.get(&partition.id) {
+            // After an undo, the successor keeps most files.
+            Some(replica) => Some(replica.status().disk_bytes.saturating_sub(replica.store.shared_bytes())),
+            None => Some(registry.closed(partition.id)?.note().map_or(0, |note| note.disk_bytes)),
+        });
+        let bytes = sizes.reduce(u64::saturating_add);
+        parts.extend(bytes.map(|bytes| HistoryPart { collection, partition: None, oldest_ms, bytes }));
+    }
+    parts
+}
+
+/// Returns the oldest part of the largest user, and the size of all parts of that user.
+fn next_to_end(parts: Vec<HistoryPart<'_>>) -> Option<(HistoryPart<'_>, u64)> {
+    let mut totals = BTreeMap::new();
+    for part in &parts {
+        *totals.entry(part.user()).or_insert(0) += part.bytes;
+    }
+    let (user, bytes) = totals.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+    Some((parts.into_iter().filter(|part| part.user() == user).min_by_key(|part| part.oldest_ms)?, bytes))
+}
+
+/// Ends parts of the history while disk space or memory is short. Returns whether it still is.
+async fn relieve_pressure(
+    registry: &Registry,
+    meta: &MetaGroup,
+    replicas: &OpenReplicas,
+    mut batch: usize,
+) -> bool {
+    let mut first_bytes = None;
+    while batch > 0 {
+        let map = meta.map();
+        let mut parts = parts_in_memory(&map, replicas);
+        let mut resource = "memory";
+        if lacks_space(registry) {
+            parts = parts_on_disk(registry, &map, replicas);
+            resource = "disk space";
+        } else if parts.iter().map(|part| part.bytes).sum::<u64>()
+            <= registry.resources().memory_fraction(MEMORY_DIVISOR)
+        {
+            return false;
+        }
+        let Some((part, user_bytes)) = next_to_end(parts) else { break };
+        // The space can become free with a delay, so one pass must not reach the much smaller users.
+        if user_bytes < *first_bytes.get_or_insert(user_bytes) / 2 {
             break;
         }
-        removed += 1;
+        let collection = &part.collection.spec.name;
+        let Some(id) = part.partition else {
+            tracing::warn!(collection, "disk space is short: removing a deleted collection for good");
+            batch = if remove(meta, part.collection).await { batch - 1 } else { 0 };
+            continue;
+        };
+        let Some(replica) = replicas.get(&id) else {
+            registry.open_for_work(id);
+            batch -= 1;
+            continue;
+        };
+        tracing::warn!(
+            collection,
+            until = format_time(part.oldest_ms),
+            "{resource} is short: ending the oldest history"
+        );
+        if !replica.forget_oldest().await {
+            break;
+        }
     }
-    removed
+    true
 }

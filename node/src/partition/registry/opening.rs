@@ -84,20 +84,15 @@ impl Registry {
 
     /// Starts to open a replica if it is closed. The other members often do so at the same time, so only the
     /// preferred leader starts an election immediately.
-    pub(in crate::partition) fn open_for_work(&self, id: PartitionId) {
+    pub(crate) fn open_for_work(&self, id: PartitionId) {
         if let Some(closed) = self.closed(id) {
             self.open_closed(id, closed.preferred_leader(id) == Some(self.node));
         }
     }
 
-    /// Starts to open at most `count` replicas with a history from before this time, the oldest first.
-    pub(crate) fn open_with_history(&self, before_ms: u64, count: usize) {
-        let closed = self.replicas.read().closed_with_history();
-        closed
-            .iter()
-            .take_while(|(time_ms, _)| *time_ms < before_ms)
-            .take(count)
-            .for_each(|(_, id)| self.open_for_work(*id));
+    /// Returns the [`Replica::history_usage`] of the closed replicas.
+    pub(crate) fn closed_with_history(&self) -> Vec<(PartitionId, (u64, u64))> {
+        self.replicas.read().closed_with_history()
     }
 
     /// Starts to open a replica if it is closed. The work continues if the caller is canceled.

@@ -166,9 +166,9 @@ impl ReplicaTable {
         Some(ReplicaEntry::Closed(closed))
     }
 
-    /// Returns the closed replicas with a history that needs space, each with the time of its oldest part.
-    pub fn closed_with_history(&self) -> BTreeSet<(u64, PartitionId)> {
-        self.due.iter().filter_map(|(_, id)| Some((self.closed(*id)?.note()?.history_ms?, *id))).collect()
+    pub fn closed_with_history(&self) -> Vec<(PartitionId, (u64, u64))> {
+        let notes = self.due.iter().filter_map(|(_, id)| Some((*id, self.closed(*id)?.note()?)));
+        notes.filter_map(|(id, note)| Some((id, (note.history_ms?, note.history_bytes)))).collect()
     }
 
     pub fn remove_all_closed(&mut self) {
