@@ -61,6 +61,7 @@ pub struct Client {
     trace: Option<Hop>,
     pub(crate) deletes_permanently: bool,
     pub(crate) sync_term: u64,
+    pub(crate) undo_step: u64,
 }
 
 /// A server that runs in this process and is owned by its clients. It may stop when the last client is
@@ -153,6 +154,7 @@ impl Client {
             trace: None,
             deletes_permanently: false,
             sync_term: 0,
+            undo_step: 0,
         }
     }
 

@@ -140,15 +140,18 @@ impl Client {
 
     /// Starts to remove the deleted and replaced records of a collection from the disks of all nodes. `None`
     /// selects all collections, including deleted ones. Pass the previous response as `progress` until its
-    /// `pending` is empty; then the data that was deleted before the first call is gone, except from the
-    /// branches and named moments in `holders`. Also ends the history.
+    /// `pending` is empty; then the data that was deleted before the first call is gone. Also ends the
+    /// history. If the first response has `holders`, these keep some of the data, and the call starts only
+    /// with `force`.
     pub async fn compact_collection(
         &self,
         name: Option<&str>,
         progress: Option<v1::CompactCollectionResponse>,
+        force: bool,
     ) -> Result<v1::CompactCollectionResponse> {
         let log_indexes = progress.unwrap_or_default().log_indexes;
-        let message = v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes };
+        let message =
+            v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes, force };
         self.call_once(message, rpc!(services::collections, compact)).await
     }
 

@@ -95,6 +95,12 @@ pub struct Undo {
 }
 
 impl Client {
+    /// Returns a client whose upserts, patches and deletes together are one new step of [`Client::undo`].
+    pub fn with_undo_step(mut self) -> Client {
+        self.undo_step = crate::request_id::new_client_id().client;
+        self
+    }
+
     /// Creates an independent collection from `source`, a collection or `NAME@MOMENT`, without copying data.
     /// The name `NAME@LABEL` instead keeps a read-only moment, until [`Client::delete_collection`].
     pub async fn branch(&self, source: &str, name: &str) -> Result<v1::BranchResponse> {

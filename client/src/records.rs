@@ -248,9 +248,13 @@ impl Client {
     ) -> Result<UpsertResult> {
         let mut id = request_id::new_client_id();
         let collection_name = collection.to_owned();
+        let undo_step = self.undo_step;
         let messages = batches.map(move |records| {
             id.serial += 1;
-            upsert_request(&collection_name, &records, id)
+            flotilla_proto::passed::UpsertRequest {
+                undo_step,
+                ..upsert_request(&collection_name, &records, id)
+            }
         });
         let response =
             self.call_with_stream(messages, rpc!(services::encoded_records, upsert_stream)).await?;
@@ -302,8 +306,12 @@ impl Client {
             request: Some(reserved.id),
             permanent: self.deletes_permanently,
             sync_term: self.sync_term,
+            undo_step: self.undo_step,
         };
-        let response = self.call(message, rpc!(services::records, delete)).await?;
+        // A retry would start the erasure again.
+        let patient = self.deletes_permanently.then(|| self.clone().with_long_timeout(self.options.timeout));
+        let response =
+            patient.as_ref().unwrap_or(self).call(message, rpc!(services::records, delete)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
         Ok(DeleteResult { deleted: response.deleted, warnings, tokens, undo: response.undo })
     }

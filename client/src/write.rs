@@ -100,8 +100,13 @@ impl Client {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
-        let message =
-            passed::UpsertRequest { mode: mode.into(), ttl_ms, sync_term: self.sync_term, ..request };
+        let message = passed::UpsertRequest {
+            mode: mode.into(),
+            ttl_ms,
+            sync_term: self.sync_term,
+            undo_step: self.undo_step,
+            ..request
+        };
         let response =
             self.call_despite_overload(message, waits, rpc!(services::encoded_records, upsert)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
@@ -169,6 +174,7 @@ impl Client {
             collection: collection.to_owned(),
             target: Some(target),
             request: Some(reserved.id),
+            undo_step: self.undo_step,
         };
         let response = self.call_despite_overload(message, waits, rpc!(services::records, patch)).await?;
         let v1::PatchResponse { patched, conflicts, conflict_count, coverage, undo } = response;

@@ -77,7 +77,7 @@ use parking_lot::Mutex;
 use self::closing::{ClosingState, OpenLimits};
 use self::lag::ReplicaLag;
 use self::ownership::OwnershipState;
-pub use self::ownership::{Ownership, PastRead};
+pub use self::ownership::{Ownership, PastRead, WriteRole};
 use self::pending::FillStates;
 pub use self::pending::PendingRecords;
 use self::query_cache::QueryCache;
@@ -118,6 +118,8 @@ pub struct RecordParts {
     pub vectors: bool,
     /// Return only this vector, and replace the values of each passage by its score for this query.
     pub scored: Option<Arc<(String, Vec<f32>)>>,
+    /// A get omits the further keys once its records have this size.
+    pub bytes_max: Option<usize>,
 }
 
 /// Resources and settings that all replicas of a node share.
@@ -357,6 +359,9 @@ impl Replica {
                 let position = position.and_then(|(ordinal, row)| Some((view.segment(ordinal)?, row)));
                 if let Some((segment, row)) = position {
                     reader.add(segment, row, key)?;
+                }
+                if parts.bytes_max.is_some_and(|bytes_max| reader.bytes() >= bytes_max) {
+                    break;
                 }
             }
             Ok(reader.finish())

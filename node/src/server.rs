@@ -429,6 +429,12 @@ impl Node {
         self.meta.watch()
     }
 
+    /// The collections that this node has changed without a request. A router in the same process removes
+    /// them, and takes their moments.
+    pub fn moment_requests(&self) -> watch::Sender<BTreeSet<flotilla_model::ids::CollectionId>> {
+        self.registry.moment_requests()
+    }
+
     /// All recorded moves, as this node knows them.
     pub fn moves(&self) -> Vec<Move> {
         self.meta.read_catalogue(|catalogue| catalogue.moves.all().cloned().collect())

@@ -43,6 +43,9 @@ pub struct UpsertRequest {
     /// The term of a sync's runner; 0: none.
     #[prost(uint64, tag = "7")]
     pub sync_term: u64,
+    /// The step of an undo; 0: none.
+    #[prost(uint64, tag = "8")]
+    pub undo_step: u64,
 }
 
 /// [`v1::ReplaceRequest`].
@@ -360,6 +363,7 @@ mod tests {
             request,
             mode,
             ttl_ms,
+            undo_step: 4,
             sync_term: 3,
         };
         let decoded = UpsertRequest::decode(&*expected.encode_to_vec()).unwrap();
@@ -374,6 +378,7 @@ mod tests {
                 mode,
                 ttl_ms,
                 condition,
+                undo_step: 4,
                 sync_term: 3
             }
         );

@@ -61,6 +61,11 @@ impl PublicApi {
             .map(Response::new)
     }
 
+    /// Returns a new value for [`Write::undo_step`](crate::Write::undo_step).
+    pub fn new_undo_step(&self) -> u64 {
+        self.0.random.next_u64().max(1)
+    }
+
     /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's
     /// limit. Ignores nodes that do not answer.
     pub fn memory_percent<'a>(&'a self, collection: &'a PinnedPlacement) -> BoxFuture<'a, u64> {

@@ -23,6 +23,7 @@ fn delete(key: &str, request: v1::RequestId) -> v1::DeleteRequest {
     v1::DeleteRequest {
         permanent: false,
         sync_term: 0,
+        undo_step: 0,
         collection: COLLECTION.to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys })),
         request: Some(request),

@@ -47,6 +47,7 @@ async fn fill(client: &Api) {
     let request = v1::DeleteRequest {
         permanent: false,
         sync_term: 0,
+        undo_step: 0,
         collection: COLLECTION.into(),
         target,
         request: None,

@@ -240,6 +240,7 @@ impl Api {
         let request = v1::DeleteRequest {
             permanent: false,
             sync_term: 0,
+            undo_step: 0,
             collection: collection.to_owned(),
             target,
             request: None,

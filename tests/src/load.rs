@@ -401,8 +401,14 @@ impl Client {
             _ => v1::delete_request::Target::Keys(list),
         };
         let collection = self.work.collection.clone();
-        let request =
-            v1::DeleteRequest { permanent: false, sync_term: 0, collection, target: Some(target), request };
+        let request = v1::DeleteRequest {
+            permanent: false,
+            sync_term: 0,
+            undo_step: 0,
+            collection,
+            target: Some(target),
+            request,
+        };
         let invoked = self.recorder.now();
         let result = self.api().delete(request).await.map(|response| {
             let existed = match response.deleted {

@@ -119,8 +119,11 @@ impl UndoArgs {
         let preview = client.undo(name, undo.clone()).await?;
         let to = preview.to.clone();
         let state = format!("{name}{MOMENT_SEPARATOR}{to}");
-        if let Some(filter) = &undo.filter {
-            print_warnings(&client.count(&state, Some(filter)).await?.coverage);
+        // The count fails if a field of the filter has changed its type since the moment.
+        if let Some(filter) = &undo.filter
+            && let Ok(matching) = client.count(&state, Some(filter)).await
+        {
+            print_warnings(&matching.coverage);
         }
         ensure!(
             self.yes,

@@ -1,5 +1,7 @@
 //! `flotilla delete`: deletes records by key or by filter.
 
+use std::time::Duration;
+
 use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
@@ -7,6 +9,9 @@ use serde_json::json;
 use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
 use crate::target::Target;
+
+/// The longest deadline that a server accepts by default.
+const ERASURE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `flotilla delete`.
 #[derive(Args, Debug)]
@@ -26,7 +31,7 @@ pub struct DeleteArgs {
     /// Confirm a deletion by --filter
     #[arg(long)]
     yes: bool,
-    /// Also erase the whole history of the collection, so that no undo can restore the records
+    /// Also erase the records from all files, and end the whole history of the collection
     #[arg(long)]
     permanent: bool,
     /// Output format
@@ -37,7 +42,10 @@ pub struct DeleteArgs {
 impl DeleteArgs {
     /// Deletes the records and prints their number.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let client = self.records.connect(&self.target).await?.with_permanent_deletes(self.permanent);
+        let mut client = self.records.connect(&self.target).await?;
+        if self.permanent {
+            client = client.with_permanent_deletes(true).with_long_timeout(ERASURE_TIMEOUT);
+        }
         let collection = &self.records.collection;
         let result = match &self.records.filter {
             Some(filter) => {

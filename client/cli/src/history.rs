@@ -111,7 +111,7 @@ fn document(history: &HistoryResponse) -> serde_json::Value {
     let events = history.events.iter().map(|event| {
         json!({
             "collection": event.collection, "time": format_time(event.time_ms), "caller": event.caller,
-            "operation": event.operation, "records": event.records, "undo": event.undo,
+            "operation": event.operation, "records": event.records, "undo": event.undo, "is_step": event.is_step,
         })
     });
     let moments = history

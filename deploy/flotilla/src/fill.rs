@@ -16,7 +16,12 @@ use crate::private_router::PrivateRouter;
 /// for the nodes.
 pub fn start(host: PrivateRouter) -> JoinHandle<()> {
     let records_per_second = host.options.fill_records_per_second;
-    tokio::spawn(async move { fill::run(&host, host.node.maps(), records_per_second).await })
+    tokio::spawn(async move {
+        tokio::select! {
+            () = fill::run(&host, host.node.maps(), records_per_second) => {}
+            () = fill::take_moments(&host, host.node.moment_requests()) => {}
+        }
+    })
 }
 
 impl FillHost for PrivateRouter {

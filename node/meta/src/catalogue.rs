@@ -236,6 +236,8 @@ pub enum Change {
     SetName(names::NameChange),
     /// Gives a collection a new epoch, if it exists. This lifts a fence of its partitions.
     RenewEpoch(CollectionId),
+    /// Like [`Change::UpdateAliases`], at this time in milliseconds since 1970.
+    UpdateAliasesAt(Vec<AliasChange>, u64),
 }
 
 /// The tenant that owns a new collection.
@@ -412,6 +414,7 @@ impl Catalogue {
             Change::Update { name, change } => self.update(&name, change),
             Change::CompleteFill(id, column) => Ok(self.complete_fill(id, &column)),
             Change::UpdateAliases(changes) => self.update_aliases(changes),
+            Change::UpdateAliasesAt(changes, time_ms) => self.update_aliases_at(changes, time_ms),
             Change::Delete { name } => self.delete(&name),
             Change::Drain { node, epoch, moves } => self.drain(node, epoch, moves),
             Change::RemoveNode { node } => self.remove_node(node),

@@ -22,7 +22,7 @@ use crate::catalogue::encoding::Extended as _;
 use crate::catalogue::{Change, restore};
 
 /// The newest set of commands that this version can apply. Replicas report it to their leaders.
-pub const COMMAND_SET: u32 = 13;
+pub const COMMAND_SET: u32 = 14;
 /// The first command set that nodes lock.
 const LOCKED_COMMAND_SET_MIN: u32 = 9;
 /// The first command set with the current text rules, and with text settings.
@@ -39,10 +39,12 @@ pub const SHARED_SEGMENTS_COMMAND_SET: u32 = 11;
 pub const OBJECTS_COMMAND_SET: u32 = 12;
 /// The first command set with the history, with branches, with renames and with syncs.
 pub const HISTORY_COMMAND_SET: u32 = 13;
+/// The first command set in which the history has steps of several writes, the server's work, and aliases.
+pub const STEPS_COMMAND_SET: u32 = 14;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
-pub(crate) const FORMAT: u32 = 16;
+pub(crate) const FORMAT: u32 = 17;
 
 /// Protects the changes of a command set from older versions, which would skip them or apply only a part.
 pub(crate) struct SetGuard {
@@ -54,7 +56,7 @@ pub(crate) struct SetGuard {
     format: u32,
 }
 
-const GUARDS: [SetGuard; 8] = [
+const GUARDS: [SetGuard; 9] = [
     SetGuard { command_set: TEXT_COMMAND_SET, prefix: 0xff, format: 9 },
     SetGuard { command_set: ANNOTATIONS_COMMAND_SET, prefix: 0xfe, format: 10 },
     SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: 11 },
@@ -62,7 +64,8 @@ const GUARDS: [SetGuard; 8] = [
     SetGuard { command_set: TENANTS_COMMAND_SET, prefix: 0xfb, format: 13 },
     SetGuard { command_set: SHARED_SEGMENTS_COMMAND_SET, prefix: 0xfa, format: 14 },
     SetGuard { command_set: OBJECTS_COMMAND_SET, prefix: 0xf9, format: 15 },
-    SetGuard { command_set: HISTORY_COMMAND_SET, prefix: 0xf8, format: FORMAT },
+    SetGuard { command_set: HISTORY_COMMAND_SET, prefix: 0xf8, format: 16 },
+    SetGuard { command_set: STEPS_COMMAND_SET, prefix: 0xf7, format: FORMAT },
 ];
 
 /// Returns the format of the file `CATALOGUE` that only programs with this command set open; 0 for none.
@@ -86,6 +89,7 @@ impl Change {
             Change::SwapEntry { name, .. } if name.starts_with(SYNC_ENTRY_PREFIX) => HISTORY_COMMAND_SET,
             Change::SwapEntry { .. } => OBJECTS_COMMAND_SET,
             Change::Branch(..) | Change::SetName(_) | Change::RenewEpoch(_) => HISTORY_COMMAND_SET,
+            Change::UpdateAliasesAt(..) => STEPS_COMMAND_SET,
             _ if self.needs_tenants_set() => TENANTS_COMMAND_SET,
             Change::AddKey { .. } | Change::RevokeKey { .. } => TENANTS_COMMAND_SET,
             Change::Create { spec, .. }

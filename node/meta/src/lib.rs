@@ -48,7 +48,7 @@ use tokio::sync::watch;
 
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
 pub use self::command_sets::{
-    COMMAND_SET, HISTORY_COMMAND_SET, OBJECTS_COMMAND_SET, SHARED_SEGMENTS_COMMAND_SET,
+    COMMAND_SET, HISTORY_COMMAND_SET, OBJECTS_COMMAND_SET, SHARED_SEGMENTS_COMMAND_SET, STEPS_COMMAND_SET,
 };
 use self::command_sets::{TEXT_COMMAND_SET, is_proven_by, without_prefix};
 pub use self::leader_report::LeaderReport;

@@ -25,6 +25,7 @@
 //! | 11 | steps of shared segments | templates complete their fills at once |
 //! | 12 | steps of objects | the claim and the keys of the object store |
 //! | 13 | stamps, steps of the history | branches, changes of names, syncs |
+//! | 14 | stamps for steps of several writes, and for the work of the server | the times of aliases |
 
 mod long_words;
 

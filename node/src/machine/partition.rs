@@ -251,7 +251,13 @@ impl PartitionMachine {
                 self.signals.digests.record(index, self.store.view(), deep);
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
             }
-            Operation::Move(step) => self.apply_move_step(index, step),
+            Operation::Move(step) => {
+                // The received records have versions from another log.
+                if self.moves.incoming.is_some() {
+                    self.published_state.timeline.lock().inserts.clear();
+                }
+                self.apply_move_step(index, step)
+            }
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step, command.evaluation),
             Operation::History(_) => Ok(Reply::Written { affected: 0, inserted: 0, log_index: index }),

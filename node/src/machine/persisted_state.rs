@@ -61,9 +61,8 @@ pub fn encode(
     let additions = Additions { version_offset: moves.version_offset, counts };
     let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
     match segments {
-        _ if *timeline != Timeline::default() => {
-            postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects, timeline), bytes)
-        }
+        _ if *timeline != Timeline::default() => timeline
+            .encode(postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)?),
         _ if *objects != StoredObjects::default() => {
             postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)
         }
@@ -97,11 +96,8 @@ impl PersistedState {
                 if !rest.is_empty() {
                     let timeline;
                     (state.shared.objects, timeline) = postcard::take_from_bytes(rest)?;
-                    state.shared.timeline = if timeline.is_empty() {
-                        Timeline::default()
-                    } else {
-                        postcard::from_bytes(timeline)?
-                    };
+                    state.shared.timeline =
+                        if timeline.is_empty() { Timeline::default() } else { Timeline::decode(timeline)? };
                 }
             }
             state.moves.version_offset = version_offset;

@@ -1,8 +1,8 @@
 //! The replicated part of a partition's history: its events, and the moments of its collection.
 //!
-//! The leader adds a [`Stamp`] to each write of a user. If the collection has one partition, each log index
-//! is a consistent state, so the stamps alone define the moments. Otherwise routers take cuts, and the first
-//! partition stores them. The rows of earlier states are in the store.
+//! The leader adds a [`Stamp`] to each command that changes records. If the collection has one partition,
+//! each log index is a consistent state, so the stamps alone define the moments. Otherwise routers take cuts,
+//! and the first partition stores them. The rows of earlier states are in the store.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// Writes share a moment and an event for at most this time.
 pub const SPAN_MS: u64 = 2_000;
-/// Deletes by key count as destructive calls at most once in this time, because they can be very frequent.
+/// Deletes of single keys within this time are one step, because they can be very frequent.
 const DELETE_INTERVAL_MS: u64 = 1_000;
 /// Beyond this number, the oldest event is dropped, and the closest moments are joined.
 const ENTRIES_MAX: usize = 4_096;
@@ -24,6 +24,8 @@ const STATES_MAX: usize = 256 << 10;
 const SCHEMA_BYTES_MAX: usize = 8 << 20;
 /// A write joins one of this number of last events.
 const OPEN_EVENTS_MAX: usize = 32;
+/// Maximum number of [`Timeline::inserts`].
+const INSERT_RANGES_MAX: usize = 256;
 
 /// The kind of an [`Event`]. Log entries contain it, so the order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -38,10 +40,29 @@ pub enum EventKind {
     Replace,
     UpdateSchema,
     Branch,
+    #[display("upsert")]
+    StepUpsert,
+    #[display("patch")]
+    StepPatch,
+    #[display("delete")]
+    StepDelete,
+    #[display("delete")]
+    SyncDelete,
+    Fill,
+    Expire,
+    #[display("fill")]
+    EndOfFill,
+}
+
+impl EventKind {
+    /// Whether the server makes this change by itself. It then prevents no promotion.
+    pub fn is_server_work(self) -> bool {
+        matches!(self, EventKind::Fill | EventKind::Expire | EventKind::EndOfFill)
+    }
 }
 
 /// The facts about a command that only its leader has.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stamp {
     /// In milliseconds since 1970.
     pub time_ms: u64,
@@ -51,9 +72,9 @@ pub struct Stamp {
     pub keep_ms: u64,
     /// Empty without authentication.
     pub caller: String,
-    /// `None` unless a user changes the collection.
+    /// `None` unless the command changes the collection.
     pub kind: Option<EventKind>,
-    /// Identifies the call in all partitions.
+    /// Identifies the call, or its step, in all partitions.
     pub call: u64,
     /// Whether the collection has no other partition.
     pub is_only_partition: bool,
@@ -89,6 +110,9 @@ pub struct Event {
     pub call: u64,
     /// The log index before the first write.
     before: LogIndex,
+    /// The time of the last write.
+    #[serde(skip)]
+    last_ms: u64,
 }
 
 /// A consistent state of all partitions.
@@ -131,15 +155,64 @@ pub struct Timeline {
     open_until_ms: u64,
     /// The log index of the last write of a user.
     pub last_write: LogIndex,
-    /// Its time, in milliseconds since 1970.
+    /// The time of the last change by a user or by the server, in milliseconds since 1970.
     pub last_write_ms: u64,
     /// The first log index of a branch; 0 for other partitions.
     pub forked_at: LogIndex,
     /// Writes up to this epoch are rejected, since this time.
     pub fence: Option<(Epoch, u64)>,
+    /// The log index of the last change by the server.
+    #[serde(skip)]
+    last_server_work: LogIndex,
+    /// The first and the last log index of the latest runs of upserts that have replaced no record. A record
+    /// with such a version derives from no earlier one. Erasures need this fact beyond the history.
+    #[serde(skip)]
+    pub inserts: BTreeMap<LogIndex, LogIndex>,
 }
 
 impl Timeline {
+    /// Appends the timeline. The fields that older versions lack follow the others.
+    pub fn encode(&self, bytes: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
+        let durations: Vec<u64> =
+            self.events.iter().map(|event| event.last_ms.saturating_sub(event.time_ms)).collect();
+        postcard::to_extend(&(self, self.last_server_work, &self.inserts, durations), bytes)
+    }
+
+    /// Decodes the timeline of this or an older version.
+    pub fn decode(bytes: &[u8]) -> Result<Timeline, postcard::Error> {
+        let (mut timeline, rest) = postcard::take_from_bytes::<Timeline>(bytes)?;
+        let mut durations = vec![0; timeline.events.len()];
+        if !rest.is_empty() {
+            (timeline.last_server_work, timeline.inserts, durations) = postcard::from_bytes(rest)?;
+        }
+        for (event, duration_ms) in timeline.events.iter_mut().zip(durations) {
+            event.last_ms = event.time_ms.saturating_add(duration_ms);
+        }
+        Ok(timeline)
+    }
+
+    /// Returns the log index of the last change by a user or by the server.
+    pub fn last_change(&self) -> LogIndex {
+        self.last_write.max(self.last_server_work)
+    }
+
+    /// Returns the latest known time of a write before this one, or 0.
+    pub fn written_before(&self, before_ms: u64) -> u64 {
+        let times = self.events.iter().flat_map(|event| [event.time_ms, event.last_ms]);
+        times.filter(|time_ms| *time_ms < before_ms).max().unwrap_or(0)
+    }
+
+    /// Adds a write to [`Timeline::inserts`]. Must precede its [`Timeline::record`].
+    pub fn record_insert(&mut self, index: LogIndex) {
+        match self.inserts.values_mut().next_back() {
+            Some(last) if *last == self.last_write => *last = index,
+            _ => _ = self.inserts.insert(index, index),
+        }
+        if self.inserts.len() > INSERT_RANGES_MAX {
+            self.inserts.pop_first();
+        }
+    }
+
     /// Returns the timeline of a branch. All its `partitions` start at `index`.
     pub fn of_branch(index: LogIndex, partitions: usize, stamp: &Stamp) -> Timeline {
         let mut timeline = Timeline {
@@ -177,11 +250,19 @@ impl Timeline {
 
     /// Records a write at `index` that has changed this number of records.
     pub fn record(&mut self, index: LogIndex, stamp: &Stamp, records: u64) {
-        let Some(kind) = stamp.kind.filter(|kind| records > 0 || *kind == EventKind::UpdateSchema) else {
+        let Some(kind) = stamp
+            .kind
+            .filter(|kind| records > 0 || matches!(kind, EventKind::UpdateSchema | EventKind::EndOfFill))
+        else {
             return;
         };
         let mut stamp = stamp.clone();
         match self.moments.back() {
+            // The worker that proposes an expiry has no placement.
+            last if kind == EventKind::Expire => {
+                stamp.schema_hash = last.map_or(0, |last| last.schema_hash);
+                stamp.is_only_partition &= last.is_some_and(|last| last.states.len() == 1);
+            }
             // The write has waited during a change of the schema.
             Some(last) if stamp.epoch < self.settings.0 => {
                 stamp.schema_hash = last.schema_hash;
@@ -193,11 +274,10 @@ impl Timeline {
         let stamp = &stamp;
         let mut time_ms = stamp.time_ms.max(self.last_write_ms);
         if stamp.keep_ms > 0 {
-            let is_continued =
-                self.events.back().is_some_and(|last| last.call != 0 && last.call == stamp.call);
-            let is_destructive = is_continued || self.is_destructive(kind, time_ms);
-            let is_joined = is_continued || !is_destructive && time_ms < self.open_until_ms;
-            // The last moment can lack later work of the server, and an erasure can have ended it.
+            let is_destructive = self.is_destructive(kind, time_ms);
+            let is_continued = is_destructive && self.moment_before(stamp.call).is_some();
+            let is_joined = (is_continued || !is_destructive) && time_ms < self.open_until_ms;
+            // An erasure can have ended the last moment.
             let needs_moment = is_destructive && !is_continued && kind != EventKind::UpdateSchema;
             if stamp.is_only_partition && (needs_moment || self.moments.is_empty()) {
                 self.add_moment(time_ms.saturating_sub(1), vec![(index - 1, KeySet::Empty)], stamp);
@@ -206,30 +286,39 @@ impl Timeline {
                 // The millisecond before an event selects the state before it.
                 time_ms = time_ms.max(self.moments.back().map_or(0, |last| last.time_ms + 1));
             }
-            self.add_event(index, &Stamp { time_ms, ..stamp.clone() }, kind, is_destructive).records +=
-                records;
+            let event = self.add_event(index, &Stamp { time_ms, ..stamp.clone() }, kind, is_destructive);
+            event.records += records;
+            event.last_ms = time_ms;
             if stamp.is_only_partition {
-                let open_until_ms = self.open_until_ms;
-                // The moment of a destructive call ends when a reader has selected it.
-                if is_joined && open_until_ms > 0 {
+                let open_until_ms = if is_joined { self.open_until_ms } else { time_ms + SPAN_MS };
+                if is_joined {
                     self.moments.pop_back();
                 }
                 self.add_moment(time_ms, vec![(index, KeySet::Empty)], stamp);
-                self.open_until_ms =
-                    if is_joined && open_until_ms > 0 { open_until_ms } else { time_ms + SPAN_MS };
+                self.open_until_ms = open_until_ms;
             }
         }
-        self.last_write = index;
+        if kind.is_server_work() {
+            self.last_server_work = index;
+        } else {
+            self.last_write = index;
+        }
         self.last_write_ms = time_ms;
         self.remove_older_than(time_ms.saturating_sub(stamp.keep_ms), stamp.keep_ms == 0);
     }
 
+    /// Whether a write is a step of an undo, or a part of one.
     fn is_destructive(&self, kind: EventKind, time_ms: u64) -> bool {
         let recent =
             self.events.iter().rev().take_while(|event| event.time_ms + DELETE_INTERVAL_MS > time_ms);
         match kind {
-            EventKind::Upsert | EventKind::Patch | EventKind::Branch => false,
-            EventKind::Delete => recent.take(OPEN_EVENTS_MAX).all(|event| event.kind != EventKind::Delete),
+            EventKind::Upsert | EventKind::Patch | EventKind::Branch | EventKind::SyncDelete => false,
+            EventKind::Fill | EventKind::Expire | EventKind::EndOfFill => false,
+            EventKind::Delete => recent
+                .take(OPEN_EVENTS_MAX)
+                .find(|event| event.kind == kind || event.call != 0)
+                .is_none_or(|event| event.kind != kind),
+            EventKind::StepUpsert | EventKind::StepPatch | EventKind::StepDelete => true,
             EventKind::DeleteMatching
             | EventKind::PatchMatching
             | EventKind::Replace
@@ -246,7 +335,11 @@ impl Timeline {
     ) -> &mut Event {
         let call = if is_destructive { stamp.call.max(1) } else { 0 };
         // Other writes join no event from before a destructive call, so that the order stays visible.
-        let open = self.events.iter().enumerate().rev().take(OPEN_EVENTS_MAX);
+        let open = self.events.iter().enumerate().rev().take(if is_destructive {
+            ENTRIES_MAX
+        } else {
+            OPEN_EVENTS_MAX
+        });
         let mut open = open.take_while(|(_, event)| {
             is_destructive || event.call == 0 && event.time_ms + SPAN_MS > stamp.time_ms
         });
@@ -265,6 +358,7 @@ impl Timeline {
                 records: 0,
                 call,
                 before: index - 1,
+                last_ms: stamp.time_ms,
             });
             self.events.len() - 1
         });
@@ -301,7 +395,7 @@ impl Timeline {
 
     fn remove_older_than(&mut self, time_ms: u64, removes_all: bool) {
         let moments = self.moments.len();
-        while self.events.front().is_some_and(|event| removes_all || event.time_ms + 2 * SPAN_MS < time_ms)
+        while self.events.front().is_some_and(|event| removes_all || event.last_ms + 2 * SPAN_MS < time_ms)
             && (removes_all || self.events.len() > 1)
         {
             self.events.pop_front();
@@ -335,7 +429,7 @@ impl Timeline {
         // A cut follows a write within two spans.
         let time_ms = time_ms.saturating_sub(2 * SPAN_MS);
         if self.last_write_ms <= time_ms {
-            return self.last_write;
+            return self.last_change();
         }
         self.events.iter().rfind(|event| event.time_ms <= time_ms).map_or(0, |event| event.before)
     }
@@ -360,8 +454,7 @@ impl Timeline {
 
     /// Returns the time of the moment before a destructive call to the only partition.
     pub fn moment_before(&self, call: u64) -> Option<u64> {
-        let events = self.events.iter().rev().take(8 * OPEN_EVENTS_MAX);
-        Some(events.rev().find(|event| event.call == call)?.time_ms - 1)
+        Some(self.events.iter().find(|event| event.call == call)?.time_ms - 1)
     }
 }
 

@@ -10,7 +10,8 @@ use flotilla_storage::quarantine::QUARANTINE_FILE;
 use super::test_node::{ReplicaTestNode, TEST_TIMEOUT, all_keys, linearizable_terms, upsert, wait_stopped};
 use super::*;
 
-const ALL: RecordParts = RecordParts { payload: true, fields: None, vectors: true, scored: None };
+const ALL: RecordParts =
+    RecordParts { payload: true, fields: None, vectors: true, scored: None, bytes_max: None };
 
 /// Waits until `condition` returns true.
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {

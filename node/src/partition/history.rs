@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_meta::HISTORY_COMMAND_SET;
+use flotilla_meta::{HISTORY_COMMAND_SET, STEPS_COMMAND_SET};
 use flotilla_model::history::format_time;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::CollectionPlacement;
@@ -14,7 +14,7 @@ use flotilla_storage::{PastState, View};
 use parking_lot::MutexGuard;
 
 use super::freshness::{Consistency, ReadFreshness};
-use super::{Ownership, PastRead, ReadTerms, Replica};
+use super::{Ownership, PastRead, ReadTerms, Replica, WriteRole};
 use crate::machine::command::{Author, DeleteTarget, Operation, PatchTarget};
 use crate::machine::replacements::ReplacementStep;
 use crate::machine::timeline::{EventKind, HistoryStep, SPAN_MS, Stamp, Timeline};
@@ -41,6 +41,19 @@ fn kind_of(operation: &Operation) -> Option<EventKind> {
     })
 }
 
+/// Like [`kind_of`], with the kinds that need [`STEPS_COMMAND_SET`].
+fn kind_in_role(operation: &Operation, role: WriteRole) -> Option<EventKind> {
+    Some(match (operation, role) {
+        (Operation::Patch(PatchTarget::Keys(.., Author::Server), _), _) => EventKind::Fill,
+        (Operation::History(HistoryStep::Event), WriteRole::Automatic) => EventKind::EndOfFill,
+        (Operation::Delete(_), WriteRole::Automatic) => EventKind::SyncDelete,
+        (Operation::Upsert(_), WriteRole::Step(_)) => EventKind::StepUpsert,
+        (Operation::Patch(PatchTarget::Keys(..), _), WriteRole::Step(_)) => EventKind::StepPatch,
+        (Operation::Delete(DeleteTarget::Keys(_)), WriteRole::Step(_)) => EventKind::StepDelete,
+        _ => return kind_of(operation),
+    })
+}
+
 impl Replica {
     /// Locks the timeline after all commands so far.
     pub fn timeline(&self) -> MutexGuard<'_, Timeline> {
@@ -58,13 +71,26 @@ impl Replica {
             return None;
         }
         let (schema_hash, schema) = ownership.schema.clone().unwrap_or_default();
+        let kind = if self.version_gate().is_active(STEPS_COMMAND_SET) {
+            kind_in_role(operation, ownership.role)
+        } else {
+            kind_of(operation)
+        };
+        let call = match ownership.role {
+            // A write first applies the committed replacements of other calls.
+            WriteRole::Step(step) if kind != Some(EventKind::Replace) => step,
+            _ => request.map_or_else(flotilla_env::random::u64, call_of),
+        };
+        if kind.is_some_and(EventKind::is_server_work) {
+            self.shared.work_permits.request_moment(self.collection, &self.spec());
+        }
         Some(Stamp {
             time_ms: clock::unix_millis().max(ownership.after_ms.saturating_add(1)),
             epoch: ownership.epoch,
             keep_ms: ownership.history.as_millis() as u64,
             caller: ownership.caller.chars().take(CALLER_CHARS_MAX).collect(),
-            kind: kind_of(operation),
-            call: request.map_or_else(flotilla_env::random::u64, call_of),
+            kind,
+            call,
             is_only_partition: ownership.is_only_partition,
             schema_hash,
             schema: if ownership.history.is_zero() || self.timeline().has_schema(schema_hash) {
@@ -151,7 +177,8 @@ impl Replica {
     ) -> Result<View, ApiError> {
         self.wait_for_index(state.at.max(base.at), fresh).await?;
         let states = [state.clone(), base.clone()];
-        if let Some(view) = self.views.find_past(&states).filter(|_| state.at >= self.store.history_start()) {
+        let is_readable = states.iter().all(|state| state.at == 0 || state.at >= self.store.history_start());
+        if let Some(view) = self.views.find_past(&states).filter(|_| is_readable) {
             return Ok(view);
         }
         let store = self.store.clone();

@@ -58,8 +58,22 @@ pub struct Ownership {
     pub caller: String,
     /// The time of the moment before a write, in milliseconds since 1970, or 0.
     pub after_ms: u64,
+    /// The relation of a write to the steps of an undo.
+    pub role: WriteRole,
     /// The earlier state that a read requests.
     pub past: Option<Arc<PastRead>>,
+}
+
+/// The relation of a write to the steps of an undo.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum WriteRole {
+    /// Its operation decides whether it is a step.
+    #[default]
+    Plain,
+    /// It belongs to the step with this id.
+    Step(u64),
+    /// A sync or the server sends it, so it is no step.
+    Automatic,
 }
 
 /// Selects an earlier state for a read.
@@ -106,6 +120,7 @@ impl Ownership {
                 .map(|_| encode_schema(&placement.spec, &placement.slots)),
             caller: String::new(),
             after_ms: 0,
+            role: WriteRole::Plain,
             past: None,
         }
     }

@@ -97,7 +97,7 @@ impl<'a> RecordEncoder<'a> {
     }
 
     /// Returns the total size of the added records in bytes.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.record_bytes + self.buffer.len()
     }
 

@@ -29,11 +29,7 @@ pub async fn compact(
     let only = (!collection_id.is_empty()).then(|| parse_id("collection_id", &collection_id)).transpose()?;
     if registry.wait_for_epoch(Epoch(epoch), MAP_WAIT_MAX).await.is_err() {
         let pending = vec![format!("the placement map of epoch {epoch} is not applied yet")];
-        return Ok(v1::CompactCollectionResponse {
-            log_indexes: Default::default(),
-            pending,
-            holders: Vec::new(),
-        });
+        return Ok(v1::CompactCollectionResponse { pending, ..Default::default() });
     }
     let map = meta.map();
     // If the collection was deleted meanwhile, its files can only be found among those of all collections.
@@ -48,5 +44,5 @@ pub async fn compact(
         pending.extend(registry.compact_log().await?);
     }
     pending.truncate(PENDING_MAX);
-    Ok(v1::CompactCollectionResponse { log_indexes, pending, holders: Vec::new() })
+    Ok(v1::CompactCollectionResponse { log_indexes, pending, ..Default::default() })
 }

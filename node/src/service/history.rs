@@ -70,7 +70,16 @@ pub(super) async fn timeline(
     read_terms: ReadTerms<'_>,
     request: shard::TimelineRequest,
 ) -> Result<shard::TimelineResponse, ApiError> {
-    let shard::TimelineRequest { events, before_ms, starts, wait_after, wait_ms, .. } = request;
+    let shard::TimelineRequest {
+        events,
+        before_ms,
+        starts,
+        wait_after,
+        wait_ms,
+        only_steps,
+        with_inserts,
+        ..
+    } = request;
     if wait_ms > 0 {
         let changed = replica.group().wait_applied(wait_after.saturating_add(1));
         let has_changed = tokio::time::timeout(Duration::from_millis(wait_ms.into()), changed).await.is_ok();
@@ -86,11 +95,13 @@ pub(super) async fn timeline(
         .events
         .iter()
         .rev()
-        .filter(|event| event.time_ms < before_ms)
+        .filter(|event| event.time_ms < before_ms && (event.call != 0 || !only_steps))
         .take(EVENTS_MAX.min(events as usize));
     let mut response = shard::TimelineResponse {
         present: Some(state_to_wire(present)),
-        last_write: timeline.last_write,
+        last_write: timeline.last_change(),
+        written_ms: if before_ms > 0 { timeline.written_before(before_ms) } else { 0 },
+        inserts: if with_inserts { timeline.inserts.clone() } else { Default::default() },
         last_write_ms: timeline.last_write_ms,
         history_start,
         events: events.map(event_to_wire).collect(),
@@ -150,7 +161,11 @@ pub(super) async fn fork(
         return Ok(shard::ForkResponse { log_index_min, objects: objects.collect() });
     };
     check_max("start.voters", "nodes", NODES_MAX, start.voters.len())?;
+    let at = read_terms.ownership.past.as_ref().map_or(0, |past| past.state.at);
+    let inserts =
+        replica.timeline().inserts.range(..=at).map(|(first, last)| (*first, at.min(*last))).collect();
     let start = BranchStart {
+        inserts,
         log_index: start.log_index.max(1),
         voters: start.voters.into_iter().map(NodeId).collect(),
         objects: objects_from_wire(&start.objects).collect(),
@@ -186,7 +201,9 @@ pub(super) fn branch_from_wire(request: shard::CommitBranchRequest) -> Result<Ch
         ));
     }
     let origin = request.origin.unwrap_or_default();
-    let source = parse_id("origin.ancestors", origin.ancestors.first().map_or("", |parent| &parent.id))?;
+    // A restored collection has only a predecessor.
+    let source = origin.ancestors.first().map(|parent| &parent.id).or(origin.predecessors.first());
+    let source = parse_id("origin.ancestors", source.map_or("", String::as_str))?;
     let mut entries = vec![(entry_name(id, "origin"), origin.encode_to_vec().into())];
     for (ordinal, start) in
         request.partitions.iter().enumerate().filter(|(_, start)| !start.objects.is_empty())

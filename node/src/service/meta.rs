@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_meta::HISTORY_COMMAND_SET;
 use flotilla_meta::catalogue::lost_nodes::EPOCH_GAP;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
+use flotilla_meta::{HISTORY_COMMAND_SET, STEPS_COMMAND_SET};
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
@@ -332,8 +332,12 @@ impl meta_server::Meta for MetaService {
         request: Request<v1::UpdateAliasesRequest>,
     ) -> RpcResult<v1::UpdateAliasesResponse> {
         let timeout = time_left(&request);
-        let change =
-            Change::UpdateAliases(alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?);
+        let changes = alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?;
+        let change = if self.node.peers.version().active.load(Ordering::SeqCst) >= STEPS_COMMAND_SET {
+            Change::UpdateAliasesAt(changes, flotilla_env::clock::unix_millis())
+        } else {
+            Change::UpdateAliases(changes)
+        };
         let epoch = with_timeout(timeout, self.node.meta.change_map(change)).await?;
         Ok(Response::new(v1::UpdateAliasesResponse { epoch: epoch.0 }))
     }

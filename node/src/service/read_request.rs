@@ -11,20 +11,21 @@ use flotilla_model::group::{GroupBy, group_size};
 use flotilla_model::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionSpec, Hnsw, check_max};
+use flotilla_model::schema::{CollectionSpec, Hnsw, check_key_prefix, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{
-    check_search_effort, filter_from_wire, key_from_wire, term_query_from_wire, value_from_wire,
-    vector_from_wire,
+    check_search_effort, filter_from_wire, key_from_wire, scan_order_from_wire, term_query_from_wire,
+    value_from_wire, vector_from_wire,
 };
 use flotilla_proto::{legacy_text, shard, v1};
-use flotilla_query::{Grouping, PartitionSearch, RecallGoal, Statistics};
+use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
 use flotilla_storage::vectors;
 use prost::Message as _;
 
 use super::search_result::search_result_to_wire;
+use crate::partition::ScanStart;
 use crate::partition::query_cache::CacheKey;
 use crate::partition::{PartitionSearchResult, RecordParts, Replica};
 
@@ -215,5 +216,37 @@ pub(super) fn parts_from_wire(
     with_vectors: bool,
 ) -> Result<RecordParts, Violation> {
     let fields = Projection::new(fields)?;
-    Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors, scored: None })
+    Ok(RecordParts {
+        payload: with_payload || fields.is_some(),
+        fields,
+        vectors: with_vectors,
+        scored: None,
+        bytes_max: None,
+    })
+}
+
+/// Converts the order and the first position of a page.
+pub(super) fn start_from_wire(
+    request: shard::ScanRequest,
+    spec: &CollectionSpec,
+) -> Result<ScanStart, Violation> {
+    let shard::ScanRequest { order_by, descending, order_from, then_by, after, key_prefix, .. } = request;
+    let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by)?.check(spec)? else {
+        let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
+        let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
+        prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;
+        return Ok(ScanStart::Key(KeyRange { after, prefix }));
+    };
+    if !key_prefix.is_empty() {
+        return Err(Violation::new("key_prefix", "cannot be combined with order_by"));
+    }
+    Ok(ScanStart::Field(order, Some(request.after_position).filter(|position| !position.is_empty())))
+}
+
+pub(super) fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
+    let UnknownFields { has_records, fields } = unknown;
+    let unknown = fields
+        .into_iter()
+        .map(|(field, similar)| shard::UnknownField { field, similar: similar.unwrap_or_default() });
+    shard::UnknownFieldsResponse { log_index, has_records, unknown: unknown.collect() }
 }

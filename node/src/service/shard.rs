@@ -13,31 +13,30 @@ use flotilla_model::limits::{
     JOINT_PARTITIONS_MAX, LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX,
 };
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
+use flotilla_model::schema::{check_max, check_path};
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
-use flotilla_proto::convert::{
-    aggregations_from_wire, key_from_wire, placement_to_wire, scan_order_from_wire,
-};
+use flotilla_proto::convert::{aggregations_from_wire, placement_to_wire};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
-use flotilla_query::{KeyRange, UnknownFields};
 use flotilla_trace::LatencyHistograms;
 use tonic::{Request, Response};
 
 use super::fulltext::term_stats;
 use super::history;
-use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
+use super::read_request::{
+    SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key, start_from_wire,
+    unknown_fields_to_wire,
+};
 use super::write::{write_from_wire, written_to_wire};
 use super::{RpcResult, parse_id, replace, respond, time_left, with_timeout};
 use crate::machine::RequestId;
-use crate::partition::PastRead;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::history::call_of;
 use crate::partition::registry::Registry;
-use crate::partition::{Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
+use crate::partition::{Ownership, PastRead, ReadTerms, Replica, ScanQuery, WriteRole};
 
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -280,46 +279,38 @@ fn empty_status(partition: u64) -> shard::StatusResponse {
     shard::StatusResponse { status: Some(status), log_index: 0 }
 }
 
-/// Converts the order and the first position of a page.
-fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result<ScanStart, Violation> {
-    let shard::ScanRequest { order_by, descending, order_from, then_by, after, key_prefix, .. } = request;
-    let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by)?.check(spec)? else {
-        let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
-        let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
-        prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;
-        return Ok(ScanStart::Key(KeyRange { after, prefix }));
-    };
-    if !key_prefix.is_empty() {
-        return Err(Violation::new("key_prefix", "cannot be combined with order_by"));
-    }
-    Ok(ScanStart::Field(order, Some(request.after_position).filter(|position| !position.is_empty())))
-}
-
-fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
-    let UnknownFields { has_records, fields } = unknown;
-    let unknown = fields
-        .into_iter()
-        .map(|(field, similar)| shard::UnknownField { field, similar: similar.unwrap_or_default() });
-    shard::UnknownFieldsResponse { log_index, has_records, unknown: unknown.collect() }
-}
-
 #[flotilla_proto::async_service]
 impl shard_server::Shard for ShardService {
     async fn write(&self, mut request: Request<shard::WriteRequest>) -> RpcResult<shard::WriteResponse> {
         let timeout = time_left(&request);
         let checked = request.extensions_mut().remove::<CheckedRecords>();
-        let shard::WriteRequest { target, request, content_hash, command, caller, after_ms } =
-            request.into_inner();
+        let shard::WriteRequest {
+            target,
+            request,
+            content_hash,
+            command,
+            caller,
+            after_ms,
+            undo_step,
+            is_automatic,
+        } = request.into_inner();
         let request = request.filter(|r| r.client != 0);
         let request = request.map(|r| RequestId { content_hash, ..RequestId::new(r.client, r.serial) });
         let epoch = Epoch(target.as_ref().map_or(0, |target| target.epoch));
         let timer = self.start_timer("write", target.as_ref());
+        let call = undo_step.filter(|step| *step != 0).or(request.map(call_of));
+        let role = match undo_step.and(call) {
+            _ if is_automatic => WriteRole::Automatic,
+            Some(step) => WriteRole::Step(step),
+            None => WriteRole::Plain,
+        };
         let response = with_timeout(timeout, async {
             let (replica, mut ownership) = self.target(target, timeout).await?;
-            if !caller.is_empty() || after_ms > 0 {
+            if !caller.is_empty() || after_ms > 0 || role != WriteRole::Plain {
                 let ownership = Arc::make_mut(&mut ownership);
                 ownership.caller = caller;
                 ownership.after_ms = after_ms;
+                ownership.role = role;
             }
             self.lift_abandoned_fence(&replica, &ownership, timeout).await?;
             flotilla_port::schedule::prepare(command.as_ref().map_or(0, super::write::work)).await;
@@ -332,7 +323,7 @@ impl shard_server::Shard for ShardService {
                 }
                 command => write_from_wire(command, checked)?,
             };
-            let call = request.filter(|_| converted.write.can_be_destructive()).map(call_of);
+            let call = call.filter(|_| undo_step.is_some() || converted.write.can_be_destructive());
             let moment_before = || replica.timeline().moment_before(call?);
             // The cut that a router takes before a retry already contains the first attempt.
             let repeated_ms = moment_before();
@@ -409,6 +400,7 @@ impl shard_server::Shard for ShardService {
             fields,
             scored_vector,
             query,
+            bytes_max,
         } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
@@ -416,6 +408,7 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut parts =
                 parts_from_wire(with_payload, &fields, with_vectors || !scored_vector.is_empty())?;
+            parts.bytes_max = (bytes_max > 0).then_some(bytes_max as usize);
             parts.scored = (!scored_vector.is_empty()).then(|| Arc::new((scored_vector, query)));
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             replica.get(keys_from_wire(keys)?, parts, read_terms).await

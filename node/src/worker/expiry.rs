@@ -12,13 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_env::clock;
+use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_storage::Fault;
 use flotilla_storage::store::Store;
 
 use super::WorkerState;
 use crate::machine::Reply;
 use crate::machine::command::{Command, Operation};
+use crate::machine::timeline::{EventKind, Stamp};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of records per command.
@@ -45,6 +48,7 @@ impl WorkerState {
                 return;
             }
             if self.group.is_leader()
+                && self.store.next_expiry().is_some()
                 && let Err(fault) = self.expire_due().await
             {
                 tracing::error!(%fault, "could not search for expired records");
@@ -66,17 +70,33 @@ impl WorkerState {
         let _ = tokio::time::timeout(CHECK_INTERVAL, self.expiry_wake.notified()).await;
     }
 
+    fn encode_expiry(&self, body: Operation) -> Result<Bytes, postcard::Error> {
+        let command = Command::new(self.collection, None, body);
+        if !self.has_command_set(STEPS_COMMAND_SET) {
+            return command.encode();
+        }
+        let spec = self.store.spec();
+        let stamp = Stamp {
+            time_ms: clock::unix_millis(),
+            keep_ms: spec.history().as_millis() as u64,
+            kind: Some(EventKind::Expire),
+            is_only_partition: spec.partitions == 1,
+            ..Stamp::default()
+        };
+        Command { stamp: Some(stamp), ..command }.encode_newest()
+    }
+
     /// Proposes deletions until no expired record is left, or a proposal fails.
     async fn expire_due(&self) -> Result<(), Fault> {
         while let Some(body) = expiry_command(&self.store, clock::unix_millis(), ROWS_MAX)? {
-            let Ok(command) = Command::new(self.collection, None, body).encode() else { return Ok(()) };
+            let Ok(command) = self.encode_expiry(body) else { return Ok(()) };
             let result = tokio::select! {
                 result = self.group.propose(command) => result,
                 () = self.expiry_wake.notified() => return Ok(()),
             };
             match result {
                 // The expired records were deleted, unless they had been rewritten.
-                Ok(Reply::Written { .. }) => {}
+                Ok(Reply::Written { .. }) => self.permits.request_moment(self.collection, &self.store.spec()),
                 Ok(other) => {
                     tracing::warn!(?other, "could not delete expired records");
                     return Ok(());

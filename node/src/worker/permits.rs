@@ -1,12 +1,16 @@
 //! The queues in which the workers of all replicas take turns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_index::{BuildThreads, Device, Progress};
+use flotilla_model::ids::CollectionId;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::schedule::{self, FairQueue};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::CopyCounters;
 use crate::builders::BuilderPool;
@@ -38,6 +42,8 @@ pub struct WorkPermits {
     /// The results of the copies of segments.
     pub copies: Arc<CopyCounters>,
     last_erasure_call: Arc<Mutex<Option<clock::Instant>>>,
+    /// The collections that need a moment, because this node has changed them without a request.
+    pub moment_requests: watch::Sender<BTreeSet<CollectionId>>,
 }
 
 impl WorkPermits {
@@ -65,6 +71,14 @@ impl WorkPermits {
             builders: Arc::default(),
             copies,
             last_erasure_call: Arc::default(),
+            moment_requests: watch::Sender::default(),
+        }
+    }
+
+    /// Requests a moment after work of the server. A single partition needs none.
+    pub fn request_moment(&self, collection: CollectionId, spec: &CollectionSpec) {
+        if spec.partitions > 1 && !spec.history().is_zero() {
+            self.moment_requests.send_if_modified(|requests| requests.insert(collection));
         }
     }
 

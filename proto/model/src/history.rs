@@ -81,6 +81,11 @@ pub fn entry_name(collection: CollectionId, kind: &str) -> String {
     format!("{COLLECTION_ENTRY_PREFIX}{collection}/{kind}")
 }
 
+/// Returns the name of the entry with the time since which an alias stands for a collection.
+pub fn alias_entry(collection: CollectionId, alias: &str) -> String {
+    entry_name(collection, &format!("aliases/{alias}"))
+}
+
 impl CollectionSpec {
     /// Returns how long the collection keeps its past. Zero turns the history off.
     pub fn history(&self) -> Duration {

@@ -67,6 +67,12 @@ pub struct WriteRequest {
     /// the time of the moment before the write; its event is later, whatever the clocks are
     #[prost(uint64, tag = "15")]
     pub after_ms: u64,
+    /// the write belongs to this step of an undo; 0: it is a step by itself
+    #[prost(uint64, optional, tag = "16")]
+    pub undo_step: ::core::option::Option<u64>,
+    /// a sync or the server sends it, so it is no step
+    #[prost(bool, tag = "17")]
+    pub is_automatic: bool,
     #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 14")]
     pub command: ::core::option::Option<write_request::Command>,
 }
@@ -113,6 +119,7 @@ pub mod history_step {
         /// for the first partition: stores a cut, without its schema
         #[prost(message, tag = "1")]
         Moment(super::Moment),
+        /// true: by a user; false: by the end of a fill
         #[prost(bool, tag = "2")]
         SchemaChanged(bool),
         /// Rejects the writes with the epoch of the target. Fails if a user has written after this log index.
@@ -150,12 +157,17 @@ pub struct TimelineRequest {
     pub wait_after: u64,
     #[prost(uint32, tag = "6")]
     pub wait_ms: u32,
+    /// omit the other events
+    #[prost(bool, tag = "7")]
+    pub only_steps: bool,
+    #[prost(bool, tag = "8")]
+    pub with_inserts: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TimelineResponse {
     #[prost(message, optional, tag = "1")]
     pub present: ::core::option::Option<PartitionState>,
-    /// log index of the last write of a user
+    /// log index of the last change, by a user or by the server
     #[prost(uint64, tag = "2")]
     pub last_write: u64,
     #[prost(uint64, tag = "3")]
@@ -174,6 +186,12 @@ pub struct TimelineResponse {
     /// with `starts`; 0: there is no moment
     #[prost(uint64, tag = "8")]
     pub oldest_ms: u64,
+    /// the latest known time of a write before `before_ms`; 0: none
+    #[prost(uint64, tag = "9")]
+    pub written_ms: u64,
+    /// some ranges of versions that only new keys have received: from the first to the last
+    #[prost(btree_map = "uint64, uint64", tag = "10")]
+    pub inserts: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimelineEvent {
@@ -236,7 +254,7 @@ pub struct StoredObject {
 /// The entry `origin` of a branch in the placement map.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Origin {
-    /// the parent first
+    /// the parent first. A full list keeps its last element, like the next one
     #[prost(message, repeated, tag = "1")]
     pub ancestors: ::prost::alloc::vec::Vec<origin::Ancestor>,
     /// ids of the collections that had its name before, the last one first
@@ -247,6 +265,9 @@ pub struct Origin {
     pub first_index: u64,
     #[prost(uint64, tag = "4")]
     pub time_ms: u64,
+    /// The id of the first collection in the line of its parent. Empty: it has no parent. Absent: from an older version.
+    #[prost(string, optional, tag = "5")]
+    pub parent_line: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Origin`.
 pub mod origin {
@@ -924,6 +945,9 @@ pub struct GetRequest {
     pub scored_vector: ::prost::alloc::string::String,
     #[prost(float, repeated, tag = "8")]
     pub query: ::prost::alloc::vec::Vec<f32>,
+    /// omit the further keys once the records have this size; 0: no limit
+    #[prost(uint64, tag = "9")]
+    pub bytes_max: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResponse {

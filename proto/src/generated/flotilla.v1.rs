@@ -754,7 +754,8 @@ pub struct HistoryEvent {
     /// empty without authentication
     #[prost(string, tag = "3")]
     pub caller: ::prost::alloc::string::String,
-    /// upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote
+    /// upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote |
+    /// restore | batch (a step with several operations) | fill | expire (the last two are work of the server)
     #[prost(string, tag = "4")]
     pub operation: ::prost::alloc::string::String,
     /// written or deleted; 0 for operations on the whole collection
@@ -763,6 +764,9 @@ pub struct HistoryEvent {
     /// the moment before the event
     #[prost(string, tag = "6")]
     pub undo: ::prost::alloc::string::String,
+    /// Undo without a moment takes back the last such event
+    #[prost(bool, tag = "7")]
+    pub is_step: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedMoment {
@@ -1467,6 +1471,9 @@ pub struct CompactCollectionRequest {
     /// empty to start; from the previous response to continue
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// start although there are `holders`
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompactCollectionResponse {
@@ -1476,9 +1483,13 @@ pub struct CompactCollectionResponse {
     /// descriptions of the remaining work, at most 10 per node; empty: complete
     #[prost(string, repeated, tag = "2")]
     pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If nothing is pending: the branches and the named moments that still contain a record which their parent has deleted or replaced.
+    /// Only in the first response, like the warnings: the related collections and the named moments that contain a record which
+    /// the collection has deleted or replaced, at most 20. Without `force`, the call has then changed nothing.
     #[prost(string, repeated, tag = "3")]
     pub holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// a record of each holder, and the effects on other collections
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AnalyzeRequest {
@@ -3847,6 +3858,9 @@ pub struct UpsertRequest {
     /// only for runners: fail unless the sync of the collection has this TableSync.term
     #[prost(uint64, tag = "7")]
     pub sync_term: u64,
+    /// Writes with the same random number are one step of Collections.Undo, which returns to the moment before the first one. 0: none.
+    #[prost(uint64, tag = "8")]
+    pub undo_step: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpsertResponse {
@@ -3935,13 +3949,16 @@ pub struct DeleteRequest {
     /// optional; recognizes retries
     #[prost(message, optional, tag = "4")]
     pub request: ::core::option::Option<RequestId>,
-    /// Also end the history of the collection and of its branches, and start Collections.Compact. Requires the admin role. The
-    /// warnings name the branches and the named moments that still contain deleted records.
+    /// Also run Collections.Compact with `force` to its end. Requires the admin role for the collection and its relatives. The
+    /// warnings name the relatives that still contain deleted records. FAILED_PRECONDITION: deleted, but not erased in time.
     #[prost(bool, tag = "5")]
     pub permanent: bool,
     /// as in UpsertRequest
     #[prost(uint64, tag = "6")]
     pub sync_term: u64,
+    /// as in UpsertRequest
+    #[prost(uint64, tag = "7")]
+    pub undo_step: u64,
     #[prost(oneof = "delete_request::Target", tags = "2, 3")]
     pub target: ::core::option::Option<delete_request::Target>,
 }
@@ -4070,6 +4087,9 @@ pub struct PatchRequest {
     /// optional; recognizes retries
     #[prost(message, optional, tag = "4")]
     pub request: ::core::option::Option<RequestId>,
+    /// as in UpsertRequest
+    #[prost(uint64, tag = "5")]
+    pub undo_step: u64,
     #[prost(oneof = "patch_request::Target", tags = "2, 3")]
     pub target: ::core::option::Option<patch_request::Target>,
 }

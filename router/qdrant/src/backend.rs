@@ -60,6 +60,8 @@ pub(crate) struct Backend {
     steps: Arc<RequestSteps>,
     /// The time at which the first write of the request has succeeded.
     first_write: Arc<OnceLock<Instant>>,
+    /// See [`Write::undo_step`].
+    pub(crate) undo_step: u64,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered. Also the
@@ -155,7 +157,15 @@ impl Backend {
         deadline: Option<Instant>,
         coverage: Arc<LastCoverage>,
     ) -> Backend {
-        Backend { api, identity, deadline, coverage, steps: Arc::default(), first_write: Arc::default() }
+        Backend {
+            api,
+            identity,
+            deadline,
+            coverage,
+            steps: Arc::default(),
+            first_write: Arc::default(),
+            undo_step: 0,
+        }
     }
 
     /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because
@@ -168,8 +178,11 @@ impl Backend {
     ) -> Result<WriteOutcome, Failure> {
         // Qdrant stores zero vectors, and the request has computed its vectors before its first write.
         let write = Write { allows_zero_vectors: true, has_computed_vectors: true, ..Write::new(change) };
-        let message =
-            RecordRequest::new(collection, filter, Write { embed_until: self.embed_until(), ..write });
+        let message = RecordRequest::new(
+            collection,
+            filter,
+            Write { embed_until: self.embed_until(), undo_step: self.undo_step, ..write },
+        );
         if self.first_write.get().is_none() {
             return self.write_once(message).await.inspect(|_| _ = self.first_write.set(Instant::now()));
         }

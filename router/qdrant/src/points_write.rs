@@ -32,11 +32,8 @@ pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
     let mut operations = call.json_with(OperationsSeed(collection.clone())).await??;
     admit(&call, &collection, &operations).await?;
     computed_vectors::add(&call, &collection, &mut operations).await?;
-    let mut results = Vec::with_capacity(operations.len());
-    for operation in operations {
-        operation.apply(&call.backend, &collection).await?;
-        results.push(call.written());
-    }
+    let results: Vec<_> = operations.iter().map(|_| call.written()).collect();
+    PointWrite::apply_all(operations, &call.backend, &collection).await?;
     Answer::json(&results)
 }
 
@@ -157,6 +154,6 @@ async fn apply(
 ) -> Result<Answer, Failure> {
     admit(call, collection, std::slice::from_ref(&write)).await?;
     computed_vectors::add(call, collection, std::slice::from_mut(&mut write)).await?;
-    write.apply(&call.backend, collection).await?;
+    PointWrite::apply_all(vec![write], &call.backend, collection).await?;
     Answer::json(&call.written())
 }

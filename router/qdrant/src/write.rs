@@ -132,7 +132,29 @@ impl PointWrite {
         Ok(PointWrite::ChangePayload { target, change, batch_max })
     }
 
-    pub(crate) async fn apply(self, backend: &Backend, collection: &TargetCollection) -> Result<(), Failure> {
+    /// Applies the writes of a request. If one of them is destructive, they are one step of an undo.
+    pub(crate) async fn apply_all(
+        writes: Vec<PointWrite>,
+        backend: &Backend,
+        collection: &TargetCollection,
+    ) -> Result<(), Failure> {
+        let is_step = writes.iter().any(|write| match write {
+            // The router classifies a delete that is a single call.
+            PointWrite::Delete(Target::Ids(ids)) => ids.len() > BATCH_MAX || writes.len() > 1,
+            PointWrite::Delete(target)
+            | PointWrite::ChangePayload { target, .. }
+            | PointWrite::DeleteVectors { target, .. } => matches!(target, Target::Filter(_)),
+            PointWrite::Upsert { .. } | PointWrite::UpdateVectors { .. } => false,
+        });
+        let mut backend = backend.clone();
+        backend.undo_step = if is_step { backend.api.new_undo_step() } else { 0 };
+        for write in writes {
+            write.apply(&backend, collection).await?;
+        }
+        Ok(())
+    }
+
+    async fn apply(self, backend: &Backend, collection: &TargetCollection) -> Result<(), Failure> {
         let writer = PointWriter { backend, collection };
         match self {
             PointWrite::Upsert { mode, batches, condition, documents } => {

@@ -166,18 +166,18 @@ async fn try_create(
     if replicas < placement.replicas_min() {
         warnings.push(format!("a partition of the branch has {replicas} replicas, because a node is unavailable; the cluster copies the others"));
     }
-    let last_removed = map
+    let line = lineage::line(map, placement.id);
+    // Unrelated collections can have had the name too, with other aliases.
+    let removed = map
         .collections
         .hidden_of(target.name)
-        .filter_map(|other| Some((removed_at_ms(&other.spec.name)?, other.id)))
-        .max();
-    let predecessor = replaced
-        .as_ref()
-        .map(|replaced| replaced.id)
-        .or(last_removed.filter(|_| target.is_undo).map(|(_, id)| id));
-    let origin = shard::Origin {
+        .filter(|other| target.is_undo && lineage::line(map, other.id) == line);
+    let last_removed = removed.filter_map(|other| Some((removed_at_ms(&other.spec.name)?, other.id))).max();
+    let predecessor = replaced.as_ref().map(|replaced| replaced.id).or(last_removed.map(|(_, id)| id));
+    let mut origin = shard::Origin {
         ancestors: lineage::ancestors_at(map, placement.id, &moment),
-        predecessors: predecessor.map(|id| lineage::predecessors_after(map, id)).unwrap_or_default(),
+        predecessors: Vec::from_iter(target.is_undo.then(|| line.clone())),
+        parent_line: Some(if target.is_undo { String::new() } else { line }),
         first_index: partitions.first().map_or(0, |start| start.log_index),
         time_ms: match &displaced {
             Some(displaced) => displaced.time_ms,
@@ -185,6 +185,9 @@ async fn try_create(
             None => moment.time_ms,
         },
     };
+    if let Some(predecessor) = predecessor {
+        origin = lineage::succeeding(map, predecessor, origin);
+    }
     let mut schema = fork.schema.clone();
     schema.aliases = predecessor.map(|id| lineage::removal(map, id).aliases).unwrap_or_default();
     let request = shard::CommitBranchRequest {
@@ -474,9 +477,9 @@ pub(crate) async fn promote(
     for _ in 0..ATTEMPTS_MAX {
         let branch = named(current_map(router, deadline).await?, &request.name)?;
         let map = branch.map();
-        let name = lineage::parent_name(map, &branch).ok_or_else(|| {
+        let name = lineage::parent_name(map, branch.id).ok_or_else(|| {
             ApiError::FailedPrecondition(format!(
-                "collection `{}` has no parent: rename it instead",
+                "collection `{}` has no parent, or its parent is gone: rename it instead",
                 request.name
             ))
         })?;
@@ -494,7 +497,6 @@ pub(crate) async fn promote(
         }
         let mut displaced = None;
         if let Some(parent) = &parent {
-            origin.predecessors = lineage::predecessors_after(map, parent.id);
             let since = ancestor.filter(|_| !request.force).map(|ancestor| &ancestor.log_indexes[..]);
             match fence(router, parent, since, deadline).await {
                 Ok(time_ms) => displaced = Some(displacement(parent, "promote", time_ms)),
@@ -502,7 +504,10 @@ pub(crate) async fn promote(
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
-        origin.time_ms = displaced.as_ref().map_or(origin.time_ms, |displaced| displaced.time_ms);
+        if let Some(predecessor) = lineage::parent(map, branch.id) {
+            origin = lineage::succeeding(map, predecessor.id, origin);
+        }
+        origin.time_ms = displaced.as_ref().map_or_else(now_ms, |displaced| displaced.time_ms);
         let change = shard::SetNameRequest {
             collection_id: branch.id.to_string(),
             name: name.to_owned(),
@@ -539,5 +544,39 @@ pub(super) async fn hide(
     match set_name(router, shard::SetNameRequest { displaced, ..Default::default() }, None, deadline).await {
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         result => result.map(|()| Some(moment_before_removal(router, Some(placement.id)))),
+    }
+}
+
+/// Commits a restore in the place of a collection, so that an undo can bring that one back. Changes nothing
+/// in the same cases as [`hide`]. The regular commit follows in each case.
+pub(crate) async fn restore_over(
+    router: &Router,
+    restore: &v1::CommitRestoreRequest,
+    deadline: Deadline,
+) -> Result<(), Status> {
+    let Ok(id) = restore.replaced_id.parse() else { return Ok(()) };
+    let spec = restore.schema.as_ref().and_then(|schema| schema.spec.as_ref());
+    let replaced = named(current_map(router, deadline).await?, spec.map_or("", |spec| &spec.name)).ok();
+    let Some(replaced) = replaced.filter(|replaced| replaced.id == id && !replaced.spec.history().is_zero())
+    else {
+        return Ok(());
+    };
+    let time_ms = now_ms() + 1;
+    let partitions =
+        restore.nodes.iter().map(|node| shard::ForkStart { voters: vec![*node], ..Default::default() });
+    let request = shard::CommitBranchRequest {
+        collection_id: restore.collection_id.clone(),
+        schema: restore.schema.clone(),
+        partitions: partitions.collect(),
+        origin: Some(lineage::succeeding(
+            replaced.map(),
+            id,
+            shard::Origin { time_ms, ..Default::default() },
+        )),
+        displaced: Some(shard::Displacement { epoch: 0, ..displacement(&replaced, "restore", time_ms) }),
+    };
+    match router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(commit_branch)).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(()),
+        result => finish_change(router, result, None, deadline).await,
     }
 }

@@ -2,14 +2,14 @@
 //! for the new placement map before it responds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Tokenizer;
-use flotilla_model::history::{is_hidden, removed_at_ms};
+use flotilla_model::history::{is_hidden, split_moment};
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{
     Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
 };
@@ -17,15 +17,20 @@ use flotilla_model::schema::{CollectionChange, HISTORY_ANNOTATION};
 use flotilla_model::template::is_template;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
-use flotilla_proto::api_error::invalid;
+use flotilla_proto::access::Right;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
 };
 use flotilla_proto::v1::alias_change::Action;
 use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use itertools::Itertools as _;
 use prost::Message as _;
 use tonic::{Code, Status};
 
+use super::moments::SchemaAuthor;
 use super::{branches, lineage, moments};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
@@ -33,9 +38,13 @@ use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::embedding::record_models;
+use crate::request::moment_queue::MomentCause;
 use crate::request::restriction::hide_in_schema;
 use crate::request::scope::Scope;
 use crate::request::scope::check_writable;
+
+/// Number of collections of a template that record a change at the same time.
+const CONCURRENT_RECORDS_MAX: usize = 16;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
 pub(crate) async fn create(
@@ -212,18 +221,49 @@ pub(crate) async fn update(
     let mut undo = String::new();
     if is_recorded {
         let placement = router.placement.pinned(&name, deadline).await?;
-        let time_ms = moments::take_before(router, &placement, Duration::ZERO, deadline).await;
+        let time_ms = moments::take_before(router, &placement, MomentCause::Call, deadline).await;
         undo = moments::undo_text(&placement, time_ms.filter(|_| is_destructive));
     }
+    // Other changes of a template lose no data, and must not open its idle collections.
+    let mut instances = Vec::new();
+    if is_destructive && is_template(&name) {
+        let map = router.placement.wait_for_map(deadline).await?;
+        let own = map.collections.iter().filter(|other| {
+            map.template_of(&other.spec.name).is_some_and(|template| template.spec.name == name)
+        });
+        instances.extend(own.filter_map(|instance| PinnedPlacement::by_id(map.clone(), instance.id)));
+    }
+    for_each_instance(&instances, deadline, |instance| {
+        moments::take_before(router, instance, MomentCause::Call, deadline).map(drop).boxed()
+    })
+    .await;
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     if is_recorded {
-        moments::record_schema(router, &name, deadline).await;
+        moments::record_schema(router, &name, SchemaAuthor::User, deadline).await;
     }
+    for_each_instance(&instances, deadline, |instance| {
+        moments::record_schema(router, &instance.spec.name, SchemaAuthor::User, deadline).boxed()
+    })
+    .await;
     Ok(v1::UpdateCollectionResponse { undo, ..response })
+}
+
+/// Uses at most a third of the remaining time.
+async fn for_each_instance<'a>(
+    instances: &'a [PinnedPlacement],
+    deadline: Deadline,
+    work: impl FnMut(&'a PinnedPlacement) -> BoxFuture<'a, ()>,
+) {
+    let all = futures::stream::iter(instances).for_each_concurrent(CONCURRENT_RECORDS_MAX, work);
+    if tokio::time::timeout(deadline.remaining() / 3, all).await.is_err() {
+        tracing::warn!(
+            "the history of some collections lacks the change of their template: undo it with a time"
+        );
+    }
 }
 
 /// Returns the tokens of a text, for a field or for a text type.
@@ -304,6 +344,7 @@ pub(crate) async fn update_aliases(
 /// Deletes a collection. Its history keeps the records, unless the request is permanent.
 pub(crate) async fn delete(
     router: &Router,
+    scope: &Scope,
     request: v1::DeleteCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::DeleteCollectionResponse, Status> {
@@ -311,17 +352,16 @@ pub(crate) async fn delete(
     let name = &request.name;
     let present =
         map.collection(name).and_then(|collection| PinnedPlacement::by_id(map.clone(), collection.id));
-    let removed = map
-        .collections
-        .hidden_of(name)
-        .filter(|other| request.permanent && removed_at_ms(&other.spec.name).is_some());
-    let mut removed: BTreeSet<&str> = removed.map(|other| other.spec.name.as_str()).collect();
-    let earlier = removed.iter().filter_map(|name| Some(map.collection(name)?.id));
-    let ids: Vec<_> = present.iter().map(|present| present.id).chain(earlier).collect();
-    let holders: BTreeSet<&String> =
-        ids.iter().flat_map(|id| lineage::descendants(&map, *id)).map(|branch| &branch.spec.name).collect();
+    let namesakes = map.collections.hidden_of(name).map(|other| &**other);
+    let mut removed: Vec<_> =
+        namesakes.filter(|other| request.permanent && lineage::is_removed(other)).collect();
+    let ids = present.iter().map(|present| present.id).chain(removed.iter().map(|other| other.id));
+    let dependents =
+        ids.flat_map(|id| lineage::dependents(&map, id)).filter(|other| other.spec.name != *name);
+    let (dead, live): (Vec<_>, Vec<_>) = dependents.partition(|other| lineage::is_removed(other));
+    let holders: BTreeSet<&str> = live.iter().map(|holder| scope.visible_name(&holder.spec.name)).collect();
     let mut response = v1::DeleteCollectionResponse {
-        holders: holders.into_iter().cloned().collect(),
+        holders: holders.into_iter().map(str::to_owned).collect(),
         ..Default::default()
     };
     if let Some(present) = present.as_ref().filter(|_| !request.permanent)
@@ -330,9 +370,9 @@ pub(crate) async fn delete(
         response.undo = undo;
         return Ok(response);
     }
-    if request.permanent && !ids.is_empty() {
-        removed.extend(lineage::removed_relatives(&map, &ids));
-    }
+    removed.extend(dead.into_iter().filter(|_| request.permanent));
+    check_erasable(&map, scope, name, removed.iter().copied())?;
+    let removed: BTreeSet<&String> = removed.iter().map(|other| &other.spec.name).collect();
     for other in &removed {
         remove(router, other, deadline).await?;
     }
@@ -340,6 +380,27 @@ pub(crate) async fn delete(
         remove(router, name, deadline).await?;
     }
     Ok(response)
+}
+
+/// Rejects an erasure of the authorized `name` unless the caller may end all these histories.
+pub(crate) fn check_erasable<'a>(
+    map: &PlacementMap,
+    scope: &Scope,
+    name: &str,
+    affected: impl IntoIterator<Item = &'a CollectionPlacement>,
+) -> Result<(), Status> {
+    let foreign = affected.into_iter().filter(|other| {
+        !scope.has_right_on(Right::Admin, &other.spec.name) && !lineage::is_covered(map, name, other)
+    });
+    let names = foreign
+        .map(|other| scope.visible_name(split_moment(&other.spec.name).0))
+        .unique()
+        .take(20)
+        .join("`, `");
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::PermissionDenied(format!("the erasure would also end the history of `{names}`, which can have the same records: use a key with the role `admin` for these too; nothing has changed")).into())
 }
 
 /// Removes a collection from the map, so that the nodes delete its files.

@@ -117,7 +117,7 @@ async fn call_nodes(
         }
         pending.extend(response.pending.iter().map(|work| format!("node {}: {work}", node.id)));
     }
-    Ok(v1::CompactCollectionResponse { log_indexes, pending, holders: Vec::new() })
+    Ok(v1::CompactCollectionResponse { log_indexes, pending, ..Default::default() })
 }
 
 async fn call_node(

@@ -22,10 +22,18 @@ const EVENTS_DEFAULT: usize = 100;
 /// The partitions report the writes of a caller separately. Those within this time are one event.
 const SPAN_MS: u64 = 2_000;
 
+/// The events that a list contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EventSelection {
+    All,
+    Steps,
+}
+
 /// See `Collections.History`. `can_see` selects the collections that the response may name.
 pub(crate) async fn history(
     router: &Router,
     request: v1::HistoryRequest,
+    selection: EventSelection,
     can_see: impl Fn(&str) -> bool,
     deadline: Deadline,
 ) -> Result<v1::HistoryResponse, Status> {
@@ -37,7 +45,11 @@ pub(crate) async fn history(
     let hidden: Vec<&CollectionPlacement> = if name.is_empty() {
         map.collections.hidden().map(|other| &**other).filter(|other| can_see(&other.spec.name)).collect()
     } else {
-        map.collections.hidden_of(name).map(|other| &**other).collect()
+        map.collections
+            .hidden_of(name)
+            .map(|other| &**other)
+            .filter(|other| lineage::is_covered(&map, &request.name, other))
+            .collect()
     };
     let present = map.collection(name).filter(|_| !is_hidden(name));
     if present.is_none() && hidden.is_empty() && !name.is_empty() {
@@ -60,11 +72,11 @@ pub(crate) async fn history(
         })
         .collect();
     if let Some(present) = present {
-        response.parent = lineage::parent_name(&map, present)
+        response.parent = lineage::parent_name(&map, present.id)
             .filter(|parent| can_see(parent))
             .unwrap_or_default()
             .to_owned();
-        let branches = lineage::descendants(&map, present.id).into_iter().map(|branch| &branch.spec.name);
+        let branches = lineage::dependents(&map, present.id).into_iter().map(|branch| &branch.spec.name);
         response.branches =
             branches.filter(|name| !is_hidden(name) && can_see(name)).take(ENTRIES_MAX).cloned().collect();
         response.branches.sort();
@@ -74,7 +86,12 @@ pub(crate) async fn history(
     for (position, collection) in line.iter().enumerate().take(PREDECESSORS_MAX) {
         let since_ms =
             line.get(position + 1).and_then(|earlier| removed_at_ms(&earlier.spec.name)).unwrap_or(0);
-        let request = shard::TimelineRequest { events: limit as u32, before_ms, ..Default::default() };
+        let request = shard::TimelineRequest {
+            events: limit as u32,
+            before_ms,
+            only_steps: selection == EventSelection::Steps,
+            ..Default::default()
+        };
         let (events, oldest_ms) = events_of(router, collection, &request, deadline).await?;
         response.events.extend(events.into_iter().filter(|event| event.time_ms >= since_ms));
         if oldest_ms > 0 {
@@ -98,7 +115,7 @@ fn removal_event(map: &PlacementMap, removed: &CollectionPlacement) -> v1::Histo
     let shard::Removal { operation, caller, .. } = lineage::removal(map, removed.id);
     let collection = split_moment(&removed.spec.name).0.to_owned();
     let time_ms = removed_at_ms(&removed.spec.name).unwrap_or(1);
-    v1::HistoryEvent { collection, time_ms, caller, operation, ..Default::default() }
+    v1::HistoryEvent { collection, time_ms, caller, operation, is_step: true, ..Default::default() }
 }
 
 /// Returns the events of all partitions, and the time of the oldest moment.
@@ -136,12 +153,17 @@ async fn try_events_of(
     let mut events: Vec<v1::HistoryEvent> = Vec::new();
     let mut positions: BTreeMap<(u64, String, String), usize> = BTreeMap::new();
     for (call, event) in parts {
-        let key = (call, event.caller.clone(), event.operation.clone());
+        let key =
+            (call, event.caller.clone(), if call == 0 { event.operation.clone() } else { String::new() });
         let position = positions
             .get(&key)
             .filter(|position| call != 0 || event.time_ms < events[**position].time_ms + SPAN_MS);
         if let Some(position) = position {
-            events[*position].records += event.records;
+            let first = &mut events[*position];
+            first.records += event.records;
+            if first.operation != event.operation {
+                first.operation = "batch".to_owned();
+            }
             continue;
         }
         if call != 0 {
@@ -149,8 +171,11 @@ async fn try_events_of(
             positions.retain(|(call, ..), _| *call != 0);
         }
         positions.insert(key, events.len());
-        events
-            .push(v1::HistoryEvent { collection: split_moment(&placement.spec.name).0.to_owned(), ..event });
+        events.push(v1::HistoryEvent {
+            collection: split_moment(&placement.spec.name).0.to_owned(),
+            is_step: call != 0,
+            ..event
+        });
     }
     Ok((events, oldest_ms))
 }

@@ -24,12 +24,13 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::backups::brief_cut;
-use super::lineage::named_at_ms;
+use super::lineage::{aliased_at_ms, is_covered, named_at_ms};
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::{Deadline, now_ms};
 use crate::nodes::fanout::{CallError, PartitionCall, run_all_or_fail};
 use crate::nodes::placement::{MomentResolver, PinnedPlacement};
+use crate::request::moment_queue::MomentCause;
 use crate::request::scope::current_caller;
 
 /// A write waits at most this long for the moment before it.
@@ -38,6 +39,8 @@ const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// A time rounds down by at most this number of milliseconds.
 const ROUNDING_MS_MAX: u64 = 4_000;
+/// Deletes of single keys share a moment for this time.
+const SINGLE_DELETE_PAUSE: Duration = Duration::from_secs(1);
 const CONCURRENT_MOMENTS_MAX: usize = 8;
 
 /// A collection, or its state at a moment.
@@ -96,8 +99,10 @@ pub(super) fn step<'a>(
     step: Step,
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<u64, CallError>> {
+    let is_automatic = step == Step::SchemaChanged(false);
     let command = Some(Command::History(shard::HistoryStep { step: Some(step) }));
-    let request = shard::WriteRequest { command, caller: current_caller(), ..Default::default() };
+    let request =
+        shard::WriteRequest { command, caller: current_caller(), is_automatic, ..Default::default() };
     let call = PartitionCall::leader("history", placement, partition, deadline);
     Box::pin(async move {
         Ok(router.fanout.call(call, |shard, call| shard.write(call, request.clone())).await?.value.affected)
@@ -124,15 +129,16 @@ pub(super) async fn present_cut(
     Ok(moment)
 }
 
-/// Stores the present state as a moment.
+/// Stores the present state as a moment, with at least this time.
 async fn store_cut(
     router: &Router,
     placement: &PinnedPlacement,
+    time_ms_min: u64,
     deadline: Deadline,
 ) -> Result<shard::Moment, CallError> {
     let mut moment = present_cut(router, placement, deadline).await?;
     // Without a recorded write, the state is known only from now on.
-    let time_ms = if moment.time_ms == 0 { now_ms() } else { moment.time_ms };
+    let time_ms = if moment.time_ms == 0 { now_ms() } else { moment.time_ms.max(time_ms_min) };
     let stored = Step::Moment(shard::Moment { time_ms, partitions: moment.partitions.clone(), schema: None });
     moment.time_ms = step(router, placement, placement.partitions[0].id, stored, deadline).await?;
     Ok(moment)
@@ -143,7 +149,10 @@ async fn take(router: &Router, id: CollectionId, deadline: Deadline) -> Result<u
     let mut placements = router.placement.sequence_of(id, deadline).await?;
     loop {
         let placement = placements.next().await?;
-        match store_cut(router, &placement, deadline).await {
+        // Each alias must be able to select the moment.
+        let aliased_ms =
+            placement.aliases().iter().map(|alias| aliased_at_ms(placement.map(), id, alias)).max();
+        match store_cut(router, &placement, aliased_ms.unwrap_or(0), deadline).await {
             Ok(moment) => return Ok(moment.time_ms),
             Err(CallError::StalePlacement) => {}
             Err(CallError::Failed(status)) => return Err(status),
@@ -158,12 +167,12 @@ pub(crate) fn request(router: &Router, placement: &PinnedPlacement) {
     }
 }
 
-/// Takes the moment before a destructive call, and returns its time. Returns `None` if this router has begun
-/// another one within `pause`, or after a failure: a delete must also work while the history does not.
+/// Takes the moment before a destructive call, and returns its time. Returns `None` within a series of
+/// single deletes, or after a failure: a delete must also work while the history does not.
 pub(crate) async fn take_before(
     router: &Router,
     placement: &PinnedPlacement,
-    pause: Duration,
+    cause: MomentCause,
     deadline: Deadline,
 ) -> Option<u64> {
     if placement.spec.history().is_zero() {
@@ -173,20 +182,27 @@ pub(crate) async fn take_before(
     let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 4));
     let last = router.moments.request(placement.id);
     let taken = deadline.enforce(async {
-        let mut last = if pause.is_zero() {
+        let mut last = if cause != MomentCause::SingleDelete {
             last.lock().await
         } else {
             last.try_lock().map_err(|_| Status::aborted("busy"))?
         };
         match *last {
-            Some((started, time_ms)) if started > called && time_ms > 0 => return Ok(Some(time_ms)),
-            Some((started, _)) if started + pause > called => return Ok(None),
+            Some((started, time_ms, _)) if started > called && time_ms > 0 => return Ok(Some(time_ms)),
+            Some((_, time_ms, last @ MomentCause::Step(_))) if last == cause => {
+                return Ok((time_ms > 0).then_some(time_ms));
+            }
+            Some((started, _, last @ MomentCause::SingleDelete))
+                if last == cause && started + SINGLE_DELETE_PAUSE > called =>
+            {
+                return Ok(None);
+            }
             _ => {}
         }
         let started = Instant::now();
-        *last = Some((started, 0));
+        *last = Some((started, 0, cause));
         let time_ms = take(router, placement.id, deadline).await?;
-        *last = Some((started, time_ms));
+        *last = Some((started, time_ms, cause));
         Ok(Some(time_ms))
     });
     let taken = taken.await.inspect_err(|status| {
@@ -208,17 +224,32 @@ pub(crate) fn undo_text(placement: &PinnedPlacement, time_ms: Option<u64>) -> St
     }
 }
 
-/// Records a change of the schema, so that later moments have the new one.
-pub(super) async fn record_schema(router: &Router, name: &str, deadline: Deadline) {
-    let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 2));
-    let Ok(placement) = router.placement.pinned(name, deadline).await else { return };
-    let recorded = step(router, &placement, placement.partitions[0].id, Step::SchemaChanged(true), deadline);
-    // After a failure, the next write records the schema.
-    let _ = tokio::time::timeout_at(deadline.at(), recorded).await;
-    request(router, &placement);
+/// Only a user's change of the schema is a step of an undo.
+#[derive(PartialEq, Eq)]
+pub(crate) enum SchemaAuthor {
+    User,
+    Server,
 }
 
-async fn take_all(router: &Router, ids: Vec<CollectionId>) {
+/// Records a change of the schema, so that later moments have the new one.
+pub(crate) async fn record_schema(router: &Router, name: &str, author: SchemaAuthor, deadline: Deadline) {
+    let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 2));
+    let change = Step::SchemaChanged(author == SchemaAuthor::User);
+    let recorded = async {
+        let mut placements = router.placement.sequence(name, deadline);
+        while let Ok(placement) = placements.next().await {
+            let result = step(router, &placement, placement.partitions[0].id, change.clone(), deadline).await;
+            if !matches!(result, Err(CallError::StalePlacement)) {
+                return request(router, &placement);
+            }
+        }
+    };
+    // After a failure, the next write records the schema.
+    let _ = tokio::time::timeout_at(deadline.at(), recorded).await;
+}
+
+/// Takes a moment of each collection now.
+pub(crate) async fn take_all(router: &Router, ids: Vec<CollectionId>) {
     let moments = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_MOMENTS_MAX, |id| async move {
         let deadline = Deadline::after(MOMENT_TIMEOUT);
         if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
@@ -267,9 +298,11 @@ pub(crate) async fn resolve(
     };
     // An outdated map could lack the collection that had the name at that time.
     let map = super::cluster::current_map(router, deadline).await?;
+    let requested = base;
     let base = map.aliases.get(base).map_or(base, String::as_str);
     if is_label(moment) || removed_at_ms(name).is_some() {
-        let placement = PinnedPlacement::new(map.clone(), &format!("{base}@{moment}"));
+        let placement = PinnedPlacement::new(map.clone(), &format!("{base}@{moment}"))
+            .filter(|placement| is_covered(&map, requested, placement));
         return Ok(CollectionState {
             placement: placement.ok_or(ApiError::NotFound("moment", name.to_owned()))?,
             moment: None,
@@ -285,7 +318,16 @@ pub(crate) async fn resolve(
             &found.ok_or_else(|| ApiError::NotFound("moment", name.to_owned()))?.spec.name
         }
     };
-    let id = map.collection(holder).ok_or_else(|| ApiError::NotFound("collection", base.to_owned()))?.id;
+    let collection =
+        map.collection(holder).ok_or_else(|| ApiError::NotFound("collection", base.to_owned()))?;
+    let id = collection.id;
+    if !is_covered(&map, requested, collection) || time_ms < aliased_at_ms(&map, id, requested) {
+        let reason = format!(
+            "the alias did not stand for its present collection at {}: use a later time, or the name of a collection",
+            format_time(time_ms)
+        );
+        return Err(ApiError::FailedPrecondition(reason).into());
+    }
     let mut placements = router.placement.sequence_of(id, deadline).await?;
     loop {
         let placement = placements.next().await?;
@@ -322,7 +364,7 @@ async fn moment_at(
         return Err(refusal(format!("collection `{name}` keeps no history")));
     }
     let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX);
-    let request = shard::TimelineRequest { events: 1, before_ms, ..Default::default() };
+    let request = shard::TimelineRequest { before_ms, ..Default::default() };
     let partitions = timelines(router, placement, &request, deadline).await?;
     let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms(), u64::max);
     if time_ms > now + CLOCK_SKEW_MS_MAX {
@@ -340,7 +382,7 @@ async fn moment_at(
     });
     // The cut after the last write can be missing. It also keeps later writes out of an open moment.
     if found.is_open || is_latest && !has_all_writes {
-        let moment = store_cut(router, placement, deadline).await?;
+        let moment = store_cut(router, placement, 0, deadline).await?;
         found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
         // After an erasure or an expiry, the new moment is the only one with the last write.
         if is_latest && found.moment.is_none() && moment.time_ms <= time_ms + 1 {
@@ -348,11 +390,8 @@ async fn moment_at(
         }
     }
     // The router of a write can have died before its cut.
-    let mut events =
-        partitions.iter().flat_map(|partition| &partition.value.events).flat_map(|part| &part.event);
-    if let Some(moment) =
-        found.moment.as_ref().filter(|moment| events.any(|event| event.time_ms > moment.time_ms))
-    {
+    let written_ms = partitions.iter().map(|partition| partition.value.written_ms).max().unwrap_or(0);
+    if let Some(moment) = found.moment.as_ref().filter(|moment| written_ms > moment.time_ms) {
         let [time, last] = [time_ms, moment.time_ms].map(format_time);
         return Err(refusal(format!(
             "the history of collection `{name}` has no moment with the last writes before {time}: use {last}, or a later time"

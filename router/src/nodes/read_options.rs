@@ -37,6 +37,8 @@ pub struct ReadOptions {
     pub(crate) postgres_lsn: Option<u64>,
     /// The caller's restriction. The router sets it when it accepts the request.
     pub(crate) restriction: Option<Arc<Restriction>>,
+    /// Whether a scan of a moment may lack the vectors that were dropped since.
+    pub(crate) accepts_present_schema: bool,
 }
 
 impl ReadOptions {

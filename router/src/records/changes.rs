@@ -22,13 +22,14 @@ use flotilla_model::limits::PARTITIONS_MAX;
 use flotilla_model::record::{Key, Record};
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{filter_to_wire, key_to_wire, record_to_wire};
+use flotilla_proto::convert::{decode_key, filter_to_wire, key_to_wire, record_to_wire};
 use flotilla_proto::shard::change_cursor::State;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tonic::Status;
 
+use super::derived_vectors::payload_bytes;
 use super::read::records_per_call;
 use crate::Router;
 use crate::admin::{lineage, moments};
@@ -40,8 +41,8 @@ use crate::nodes::task::run_repeatable;
 use crate::request::restriction::decode;
 
 const CHANGES_MAX: usize = 1_000;
-/// A page ends after this many bytes of read records.
-const PAGE_BYTES: usize = 4 << 20;
+/// A page ends after this many bytes of decoded records. It contains at least one record of each state.
+const PAGE_BYTES: usize = 8 << 20;
 const TOKEN_BYTES_MAX: usize = 1 << 20;
 /// A watch looks up the leaders again after this time, because its node may be cut off from the others.
 const WAIT_STEP: Duration = Duration::from_secs(5);
@@ -119,15 +120,12 @@ fn decode_token(router: &Router, request: &v1::ChangesRequest) -> Result<shard::
         || invalid(Violation::new("next", "is not a token of these collections, or one of them was renamed"));
     let cursor = cursor.filter(|cursor| cursor.from.is_some()).ok_or_else(rejection)?;
     let map = router.placement.map().unwrap_or_default();
-    let names = [&request.collection, &request.from].map(|name| {
-        let name = split_moment(name).0;
-        map.aliases.get(name).map_or(name, String::as_str)
-    });
+    let names = [&request.collection, &request.from].map(|name| split_moment(name).0);
     for state in cursor.from.iter().chain(&cursor.to).filter(|state| !state.collection_id.is_empty()) {
         let id = state.collection_id.parse().map_err(|_| rejection())?;
         let collection = map.collection_by_id(id).ok_or_else(lost_collection)?;
         // The rights of the caller cover only these names.
-        if !names.contains(&split_moment(&collection.spec.name).0)
+        if !names.iter().any(|name| lineage::is_covered(&map, name, collection))
             || state.partitions.len() > PARTITIONS_MAX as usize
         {
             return Err(rejection());
@@ -209,6 +207,9 @@ pub(crate) async fn changes(
         )));
     }
     let mut cursor = if request.next.is_empty() {
+        if request.with_vectors && is_hidden(&request.collection) {
+            router.placement.pinned(&request.collection, deadline).await?.check_former_vectors()?;
+        }
         start(router, &request.from, &request.collection, deadline).await?
     } else {
         match decode_token(router, &request) {
@@ -261,6 +262,73 @@ impl Side<'_> {
         let state = self.state.partitions.get(ordinal).filter(|state| state.log_index > 0)?;
         Some((placement, placement.partitions.get(ordinal)?.id, state))
     }
+
+    /// Gets records from the partition with this ordinal, or from all. Reads about one page at most, because
+    /// they can be far larger than the records of the other state.
+    async fn get(
+        &self,
+        router: &Router,
+        only: Option<usize>,
+        mut request: shard::GetRequest,
+        deadline: Deadline,
+    ) -> Result<Counterparts, CallError> {
+        let ordinals = only.map_or(0..self.state.partitions.len(), |ordinal| ordinal..ordinal + 1);
+        let has_content = request.with_payload || request.with_vectors;
+        let bytes_max = if has_content { PAGE_BYTES / ordinals.len().max(1) } else { usize::MAX };
+        request.bytes_max = bytes_max as u64;
+        let request = &request;
+        let partitions =
+            ordinals.filter(|_| !request.keys.is_empty()).filter_map(|ordinal| self.partition(ordinal));
+        let calls = partitions.map(|(placement, partition, state)| -> BoxFuture<'_, _> {
+            let past = shard::PastState { state: Some(state.clone()), ..Default::default() };
+            let call = PartitionCall::leader("changes", placement, partition, deadline);
+            Box::pin(router.fanout.call(call, move |shard, call| shard.get(at(call, &past), request.clone())))
+        });
+        let mut found = Counterparts::default();
+        for response in run_all_or_fail(calls.collect(), false).await?.into_iter().flatten() {
+            let records = response.value.records;
+            let keys = keys_of(&records)?;
+            if records.iter().map(Bytes::len).sum::<usize>() >= bytes_max {
+                found.last_keys.extend(keys.last().cloned());
+            }
+            found.records.extend(keys.into_iter().zip(records));
+        }
+        Ok(found)
+    }
+}
+
+/// The encoded records of a state for some keys.
+#[derive(Default)]
+struct Counterparts {
+    records: BTreeMap<Key, Bytes>,
+    /// The keys after which a partition may have omitted records.
+    last_keys: Vec<Key>,
+}
+
+/// Returns the versions of the records that a state has for these keys.
+pub(super) async fn versions(
+    router: &Router,
+    state: &State,
+    keys: Vec<&Key>,
+    deadline: Deadline,
+) -> Result<BTreeMap<Key, u64>, Status> {
+    let id = state.collection_id.parse().map_err(|_| lost_collection())?;
+    let mut placements = router.placement.sequence_of(id, deadline).await.map_err(|_| lost_collection())?;
+    let request =
+        shard::GetRequest { keys: keys.into_iter().map(key_to_wire).collect(), ..Default::default() };
+    let found = loop {
+        let side = Side { state, placement: Some(placements.next().await?) };
+        match side.get(router, None, request.clone(), deadline).await {
+            Ok(found) => break found,
+            Err(CallError::StalePlacement) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    };
+    let mut versions = BTreeMap::new();
+    for (key, encoded) in found.records {
+        versions.insert(key, decode(&encoded).await?.version);
+    }
+    Ok(versions)
 }
 
 /// Returns the next changes, and whether they are the last ones. Advances the cursor.
@@ -377,59 +445,37 @@ impl StepReader<'_> {
                 .await?
                 .value;
         }
-        let records = decode_all(&page.records).await?;
+        let keys = keys_of(&page.records)?;
         // The second step only needs the existence of its keys.
-        let keys = records.iter().map(|record| key_to_wire(&record.key)).collect();
         let request = shard::GetRequest {
-            keys,
+            keys: keys.iter().map(key_to_wire).collect(),
             with_payload: with_payload && is_newer,
             with_vectors: with_vectors && is_newer,
             ..Default::default()
         };
-        let found = self.get(other, ordinal, &request).await?;
-        let mut counterparts: BTreeMap<Key, Record> =
-            decode_all(&found).await?.into_iter().map(|record| (record.key.clone(), record)).collect();
-        cursor.after = records.last().filter(|_| page.more).map(|last| key_to_wire(&last.key));
-        cursor.step += u32::from(cursor.after.is_none());
-        for record in records {
-            let (old, new) = match counterparts.remove(&record.key) {
-                Some(_) if !is_newer => continue,
-                None if !is_newer => (Some(record), None),
-                old => (old, Some(record)),
+        let only = (own.state.layout == other.state.layout).then_some(ordinal);
+        let Counterparts { records: mut counterparts, last_keys } =
+            other.get(self.router, only, request, self.deadline).await?;
+        let mut bytes = 0;
+        let mut after = keys.last().filter(|_| page.more);
+        for (key, encoded) in keys.iter().zip(&page.records) {
+            let pair = match counterparts.remove(key) {
+                Some(_) if !is_newer => [None, None],
+                None if !is_newer => [Some(encoded.clone()), None],
+                old => [old, Some(encoded.clone())],
             };
+            let old = decode_counted(pair[0].as_ref(), &mut bytes).await?;
+            let new = decode_counted(pair[1].as_ref(), &mut bytes).await?;
             let kind = run_repeatable(|| self.classify(old.as_ref(), new.as_ref())).await;
             differences.extend(kind.map(|kind| Difference { old, new, kind }));
+            if bytes >= PAGE_BYTES || last_keys.contains(key) {
+                after = Some(key);
+                break;
+            }
         }
-        Ok(page.records.iter().chain(&found).map(Bytes::len).sum())
-    }
-
-    /// Gets records of a state from the partition with this ordinal, or from all if keys have moved.
-    async fn get(
-        &self,
-        side: &Side<'_>,
-        ordinal: usize,
-        request: &shard::GetRequest,
-    ) -> Result<Vec<Bytes>, CallError> {
-        let has_same_layout = self.sides[0].state.layout == self.sides[1].state.layout;
-        let ordinals = (0..side.state.partitions.len())
-            .filter(|other| !request.keys.is_empty() && (*other == ordinal || !has_same_layout));
-        let calls = ordinals.filter_map(|ordinal| side.partition(ordinal)).map(
-            |(placement, partition, state)| -> BoxFuture<'_, _> {
-                let past = shard::PastState { state: Some(state.clone()), ..Default::default() };
-                let call = PartitionCall::leader("changes", placement, partition, self.deadline);
-                Box::pin(
-                    self.router
-                        .fanout
-                        .call(call, move |shard, call| shard.get(at(call, &past), request.clone())),
-                )
-            },
-        );
-        Ok(run_all_or_fail(calls.collect(), false)
-            .await?
-            .into_iter()
-            .flatten()
-            .flat_map(|response| response.value.records)
-            .collect())
+        cursor.after = after.map(key_to_wire);
+        cursor.step += u32::from(after.is_none());
+        Ok(bytes.max(page.records.iter().map(Bytes::len).sum()))
     }
 
     fn classify(&self, old: Option<&Record>, new: Option<&Record>) -> Option<v1::ChangeKind> {
@@ -463,10 +509,14 @@ fn at(mut call: CallContext, past: &shard::PastState) -> CallContext {
     call
 }
 
-async fn decode_all(encoded: &[Bytes]) -> Result<Vec<Record>, CallError> {
-    let mut records = Vec::with_capacity(encoded.len());
-    for record in encoded {
-        records.push(decode(record).await.map_err(CallError::Failed)?);
-    }
-    Ok(records)
+fn keys_of(records: &[Bytes]) -> Result<Vec<Key>, Status> {
+    records.iter().map(|record| decode_key("record.key", record).map_err(invalid)).collect()
+}
+
+/// Decodes a record, and adds its memory to `bytes`.
+async fn decode_counted(encoded: Option<&Bytes>, bytes: &mut usize) -> Result<Option<Record>, Status> {
+    let Some(encoded) = encoded else { return Ok(None) };
+    let record = decode(encoded).await?;
+    *bytes += encoded.len().max(payload_bytes(&record.payload));
+    Ok(Some(record))
 }

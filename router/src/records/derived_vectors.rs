@@ -402,7 +402,7 @@ async fn text_of(embedding: &Embedding, payload: &Payload) -> Option<String> {
 }
 
 /// Estimates the memory of a decoded payload, which can be 100 times its encoded size.
-fn payload_bytes(payload: &Payload) -> usize {
+pub(super) fn payload_bytes(payload: &Payload) -> usize {
     let entries = payload.iter().map(|(name, value)| size_of::<String>() + name.len() + value_bytes(value));
     MAP_BYTES * usize::from(!payload.is_empty()) + entries.sum::<usize>()
 }

@@ -1,107 +1,167 @@
-//! Extends a [compaction](crate::admin::compaction) to the copies that the history has: related deleted
-//! collections, and the dead data of branches.
+//! Extends a [compaction](crate::admin::compaction) to the copies in the [family](lineage) of a collection.
 //!
-//! A branch or a named moment in which an erased record is still live keeps it. The response names it.
+//! A copy of an erased record is either dead or live. The erasure removes the dead ones: it compacts the
+//! relatives, and removes the deleted ones for good. It never deletes a live copy, but names its
+//! [holder](holders). The first call checks the holders and the rights before it changes anything.
 
-use flotilla_model::history::{is_hidden, removed_at_ms};
-use flotilla_model::limits::BATCH_MAX;
+mod holders;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_model::history::split_moment;
+use flotilla_model::ids::CollectionId;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use itertools::Itertools as _;
 use tonic::Status;
 
-use super::changes::{self, Comparison, Difference};
+use self::holders::HolderSearch;
 use crate::Router;
 use crate::admin::{cluster, collections, compaction, lineage};
 use crate::nodes::deadline::Deadline;
+use crate::request::scope::Scope;
 
-/// A response names at most this number of holders, because each one costs a comparison.
-const HOLDERS_MAX: usize = 20;
+/// A response names at most this number of collections in each list.
+const NAMES_MAX: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See `Collections.Compact`. With `reports_early`, it names the holders although work is pending.
+/// The collections that an erasure compacts or removes.
+type Affected<'a> = BTreeMap<CollectionId, &'a CollectionPlacement>;
+
+fn subject<'a>(map: &'a PlacementMap, name: &str) -> Result<&'a CollectionPlacement, ApiError> {
+    map.resolve(name)
+        .map(|subject| &**subject)
+        .ok_or_else(|| ApiError::NotFound("collection", name.to_owned()))
+}
+
+/// Returns the collections that each erasure of `name` affects.
+fn always_affected<'a>(map: &'a PlacementMap, name: &str, subject: &'a CollectionPlacement) -> Affected<'a> {
+    let namesakes = map.collections.hidden_of(&subject.spec.name).map(|other| &**other);
+    let covered = namesakes.filter(|other| lineage::is_covered(map, name, other));
+    covered
+        .chain([subject])
+        .chain(lineage::dependents(map, subject.id))
+        .map(|other| (other.id, other))
+        .collect()
+}
+
+/// See `Collections.Compact`. The response contains the caller's names.
 pub(crate) async fn compact(
     router: &Router,
+    scope: &Scope,
     request: v1::CompactCollectionRequest,
-    reports_early: bool,
     deadline: Deadline,
 ) -> Result<v1::CompactCollectionResponse, Status> {
+    let v1::CompactCollectionRequest { name, mut log_indexes, force } = request;
     // The router's own map may lack an acknowledged deletion of a vector or a collection.
-    let map = cluster::current_map(router, deadline).await?;
-    let name = map.aliases.get(&request.name).unwrap_or(&request.name).clone();
-    let subject = map.collection(&name).map(|collection| collection.id);
-    if subject.is_none() && !name.is_empty() {
-        return Err(ApiError::NotFound("collection", name).into());
+    let map = &*cluster::current_map(router, deadline).await?;
+
+    let mut search = HolderSearch::new(router, map, scope, deadline);
+    let mut affected = Affected::new();
+    if name.is_empty() {
+        affected.extend(
+            map.collections
+                .hidden()
+                .filter(|other| lineage::is_removed(other))
+                .map(|other| (other.id, &**other)),
+        );
+        if log_indexes.is_empty() {
+            search.compare_all().await?;
+        }
+    } else {
+        let subject = subject(map, &name)?;
+        affected = always_affected(map, &name, subject);
+        collections::check_erasable(map, scope, &name, affected.values().copied())?;
+        let mut others = lineage::relatives(map, subject.id);
+        others.retain(|other| !affected.contains_key(&other.id));
+        let has_started = |other: &&CollectionPlacement| {
+            other.partitions.iter().any(|partition| log_indexes.contains_key(&partition.id.0))
+        };
+        if affected.values().all(has_started) {
+            others.retain(has_started);
+        } else {
+            // This is the first call, or a branch has appeared since.
+            search.compare(subject, affected.values().copied().collect()).await?;
+            others = search.find_dead_copies(subject, others).await?;
+            let names = affected.values().chain(&others).map(|other| split_moment(&other.spec.name).0);
+            let names = names.filter(|other| *other != subject.spec.name).unique().take(NAMES_MAX);
+            if force || search.response.holders.is_empty() {
+                search
+                    .response
+                    .warnings
+                    .extend(names.map(|other| {
+                        format!("the history of `{}` has ended too", scope.visible_name(other))
+                    }));
+            }
+        }
+        collections::check_erasable(map, scope, &name, others.iter().copied())?;
+        affected.extend(others.into_iter().map(|other| (other.id, other)));
     }
-    let family = subject
-        .into_iter()
-        .flat_map(|id| lineage::descendants(&map, id).into_iter().map(|branch| branch.id).chain([id]));
-    let family: Vec<_> = family.collect();
-    for removed in lineage::removed_relatives(&map, &family) {
-        collections::remove(router, removed, deadline).await?;
+    let mut response = search.response;
+    response.holders.sort();
+    if !response.holders.is_empty() && !force {
+        return Ok(response);
     }
+    let (removed, live): (Vec<_>, Vec<_>) =
+        affected.into_values().partition(|other| lineage::is_removed(other));
+    for collection in removed {
+        collections::remove(router, &collection.spec.name, deadline).await?;
+    }
+    let ids: Vec<_> = live.iter().map(|collection| collection.id).collect();
+    log_indexes.retain(|_, index| *index > 0);
     let map = cluster::current_map(router, deadline).await?;
-    let mut response = compaction::compact(router, &map, &family, request.log_indexes, deadline).await?;
-    if response.pending.is_empty() || reports_early {
-        response.holders = find_holders(router, &map, &name, deadline).await?;
+    v1::CompactCollectionResponse { log_indexes: response.log_indexes, pending: response.pending, .. } =
+        compaction::compact(router, &map, &ids, log_indexes, deadline).await?;
+    // The next call finds the affected collections by their partitions, also those that have not started.
+    for partition in live.iter().flat_map(|collection| &collection.partitions) {
+        response.log_indexes.entry(partition.id.0).or_insert(0);
     }
     Ok(response)
 }
 
-/// Returns the descendants of one collection, or of all, with a record that their parent has lost.
-async fn find_holders(
+/// Rejects a permanent delete before it deletes anything, if its erasure can exceed the caller's rights.
+pub(crate) async fn check_rights(
     router: &Router,
-    map: &PlacementMap,
+    scope: &Scope,
     name: &str,
     deadline: Deadline,
-) -> Result<Vec<String>, Status> {
-    let pairs: Vec<(&str, &CollectionPlacement)> = match map.collection(name) {
-        Some(parent) => {
-            // A moment can belong to an unrelated collection that had the name before.
-            let moments =
-                map.collections.hidden_of(name).filter(|other| removed_at_ms(&other.spec.name).is_none());
-            let branches =
-                lineage::descendants(map, parent.id).into_iter().chain(moments.map(|other| &**other));
-            branches.unique_by(|branch| branch.id).map(|branch| (name, branch)).collect()
-        }
-        None => lineage::branches(map)
-            .filter_map(|(branch, _)| Some((lineage::parent_name(map, branch)?, branch)))
-            .collect(),
-    };
-    let mut holders = Vec::new();
-    for (parent, branch) in pairs {
-        // Nothing was erased from a branch whose parent is deleted, but a named moment is a part of it.
-        let is_holder = match map.collection(parent) {
-            Some(_) => holds_lost_record(router, map, parent, branch, deadline).await?,
-            None => is_hidden(&branch.spec.name),
-        };
-        holders.extend(is_holder.then(|| branch.spec.name.clone()));
-        if holders.len() == HOLDERS_MAX {
-            break;
-        }
-    }
-    holders.sort();
-    Ok(holders)
+) -> Result<(), Status> {
+    let map = cluster::current_map(router, deadline).await?;
+    collections::check_erasable(&map, scope, name, lineage::relatives(&map, subject(&map, name)?.id))
 }
 
-async fn holds_lost_record(
+/// Runs the erasure after a permanent delete to its end, and returns its warnings.
+pub(crate) async fn complete(
     router: &Router,
-    map: &PlacementMap,
-    parent: &str,
-    branch: &CollectionPlacement,
+    scope: &Scope,
+    name: String,
     deadline: Deadline,
-) -> Result<bool, Status> {
-    let first_index = lineage::origin(map, branch.id).first_index;
-    let is_inherited =
-        |difference: &Difference| difference.new.as_ref().is_some_and(|record| record.version < first_index);
-    let mut cursor = changes::start(router, parent, &branch.spec.name, deadline).await?;
-    loop {
-        let comparison = Comparison { filter: None, is_by_version: true, limit: BATCH_MAX };
-        let (differences, is_complete) =
-            changes::next_page(router, &mut cursor, &comparison, deadline).await?;
-        let is_holder = differences.iter().any(is_inherited);
-        if is_holder || is_complete {
-            return Ok(is_holder);
+) -> Result<Vec<String>, Status> {
+    let mut request = v1::CompactCollectionRequest { name, force: true, ..Default::default() };
+    let mut warnings = Vec::new();
+    // The rest of the time remains to report the pending work.
+    let last_call = deadline.capped(deadline.remaining() * 3 / 4);
+    let reason = loop {
+        let call =
+            router.run_part_until(deadline, |deadline| compact(router, scope, request.clone(), deadline));
+        let response = match call.await {
+            Ok(response) => response,
+            Err(status) => break status.message().to_owned(),
+        };
+        warnings.extend(response.warnings);
+        if response.pending.is_empty() {
+            return Ok(warnings);
         }
-    }
+        if last_call.remaining().is_zero() {
+            break response.pending.join("; ");
+        }
+        request.log_indexes = response.log_indexes;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    Err(ApiError::FailedPrecondition(format!(
+        "the records are deleted, but not erased: compact the collection; {reason}"
+    ))
+    .into())
 }

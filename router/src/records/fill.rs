@@ -12,7 +12,7 @@ mod target;
 mod throttle;
 mod vector_fill;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +35,27 @@ use self::vector_fill::VectorFill;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of collections without an open replica that have a running fill.
 const CLOSED_FILLS_MAX: usize = 64;
+
+/// Time from the server's own change to the cut that contains it.
+const MOMENT_DELAY: Duration = Duration::from_secs(2);
+
+/// Takes the moments that `host` requests after its fills and expiries. No other router sees this work.
+pub async fn take_moments(host: &dyn FillHost, requests: watch::Sender<BTreeSet<CollectionId>>) {
+    while requests.subscribe().wait_for(|ids| !ids.is_empty()).await.is_ok() {
+        let router = host.start_router();
+        loop {
+            tokio::time::sleep(MOMENT_DELAY).await;
+            let Ok(router) = &router else { break };
+            let mut ids = requests.send_replace(BTreeSet::new());
+            // The router's own queue contains the failed attempts.
+            ids.extend(router.moments.take_all());
+            if ids.is_empty() {
+                break;
+            }
+            crate::admin::moments::take_all(router, Vec::from_iter(ids)).await;
+        }
+    }
+}
 
 /// Fills the partitions that `host` leads, until the sender of `maps` is dropped.
 pub async fn run(host: &dyn FillHost, mut maps: watch::Receiver<Arc<PlacementMap>>, records_per_second: u32) {

@@ -90,6 +90,9 @@ pub(crate) async fn get_for_step(
 
 /// Makes one attempt, with one pinned placement. Omits the records outside the row filter of the caller.
 async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResponse, CallError> {
+    if get.content.with_vectors {
+        context.placement.check_former_vectors()?;
+    }
     let keys = &get.keys;
     let restriction = context.options.row_restriction();
     let whole =
@@ -181,7 +184,7 @@ pub async fn count(
     let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
         let placement = placements.next().await?;
-        request.check_filter(&placement.spec).await?;
+        request.check_filter(&placement).await?;
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         let log_index = |response: &shard::CountResponse| response.log_index;
         let calls = context.call_all("count", log_index, |shard, call| {

@@ -59,6 +59,7 @@ use crate::records::read::keys;
 use crate::records::write::check::check_directions;
 use crate::records::write::filter_warnings;
 use crate::request::datetime_warning;
+use crate::request::moment_queue::MomentCause;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyVisitor, RecordRequest};
 use crate::request::scope::{check_writable, current_caller};
@@ -86,6 +87,8 @@ pub(crate) struct ReplaceBatch {
     /// The hash of the filter as the client has sent it.
     pub(crate) hash: Option<ReplacementHash>,
     pub(crate) records: Vec<Bytes>,
+    /// Whether the records were stored before, so that their vectors count as they are.
+    pub(crate) is_undo: bool,
 }
 
 impl Action for ReplaceBatch {
@@ -130,6 +133,7 @@ struct Replacement {
     epoch: u64,
     has_stalled: AtomicBool,
     is_over: bool,
+    is_undo: bool,
 }
 
 /// Replaces all records that match the filter by the streamed records.
@@ -147,7 +151,7 @@ pub async fn replace(
         .map_err(invalid)?;
     check_writable("collection", &first.collection)?;
     let placement = router.run_part(|deadline| router.placement.pinned(&first.collection, deadline)).await?;
-    let ReplaceBatch { id, hash, records } = std::mem::take(&mut first.action);
+    let ReplaceBatch { id, hash, records, is_undo } = std::mem::take(&mut first.action);
     let filter = with_stored_keys(router, &placement, first).await?.filter;
     let (filter, hash) = filter.zip(hash).ok_or_else(|| invalid(Violation::new("filter", "is missing")))?;
     schedule::prepare(usize::MAX).await;
@@ -164,7 +168,7 @@ pub async fn replace(
     };
     let has_stalled = AtomicBool::new(false);
     let mut replacement =
-        Replacement { registration, placement, filter, hash, epoch: 0, has_stalled, is_over: true };
+        Replacement { registration, placement, filter, hash, epoch: 0, has_stalled, is_over: true, is_undo };
     let committed_hash = replacement.open().await?;
     let mut record_warnings = Vec::new();
     let mut undo_ms = None;
@@ -175,7 +179,7 @@ pub async fn replace(
             undo_ms = moments::take_before(
                 router,
                 &replacement.placement,
-                Duration::ZERO,
+                MomentCause::Call,
                 router.admission.within(None),
             )
             .await;
@@ -345,8 +349,10 @@ impl Replacement {
         let mut owners = Vec::with_capacity(stored.len());
         for (n, encoded) in stored.iter().enumerate() {
             let record = decode_checked(spec, count + n, encoded).map_err(invalid)?;
-            check_directions(format_args!("records[{}]", count + n), spec, &record.vectors)
-                .map_err(invalid)?;
+            if !self.is_undo {
+                check_directions(format_args!("records[{}]", count + n), spec, &record.vectors)
+                    .map_err(invalid)?;
+            }
             if received.warning.is_none() {
                 received.warning = datetime_warning::find_in_record(&self.placement.spec, &record);
             }
@@ -383,7 +389,8 @@ impl Replacement {
     ) -> Result<(), Status> {
         let router = &self.registration.router;
         let warnings = std::mem::take(&mut received.derivation_warnings);
-        let mut derivation = Derivation { warnings, ..Derivation::default() };
+        let mut derivation =
+            Derivation { warnings, has_computed_vectors: self.is_undo, ..Derivation::default() };
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -531,12 +538,10 @@ impl Replacement {
                 call.target.epoch = call.target.epoch.max(self.epoch);
                 let command = Some(command.clone());
                 let message = shard::WriteRequest {
-                    target: None,
                     request: Some(*id),
-                    content_hash: 0,
                     command,
                     caller: current_caller(),
-                    after_ms: 0,
+                    ..Default::default()
                 };
                 shard.write(call, message)
             });

@@ -9,6 +9,7 @@ use flotilla_model::filter::Filter;
 use flotilla_model::history::{MOMENT_SEPARATOR, is_hidden};
 use flotilla_model::limits::{BATCH_MAX, FILTER_VALUES_MAX};
 use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::content_hash::ReplacementHash;
 use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
@@ -43,8 +44,9 @@ pub(crate) async fn undo(
     let map = cluster::current_map(router, deadline).await?;
     let name = map.aliases.get(&request.name).unwrap_or(&request.name);
     let to =
-        if request.to.is_empty() { last_destructive_call(router, name, deadline).await? } else { request.to };
-    let source = format!("{name}{MOMENT_SEPARATOR}{to}");
+        if request.to.is_empty() { last_step(router, &request.name, deadline).await? } else { request.to };
+    // An alias selects only the collections that it has stood for.
+    let source = format!("{}{MOMENT_SEPARATOR}{to}", request.name);
     let present = if map.collection(name).is_some() { name } else { "" };
     if present.is_empty() && filter.is_some() {
         return Err(invalid(Violation::new(
@@ -61,12 +63,17 @@ pub(crate) async fn undo(
     } else if request.dry_run || filter.is_some() {
         let mut cursor = changes::start(router, present, &source, deadline).await?;
         compared.clone_from(&cursor.from);
-        let comparison = Comparison { filter: filter.as_deref(), is_by_version: true, limit: BATCH_MAX };
+        // A replacement skips the records with an equal content.
+        let comparison =
+            Comparison { filter: filter.as_deref(), is_by_version: filter.is_none(), limit: BATCH_MAX };
         let mut is_complete = false;
         while !is_complete {
-            let differences;
+            let mut differences;
             (differences, is_complete) =
                 changes::next_page(router, &mut cursor, &comparison, deadline).await?;
+            if filter.is_some() {
+                differences.retain(|difference| !is_server_work(difference));
+            }
             count(differences, &mut response, &mut entered)?;
         }
     }
@@ -89,22 +96,26 @@ pub(crate) async fn undo(
     Ok(response)
 }
 
-async fn last_destructive_call(router: &Router, name: &str, deadline: Deadline) -> Result<String, Status> {
+async fn last_step(router: &Router, name: &str, deadline: Deadline) -> Result<String, Status> {
     let request = v1::HistoryRequest { name: name.to_owned(), limit: 1_000, before_ms: 0 };
-    let history = history::history(router, request, |_| false, deadline).await?;
+    let history =
+        history::history(router, request, history::EventSelection::Steps, |_| false, deadline).await?;
     if history.keep_seconds == 0 {
         return Err(ApiError::FailedPrecondition(format!("collection `{name}` keeps no history")).into());
     }
-    let last = history
-        .events
-        .into_iter()
-        .find(|event| !["upsert", "patch", "branch"].contains(&event.operation.as_str()));
+    let last = history.events.into_iter().find(|event| event.is_step);
     last.map(|event| event.undo).filter(|undo| !undo.is_empty()).ok_or_else(|| {
         ApiError::FailedPrecondition(format!(
             "the history of collection `{name}` has no recent destructive call: name a moment"
         ))
         .into()
     })
+}
+
+/// Whether a record differs only by a fill or by the schema, which an undo with a filter keeps.
+fn is_server_work(Difference { old, new, kind }: &Difference) -> bool {
+    let pair = old.as_ref().zip(new.as_ref()).filter(|_| *kind == v1::ChangeKind::Changed);
+    pair.is_some_and(|(old, new)| old.version == new.version && old.payload == new.payload)
 }
 
 /// Counts the changes from the present state to the moment. Collects the keys that match only now.
@@ -174,19 +185,16 @@ async fn restore_matching(
     let filter = Arc::new(Filter::Any([filter.clone()].into_iter().chain(keys).collect()));
     let spec = router.placement.pinned(name, deadline).await?.spec.clone();
     let content = RecordContent { with_payload: true, with_vectors: true, fields: Vec::new() };
-    let pages = scan::scan_stream(
-        router.clone(),
-        RecordRequest::new(source, Some(filter.clone()), Scan { content, ..Scan::default() }),
-    )
-    .await?;
+    let former = router.placement.pinned(&source, deadline).await?;
+    let mut request = RecordRequest::new(source, Some(filter.clone()), Scan { content, ..Scan::default() });
+    request.read.accepts_present_schema = true;
+    let pages = scan::scan_stream(router.clone(), request).await?;
     let batches = check.map_ok(|()| pages).try_flatten_stream().and_then(|page| async {
         let mut records = Vec::new();
         for encoded in page.records {
             let mut record = decode(&encoded).await?;
-            // The write derives its vectors again, with the present model.
-            record
-                .vectors
-                .retain(|name, _| spec.vectors.contains_key(name) && !spec.embeddings.contains_key(name));
+
+            record.vectors.retain(|name, _| is_restorable(&spec, &former.spec, name));
             records.push(record_to_encoded(&record).into());
         }
         let batches: Vec<_> = records
@@ -202,6 +210,17 @@ async fn restore_matching(
         Ok(futures::stream::iter(batches))
     });
     let hash = Some(ReplacementHash::new(&filter_to_wire(&filter)));
-    let first = RecordRequest::new(name, Some(filter), ReplaceBatch { hash, ..Default::default() });
+    let first =
+        RecordRequest::new(name, Some(filter), ReplaceBatch { hash, is_undo: true, ..Default::default() });
     replace::replace(router, futures::stream::iter([Ok(first)]).chain(batches.try_flatten()).boxed()).await
+}
+
+/// Whether a former value fits the present vector. The write derives that of another model again.
+fn is_restorable(present: &CollectionSpec, former: &CollectionSpec, name: &str) -> bool {
+    let [now, then] = [present, former].map(|spec| {
+        spec.embeddings
+            .get(name)
+            .map(|embedding| (&embedding.model, &embedding.fields, &embedding.passage_prefix))
+    });
+    present.vectors.contains_key(name) && (now.is_none() || now == then)
 }

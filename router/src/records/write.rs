@@ -19,7 +19,6 @@ mod restricted;
 mod turns;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_model::action::Change;
@@ -52,14 +51,13 @@ use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::reserve_calls;
 use crate::records::derived_vectors::{self, Derivation};
 use crate::records::read::keys;
+use crate::request::moment_queue::MomentCause;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyRole, KeyVisitor, RecordRequest};
 use crate::request::scope::{Outcome, ScopedResponse};
 use crate::request::scope::{check_writable, current_caller};
 use crate::request::unknown_fields::RequestFields;
 
-/// Deletes by key get a moment before them at most once in this time, because they can be very frequent.
-const DELETE_MOMENT_PAUSE: Duration = Duration::from_secs(1);
 /// The memory of a filter or a change in a message, relative to its encoded size.
 const MESSAGE_MEMORY_FACTOR: usize = 8;
 
@@ -82,6 +80,8 @@ pub struct Write {
     pub embed_until: Option<Instant>,
     /// The term of the sync that sends the write, or 0.
     pub sync_term: u64,
+    /// Writes with the same number are one step of an undo; 0: none.
+    pub undo_step: u64,
 }
 
 impl Write {
@@ -95,6 +95,18 @@ impl Write {
             has_computed_vectors: false,
             embed_until: None,
             sync_term: 0,
+            undo_step: 0,
+        }
+    }
+
+    /// Decides for all APIs whether a write is a step of an undo, or a part of one.
+    fn moment_cause(&self) -> Option<MomentCause> {
+        match &self.change {
+            _ if self.sync_term != 0 => None,
+            _ if self.undo_step != 0 => Some(MomentCause::Step(self.undo_step)),
+            Change::Upsert { .. } | Change::Patch(_) => None,
+            Change::Delete(keys) if keys.len() <= 1 => Some(MomentCause::SingleDelete),
+            Change::Delete(_) | Change::DeleteMatching | Change::PatchMatching(_) => Some(MomentCause::Call),
         }
     }
 }
@@ -248,10 +260,19 @@ pub(super) async fn apply(
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
     let CheckedWrite { is_plain, has_stored_keys, mut warnings, records } = checked;
-    let Write { id, sent_hash, has_computed_vectors, embed_until, sync_term, .. } = request.action;
+    let Write { id, sent_hash, has_computed_vectors, embed_until, sync_term, undo_step, .. } = request.action;
+    let cause = request.action.moment_cause();
     let request_id = router.ids.acquire(id).map_err(invalid)?;
-    let mut context =
-        WriteContext { router, id: request_id.id, deadline, content_hash: 0, records, after_ms: 0 };
+    let mut context = WriteContext {
+        router,
+        id: request_id.id,
+        deadline,
+        content_hash: 0,
+        records,
+        after_ms: 0,
+        undo_step: None,
+        is_automatic: sync_term != 0,
+    };
     if request_id.is_from_client() {
         context.content_hash = content_hash(&request.action.change, sent_hash, is_plain).map_err(invalid)?;
     }
@@ -272,17 +293,13 @@ pub(super) async fn apply(
         derivation.has_computed_vectors = true;
         derivation.embed_until.get_or_insert(deadline.at());
     }
-    let undo_ms = match pending.change {
-        // A single partition has this moment anyway.
-        _ if placement.partitions.len() == 1 => None,
-        Change::Upsert { .. } | Change::Patch(_) => None,
-        Change::Delete(_) => {
-            Box::pin(moments::take_before(router, placement, DELETE_MOMENT_PAUSE, deadline)).await
-        }
-        Change::DeleteMatching | Change::PatchMatching(_) => {
-            Box::pin(moments::take_before(router, placement, Duration::ZERO, deadline)).await
-        }
+    // A single partition has this moment anyway.
+    let undo_ms = match cause.filter(|_| placement.partitions.len() > 1) {
+        Some(cause) => Box::pin(moments::take_before(router, placement, cause, deadline)).await,
+        None => None,
     };
+    context.undo_step =
+        cause.filter(|cause| *cause != MomentCause::SingleDelete || undo_ms.is_some()).map(|_| undo_step);
     context.after_ms = undo_ms.unwrap_or(0);
     let mut acknowledged = Acknowledgements::default();
     let mut placements = router.placement.sequence_after(placement, deadline);
@@ -354,6 +371,9 @@ struct WriteContext<'a> {
     records: Option<CheckedRecords>,
     /// The time of the moment before the write, or 0.
     after_ms: u64,
+    /// See `shard.WriteRequest`, like the next field.
+    undo_step: Option<u64>,
+    is_automatic: bool,
 }
 
 impl WriteContext<'_> {
@@ -386,6 +406,8 @@ impl WriteContext<'_> {
                     command,
                     caller: caller.clone(),
                     after_ms: self.after_ms,
+                    undo_step: self.undo_step,
+                    is_automatic: self.is_automatic,
                 };
                 shard.write_batched(call, write, self.records.as_ref())
             }))

@@ -12,9 +12,20 @@ use tokio::time::Instant;
 /// Time from a write to the cut that contains it. The cut itself must fit into the rest of 4 s.
 const MOMENT_DELAY: Duration = Duration::from_secs(3);
 
-/// The start of a router's last cut of a collection, and the time of its moment. Locked during a cut, so that
-/// concurrent destructive calls share the next one.
-pub(crate) type LastMoment = Arc<tokio::sync::Mutex<Option<(Instant, u64)>>>;
+/// The destructive call that a moment precedes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MomentCause {
+    /// A call that is a step of an undo by itself.
+    Call,
+    /// A write of the step with this id. Only the first one needs a moment.
+    Step(u64),
+    /// A delete of one key. These can be very frequent, so a series of them shares a moment.
+    SingleDelete,
+}
+
+/// The start of a router's last cut of a collection, the time of its moment, and its cause. Locked during a
+/// cut, so that concurrent destructive calls share the next one.
+pub(crate) type LastMoment = Arc<tokio::sync::Mutex<Option<(Instant, u64, MomentCause)>>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct MomentQueue {

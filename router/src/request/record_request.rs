@@ -7,16 +7,17 @@ use flotilla_model::Violation;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
 use flotilla_model::restriction::Restriction;
-use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::filter_to_wire;
 use flotilla_proto::v1;
 use tonic::Status;
 
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::run_repeatable;
 use crate::request::restriction::{denied, query_spec};
 use crate::request::scope::{RequestTarget, ScopedRequest};
+use crate::request::unknown_fields::RequestFields;
 
 /// A read or a write of the records of one collection.
 #[derive(Clone, Debug)]
@@ -71,9 +72,12 @@ impl<T> RecordRequest<T> {
     }
 
     /// Rejects a filter that does not fit the collection, before any node is called.
-    pub(crate) async fn check_filter(&self, spec: &CollectionSpec) -> Result<(), Status> {
+    pub(crate) async fn check_filter(&self, placement: &PinnedPlacement) -> Result<(), Status> {
         let Some(filter) = &self.filter else { return Ok(()) };
-        run_repeatable(|| CompiledFilter::new(filter, &query_spec(&self.read, spec)).map(drop))
+        if placement.past().is_some() && !self.read.accepts_present_schema {
+            RequestFields::of_filter(Some(filter)).check_moment(placement)?;
+        }
+        run_repeatable(|| CompiledFilter::new(filter, &query_spec(&self.read, &placement.spec)).map(drop))
             .await
             .map_err(invalid)
     }

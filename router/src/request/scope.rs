@@ -113,12 +113,9 @@ impl Scope {
         self.qualify(name)
     }
 
-    /// Converts the names of branches to the caller's, and conceals those that it may not see.
-    pub(crate) fn localize_holders(&self, holders: &mut [String]) {
-        for name in holders {
-            *name = if self.can_see(name) { self.local_name(name) } else { "a branch that you may not read" }
-                .to_owned();
-        }
+    /// Converts the name of a related collection to the caller's, or conceals it.
+    pub(crate) fn visible_name<'a>(&self, name: &'a str) -> &'a str {
+        if self.can_see(name) { self.local_name(name) } else { "a collection that you may not read" }
     }
 
     fn qualify(&self, name: &mut String) -> Result<(), Status> {

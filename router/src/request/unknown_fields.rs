@@ -71,6 +71,16 @@ impl<'a> RequestFields<'a> {
         in_filter.or_else(|| self.bound_warning.clone())
     }
 
+    /// Rejects a read of a moment if these fields, or the vectors of the filters, have changed since.
+    pub(crate) fn check_moment(&self, placement: &PinnedPlacement) -> Result<(), tonic::Status> {
+        placement.check_former_fields(&|path, _| self.paths.contains_key(path))?;
+        let rejection = |part: &Filter| match part {
+            Filter::HasVector(name) => placement.check_former_vector(name).err(),
+            _ => None,
+        };
+        self.filters.iter().find_map(|filter| filter.find_map(&rejection)).map_or(Ok(()), Err)
+    }
+
     /// Returns a warning if a pattern probably uses the syntax of another language.
     pub(crate) fn pattern_warning(&self) -> Option<String> {
         self.filters.iter().find_map(|filter| pattern_warning::find(filter))

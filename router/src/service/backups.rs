@@ -111,6 +111,7 @@ impl Backups for PublicApi {
         let node = request.get_ref().nodes.first().copied().unwrap_or_default();
         let response =
             self.0.run(Operation::change("restore_commit"), request, |_, message, deadline| async move {
+                crate::admin::branches::restore_over(&self.0, &message, deadline).await?;
                 let response = backups::forward(&self.0, node, message, deadline, rpc!(commit)).await?;
                 // The caller's next request must find the collection.
                 self.0.placement.refresh(deadline).await?;

@@ -130,10 +130,11 @@ impl Collections for PublicApi {
                 .run(Operation::background("delete_tenant"), request, compaction::delete_tenant)
                 .await;
         }
-        let scope = self.0.scope(&request)?;
-        let mut response =
-            self.0.run(Operation::change("delete_collection"), request, collections::delete).await?;
-        scope.localize_holders(&mut response.get_mut().holders);
-        Ok(response)
+        let scope = &self.0.scope(&request)?;
+        let response =
+            self.0.run(Operation::change("delete_collection"), request, |router, message, deadline| {
+                collections::delete(router, scope, message, deadline)
+            });
+        response.await
     }
 }

@@ -117,7 +117,13 @@ impl Decode<Write> for passed::UpsertRequest {
         let filter = filters.decode_for_hash(self.condition.as_mut())?;
         let sent_hash = self.condition.as_ref().map_or(0, hash_message);
         let write = Write::new(Change::Upsert { records: self.records, mode, ttl_ms: self.ttl_ms });
-        let write = Write { id: self.request, sent_hash, sync_term: self.sync_term, ..write };
+        let write = Write {
+            id: self.request,
+            sent_hash,
+            sync_term: self.sync_term,
+            undo_step: self.undo_step,
+            ..write
+        };
         Ok(RecordRequest::new(self.collection, filter, write))
     }
 }
@@ -137,7 +143,13 @@ impl Decode<Write> for v1::DeleteRequest {
                 (filter, hash_message(&sent), Change::DeleteMatching)
             }
         };
-        let write = Write { id: self.request, sent_hash, sync_term: self.sync_term, ..Write::new(change) };
+        let write = Write {
+            id: self.request,
+            sent_hash,
+            sync_term: self.sync_term,
+            undo_step: self.undo_step,
+            ..Write::new(change)
+        };
         Ok(RecordRequest::new(self.collection, filter, write))
     }
 }
@@ -166,7 +178,7 @@ impl Decode<Write> for v1::PatchRequest {
                 (filter, sent_hash, Change::PatchMatching(edit_from_wire("matching", sent.set, sent.unset)?))
             }
         };
-        let write = Write { id: self.request, sent_hash, ..Write::new(change) };
+        let write = Write { id: self.request, sent_hash, undo_step: self.undo_step, ..Write::new(change) };
         Ok(RecordRequest::new(self.collection, filter, write))
     }
 }
@@ -175,7 +187,7 @@ impl Decode<ReplaceBatch> for passed::ReplaceRequest {
     fn decode(mut self, filters: &mut FilterDecoder) -> Result<RecordRequest<ReplaceBatch>, ApiError> {
         let filter = filters.decode_for_hash(self.filter.as_mut())?;
         let hash = self.filter.as_ref().map(ReplacementHash::new);
-        let batch = ReplaceBatch { id: self.request, hash, records: self.records };
+        let batch = ReplaceBatch { id: self.request, hash, records: self.records, is_undo: false };
         Ok(RecordRequest::new(self.collection, filter, batch))
     }
 }

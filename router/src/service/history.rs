@@ -7,14 +7,14 @@ use flotilla_model::schema::check_max;
 use flotilla_proto::access::Right;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::v1;
-use tonic::{Request, Status};
+use tonic::Request;
 
 use super::decode::decode_filter;
 use super::{PublicApi, Reply};
-use crate::admin::{branches, history};
+use crate::admin::branches;
+use crate::admin::history::{self, EventSelection};
 use crate::records::{changes, erasure, undo};
 use crate::request::router::Operation;
-use crate::request::scope::Scope;
 use crate::request::tenant::TenantIdentity;
 
 const WAIT_MS_MAX: usize = 60_000;
@@ -69,7 +69,7 @@ impl PublicApi {
     ) -> Reply<v1::HistoryResponse> {
         let scope = &self.0.scope(&request)?;
         let response = self.0.run(Operation::system("history"), request, |router, message, deadline| {
-            history::history(router, message, |name| scope.can_see(name), deadline)
+            history::history(router, message, EventSelection::All, |name| scope.can_see(name), deadline)
         });
         response.await
     }
@@ -105,32 +105,10 @@ impl PublicApi {
         request: Request<v1::CompactCollectionRequest>,
     ) -> Reply<v1::CompactCollectionResponse> {
         let scope = &self.0.scope(&request)?;
-        let response = self.0.run(
-            Operation::background("compact_collection"),
-            request,
-            |router, message, deadline| async move {
-                let mut response = erasure::compact(router, message, false, deadline).await?;
-                scope.localize_holders(&mut response.holders);
-                Ok(response)
-            },
-        );
+        let response =
+            self.0.run(Operation::background("compact_collection"), request, |router, message, deadline| {
+                erasure::compact(router, scope, message, deadline)
+            });
         response.await
-    }
-
-    /// Starts the erasure after a permanent delete, and returns its warnings. `name` is authorized.
-    pub(super) async fn erase_deleted(&self, scope: &Scope, name: String) -> Result<Vec<String>, Status> {
-        let request = v1::CompactCollectionRequest { name, ..Default::default() };
-        let erased = self.0.run_part(|deadline| erasure::compact(&self.0, request, true, deadline)).await;
-        let mut holders = erased
-            .map_err(|status| {
-                let message = format!(
-                    "the records are deleted, but not erased: compact the collection; {}",
-                    status.message()
-                );
-                scope.localize_status(Status::failed_precondition(message))
-            })?
-            .holders;
-        scope.localize_holders(&mut holders);
-        Ok(holders.iter().map(|holder| format!("`{holder}` still contains deleted records")).collect())
     }
 }

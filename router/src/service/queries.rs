@@ -3,6 +3,7 @@
 
 use std::mem::replace;
 
+use flotilla_model::query::{Query, Source};
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::CheckedAggregations;
 use flotilla_proto::{passed, v1};
@@ -10,6 +11,7 @@ use tonic::Status;
 
 use super::decode::{Aggregate, SearchAction};
 use crate::nodes::deadline::Deadline;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::task::{MemoryGrowth, run_repeatable};
 use crate::query::search::{Attempts, SharedWork};
 use crate::records::read::keys;
@@ -49,6 +51,11 @@ pub(super) async fn search_with(
         if let Some(restriction) = &read.restriction {
             restrict_query(&mut query, restriction, &placement.spec).map_err(denied)?;
         }
+        if placement.past().is_some() {
+            check_sources(&query, action.output.content.with_vectors, &placement)?;
+            let fields = RequestFields::of_filter(filter.as_deref()).and(&query.named_fields);
+            action.add_fields(fields, &placement.spec).check_moment(&placement)?;
+        }
         // The query contains analyzed texts, and the compiled conditions of formulas.
         let _memory = growth.reserve()?;
         loop {
@@ -73,6 +80,22 @@ pub(super) async fn search_with(
     }
 }
 
+/// Rejects a query of a moment if its vectors or its text rules have changed since.
+fn check_sources(query: &Query, with_vectors: bool, placement: &PinnedPlacement) -> Result<(), Status> {
+    if with_vectors {
+        placement.check_former_vectors()?;
+    }
+    let mut sources = Vec::new();
+    query.root.visit_sources(&mut |source| sources.push(source));
+    sources.into_iter().try_for_each(|source| match source {
+        Source::Nearest(vector, _) | Source::NearText(vector, _) | Source::Examples(vector, _) => {
+            placement.check_former_vector(&vector.name)
+        }
+        Source::Text(_) | Source::Nothing => placement.check_former_fields(&|_, kind| kind.is_text()),
+        Source::Scan(_) | Source::Sample(_) => Ok(()),
+    })
+}
+
 /// Computes the aggregations of a request.
 pub(super) async fn aggregate(
     router: &Router,
@@ -84,8 +107,11 @@ pub(super) async fn aggregate(
     let mut placements = router.placement.sequence(&request.collection, deadline);
     let mut placement = placements.next().await?;
     loop {
-        request.check_filter(&placement.spec).await?;
+        request.check_filter(&placement).await?;
         let aggregations = CheckedAggregations::new(&request.action.0, &placement.spec).map_err(invalid)?;
+        if placement.past().is_some() {
+            request.action.add_fields(RequestFields::default(), &placement.spec).check_moment(&placement)?;
+        }
         loop {
             let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
             if let Some(mut response) = query::aggregate::aggregate(context, filter, &aggregations).await? {

@@ -16,7 +16,7 @@ use super::{PublicApi, Reply, queries};
 use crate::Router;
 use crate::records::read::scan;
 use crate::records::write::{Write, WriteOutcome};
-use crate::records::{read, replace, write};
+use crate::records::{erasure, read, replace, write};
 use crate::request::admission::Arrival;
 use crate::request::model_budget::{Payer, paid_by};
 use crate::request::record_request::{Action, RecordRequest};
@@ -101,15 +101,20 @@ impl Records for PublicApi {
                     "is not available with a row filter or hidden fields",
                 )));
             }
-            erased = Some((scope, name));
+            let deadline = self.0.deadline(request.metadata());
+            Box::pin(erasure::check_rights(&self.0, &scope, &name, deadline))
+                .await
+                .map_err(|status| scope.localize_status(status))?;
+            erased = Some((scope, name, deadline));
         }
         let response = self.serve(Operation::write("delete"), request, write::write).await?;
         let WriteOutcome { affected, mut coverage, mut undo, .. } = response.into_inner();
-        if let Some((scope, name)) = erased {
+        if let Some((scope, name, deadline)) = erased {
+            let warnings = Box::pin(erasure::complete(&self.0, &scope, name, deadline)).await;
             coverage
                 .get_or_insert_default()
                 .warnings
-                .extend(Box::pin(self.erase_deleted(&scope, name)).await?);
+                .extend(warnings.map_err(|status| scope.localize_status(status))?);
             undo.clear();
         }
         Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage, undo }))

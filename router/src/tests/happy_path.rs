@@ -61,6 +61,7 @@ async fn record_lifecycle() {
     let delete = |target| v1::DeleteRequest {
         permanent: false,
         sync_term: 0,
+        undo_step: 0,
         collection: "vms".into(),
         target: Some(target),
         request: None,

@@ -132,6 +132,7 @@ async fn search_succeeds_if_its_best_hit_changes_during_each_call_of_the_model()
                 .delete(v1::DeleteRequest {
                     permanent: false,
                     sync_term: 0,
+                    undo_step: 0,
                     collection: "vms".into(),
                     target,
                     request: None,

@@ -64,8 +64,14 @@ async fn text_key_that_is_written_as_number_is_that_number() {
     assert_eq!(found, [key(3), key_to_wire(&"003".into()), key(42)]);
 
     let target = Some(v1::delete_request::Target::Keys(v1::KeyList { keys: vec![get.keys[0].clone()] }));
-    let delete =
-        v1::DeleteRequest { permanent: false, sync_term: 0, collection: "vms".into(), target, request: None };
+    let delete = v1::DeleteRequest {
+        permanent: false,
+        sync_term: 0,
+        undo_step: 0,
+        collection: "vms".into(),
+        target,
+        request: None,
+    };
     assert_eq!(harness.records.delete(delete).await.unwrap().into_inner().deleted, 1);
     let left = harness.records.get(get).await.unwrap().into_inner().records;
     assert_eq!(left.len(), 2);
@@ -91,13 +97,13 @@ async fn unknown_write_mode_is_rejected() {
 fn patches(patches: Vec<Patch>) -> v1::PatchRequest {
     let patches = patches.into_iter().map(patch_to_wire).collect();
     let target = Some(Target::Patches(v1::PatchList { patches, ..Default::default() }));
-    v1::PatchRequest { collection: "vms".into(), target, request: None }
+    v1::PatchRequest { undo_step: 0, collection: "vms".into(), target, request: None }
 }
 
 fn matching(filter: Option<v1::Filter>, edit: PayloadEdit) -> v1::PatchRequest {
     let (set, unset) = edit_to_wire(edit);
     let target = Some(Target::Matching(v1::PatchMatching { filter, set, unset }));
-    v1::PatchRequest { collection: "vms".into(), target, request: None }
+    v1::PatchRequest { undo_step: 0, collection: "vms".into(), target, request: None }
 }
 
 #[tokio::test]

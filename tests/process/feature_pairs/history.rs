@@ -114,6 +114,7 @@ pub async fn past_read(run: &mut Run) -> Activity {
     let request = run.request(Write::DeleteMatching(filter.clone()));
     let message = v1::DeleteRequest {
         sync_term: 0,
+        undo_step: 0,
         collection: request.collection.clone(),
         target: Some(v1::delete_request::Target::Filter(requests::filter_to_wire(&filter))),
         request: Some(request.id),
@@ -126,7 +127,27 @@ pub async fn past_read(run: &mut Run) -> Activity {
             return run.log(format_args!("the delete has no moment"));
         }
         let name = format!("{}@{moment}", run.collection);
-        if let Some(records) = unless_erased(run, async || run.client.scan_all(&name, None).await).await {
+        // Only a branch of the moment has the vectors that were dropped since.
+        let branch = format!("b{}", run.next_serial());
+        let scan = async || match run.client.scan_all(&name, None).await {
+            Err(status) if status.message().contains("branch the moment") => {
+                match run
+                    .client
+                    .branch(v1::BranchRequest { source: name.clone(), name: branch.clone() })
+                    .await
+                {
+                    Err(status) if status.code() == Code::Aborted => {
+                        Err(Status::unavailable(status.message()))
+                    }
+                    Err(status) if status.code() != Code::AlreadyExists => Err(status),
+                    _ => run.client.scan_all(&branch, None).await,
+                }
+            }
+            result => result,
+        };
+        let records = unless_erased(run, scan).await;
+        remove(run, branch).await;
+        if let Some(records) = records {
             let records = records
                 .into_iter()
                 .map(|record| (key_from_wire(record.key.as_ref()), record_from_wire(record)));

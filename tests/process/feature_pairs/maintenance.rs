@@ -197,6 +197,7 @@ pub async fn compaction(run: &mut Run) -> Activity {
         let request = v1::CompactCollectionRequest {
             name: run.collection.clone(),
             log_indexes: log_indexes.borrow().clone(),
+            force: true,
         };
         match CollectionsClient::new(run.client.channel()).compact(request).await {
             Ok(response) => {

@@ -66,6 +66,7 @@ impl WriteRequest {
                     ttl_ms: 0,
                     condition,
                     sync_term: 0,
+                    undo_step: 0,
                 };
                 let response = client.upsert(upsert).await?;
                 Ok(counts(
@@ -100,7 +101,8 @@ impl WriteRequest {
 
     async fn patch(&self, client: &Api, target: v1::patch_request::Target) -> Result<Counts, Status> {
         let collection = self.collection.clone();
-        let patch = v1::PatchRequest { collection, target: Some(target), request: Some(self.id) };
+        let patch =
+            v1::PatchRequest { undo_step: 0, collection, target: Some(target), request: Some(self.id) };
         let response = client.patch(patch).await?;
         assert_eq!(response.conflict_count, response.conflicts.len() as u64);
         Ok(counts(&[("written", response.patched)], &response.conflicts))
@@ -111,6 +113,7 @@ impl WriteRequest {
         let delete = v1::DeleteRequest {
             permanent: false,
             sync_term: 0,
+            undo_step: 0,
             collection,
             target: Some(target),
             request: Some(self.id),

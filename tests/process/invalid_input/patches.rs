@@ -26,7 +26,7 @@ fn valid() -> v1::Patch {
 }
 
 fn request(target: Option<Target>) -> Request {
-    Request::Patch(v1::PatchRequest { collection: OPEN.to_owned(), target, request: None })
+    Request::Patch(v1::PatchRequest { undo_step: 0, collection: OPEN.to_owned(), target, request: None })
 }
 
 fn after_valid(bad: v1::Patch) -> Request {
@@ -53,6 +53,7 @@ pub(super) fn cases() -> Vec<InvalidCase> {
     let many = v1::Patch { unset: paths, ..valid() };
     let batch = (0..1_001).map(|_| valid()).collect();
     let unknown_collection = v1::PatchRequest {
+        undo_step: 0,
         collection: "nowhere".to_owned(),
         target: Some(Target::Patches(v1::PatchList { patches: vec![valid()], ..Default::default() })),
         request: None,

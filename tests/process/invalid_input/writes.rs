@@ -105,6 +105,7 @@ fn delete(target: Option<v1::delete_request::Target>) -> Request {
     Request::Delete(v1::DeleteRequest {
         permanent: false,
         sync_term: 0,
+        undo_step: 0,
         collection: OPEN.to_owned(),
         target,
         request: None,
@@ -300,6 +301,7 @@ fn deletes() -> Vec<InvalidCase> {
     let unknown_collection = Request::Delete(v1::DeleteRequest {
         permanent: false,
         sync_term: 0,
+        undo_step: 0,
         collection: "nope".to_owned(),
         target: Some(v1::delete_request::Target::Keys(v1::KeyList { keys: vec![api::key("a")] })),
         request: None,

@@ -121,6 +121,7 @@ impl Writer {
         let request = v1::DeleteRequest {
             permanent: false,
             sync_term: 0,
+            undo_step: 0,
             collection: COLLECTION.into(),
             target,
             request: None,

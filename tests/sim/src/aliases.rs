@@ -105,7 +105,10 @@ async fn change(router: &Api, tag: i64) -> Result<(), Status> {
         }),
     };
     let target = Some(v1::patch_request::Target::Patches(list));
-    router.patch(v1::PatchRequest { collection: ALIAS.to_owned(), target, request: None }).await.map(drop)
+    router
+        .patch(v1::PatchRequest { undo_step: 0, collection: ALIAS.to_owned(), target, request: None })
+        .await
+        .map(drop)
 }
 
 async fn search_batch(router: &Api) -> Result<Vec<v1::Record>, Status> {

@@ -221,6 +221,7 @@ impl Author<'_> {
         let filter = api::between("value", None, Some(api::int(limit)));
         let request = v1::DeleteRequest {
             sync_term: 0,
+            undo_step: 0,
             collection: COLLECTION.into(),
             target: Some(v1::delete_request::Target::Filter(filter)),
             request: self.request_id(),

@@ -160,7 +160,7 @@ impl Client {
             })
         };
         let collection = self.work.collection.clone();
-        let request = v1::PatchRequest { collection, target: Some(target), request };
+        let request = v1::PatchRequest { undo_step: 0, collection, target: Some(target), request };
         let write = if is_matching {
             WriteRequest::PatchMatching(request, keys[0])
         } else {

@@ -31,6 +31,9 @@ pub(super) struct CompactArgs {
     /// Return only when the data is gone from all nodes. Without it, the logs can keep some of the data
     #[arg(long)]
     wait: bool,
+    /// Start although related collections keep deleted records. The command still names them, and fails
+    #[arg(long)]
+    force: bool,
     /// Maximum time to wait
     #[arg(long, value_name = "SECONDS", default_value_t = 3_600, requires = "wait")]
     timeout_s: u64,
@@ -50,7 +53,10 @@ impl CompactArgs {
         let client = client.with_options(Options { timeout: CALL_TIMEOUT, ..Options::default() });
         let started = Instant::now();
         let mut reported = started;
-        let mut progress = client.compact_collection(name, None).await.context(failure.clone())?;
+        let mut progress =
+            client.compact_collection(name, None, self.force).await.context(failure.clone())?;
+        progress.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        let mut holders = progress.holders.clone();
         while self.wait && !progress.pending.is_empty() {
             let pending = progress.pending.join("; ");
             anyhow::ensure!(
@@ -63,21 +69,24 @@ impl CompactArgs {
                 reported = Instant::now();
             }
             tokio::time::sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            progress = client.compact_collection(name, Some(progress)).await.context(failure.clone())?;
+            progress =
+                client.compact_collection(name, Some(progress), self.force).await.context(failure.clone())?;
+            holders.append(&mut progress.holders);
         }
-        let holders = progress.holders.join("`, `");
+        let effect = if self.force { "" } else { ". Nothing was erased; --force erases all other copies" };
         anyhow::ensure!(
-            !self.wait || holders.is_empty(),
-            "deleted or replaced records remain in `{holders}`: delete them there, or delete these branches and \
-             moments, and repeat the command"
+            holders.is_empty(),
+            "deleted or replaced records remain in `{}`: delete them there, or delete these collections and \
+     moments, and repeat the command{effect}",
+            holders.join("`, `")
         );
-        let is_complete = progress.pending.is_empty() && holders.is_empty();
+        let is_complete = progress.pending.is_empty();
         let text = if is_complete {
             format!("compacted {subject}: no node has its deleted data any more")
         } else {
             format!("started to compact {subject}; use --wait to complete and confirm the removal")
         };
-        let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending, "holders": progress.holders});
+        let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending, "holders": holders});
         output::print(self.output, &text, &document)
     }
 }

@@ -111,7 +111,8 @@ impl IngestSession {
     }
 
     async fn run_pass(&mut self, listing: &FolderListing) -> anyhow::Result<IngestReport> {
-        IngestPass::new(&self.client, &self.collection, listing).await?.run(&mut self.failures).await
+        let client = self.client.clone().with_undo_step();
+        IngestPass::new(&client, &self.collection, listing).await?.run(&mut self.failures).await
     }
 
     fn print(&self, report: &IngestReport) -> anyhow::Result<()> {

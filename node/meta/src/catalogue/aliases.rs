@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::history::alias_entry;
 use flotilla_model::limits::ALIASES_MAX;
 use flotilla_model::placement::AliasChange;
 use flotilla_model::template::is_template;
@@ -10,6 +11,29 @@ use flotilla_model::template::is_template;
 use super::{Catalogue, ChangeError, Outcome};
 
 impl Catalogue {
+    /// Also records since when each changed alias stands for its collection, for reads of the past.
+    pub(super) fn update_aliases_at(
+        &mut self,
+        changes: Vec<AliasChange>,
+        time_ms: u64,
+    ) -> Result<Outcome, ChangeError> {
+        let former = self.map.aliases.clone();
+        let outcome = self.update_aliases(changes.clone())?;
+        let names = changes.into_iter().flat_map(|change| match change {
+            AliasChange::Set { alias, .. } | AliasChange::Remove { alias } => vec![alias],
+            AliasChange::Rename { alias, to } => vec![alias, to],
+        });
+        for alias in names {
+            let [old, new] = [&former, &self.map.aliases]
+                .map(|aliases| Some(alias_entry(self.map.collection(aliases.get(&alias)?)?.id, &alias)));
+            if old != new {
+                old.iter().for_each(|entry| _ = self.map.entries.remove(entry));
+                self.map.entries.extend(new.map(|entry| (entry, bytes::Bytes::from(time_ms.to_string()))));
+            }
+        }
+        Ok(outcome)
+    }
+
     pub(super) fn update_aliases(&mut self, changes: Vec<AliasChange>) -> Result<Outcome, ChangeError> {
         let mut aliases = self.map.aliases.clone();
         let mut targets = BTreeSet::new();

@@ -20,8 +20,9 @@ impl PartitionMachine {
         self.store.allow_history();
         let published_state = self.published_state.clone();
         // A committed replacement has a later epoch than any fence before it, and precedes any other.
-        let is_fenced = stamp.kind.is_some_and(|kind| kind != EventKind::Replace)
-            && published_state.timeline.lock().is_fenced(stamp.epoch);
+        let is_fenced =
+            stamp.kind.is_some_and(|kind| !matches!(kind, EventKind::Replace | EventKind::Expire))
+                && published_state.timeline.lock().is_fenced(stamp.epoch);
         if is_fenced {
             return Err(Rejection::Moved.into());
         }
@@ -64,6 +65,16 @@ impl PartitionMachine {
                 }
                 _ => 0,
             };
+        // Versions are log indexes only in a partition without moved records.
+        if let Reply::Written { inserted: inserted @ 1.., .. }
+        | Reply::PerRecord { inserted: inserted @ 1.., .. } = reply
+            && inserted == records
+            && matches!(stamp.kind, Some(EventKind::Upsert | EventKind::StepUpsert))
+            && self.moves.version_offset == 0
+            && self.moves.incoming.is_none()
+        {
+            timeline.record_insert(index);
+        }
         timeline.record(index, stamp, records);
         self.signals.is_unchanged_branch.store(timeline.is_unchanged_branch(), Ordering::Relaxed);
         Ok(reply)

@@ -126,6 +126,11 @@ impl Registry {
             .then(|| "the objects of deleted collections are being removed".to_owned())
     }
 
+    /// See [`WorkPermits::moment_requests`](crate::worker::WorkPermits::moment_requests).
+    pub fn moment_requests(&self) -> tokio::sync::watch::Sender<BTreeSet<CollectionId>> {
+        self.shared.work_permits.moment_requests.clone()
+    }
+
     /// Returns the object store of the node, which may have no connection.
     pub fn object_tier(&self) -> Option<&ObjectTier> {
         self.shared.work_permits.objects.as_deref()

@@ -3,12 +3,12 @@
 //! Each replica of the parent links its own files, so no data crosses the network. The first step only links.
 //! The router then has the nodes that have succeeded, and the second step gives them all the same Raft state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_env::objects::ObjectId;
 use flotilla_env::{clock, fs, task};
-use flotilla_model::ids::{Epoch, LogIndex, NodeId};
+use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_storage::{Fault, Store};
@@ -37,6 +37,8 @@ pub struct BranchStart {
     pub spec: CollectionSpec,
     /// The ordinal of the partition that owns each slot.
     pub slots: Vec<u16>,
+    /// The inherited part of [`Timeline::inserts`].
+    pub inserts: BTreeMap<LogIndex, LogIndex>,
 }
 
 fn fork_error(fault: &Fault) -> ApiError {
@@ -77,24 +79,16 @@ impl Staging {
 
     /// Makes a forked folder durable, so that the registry can adopt it.
     pub async fn finish_fork(self: &Arc<Staging>, id: StagedId, start: BranchStart) -> Result<(), ApiError> {
-        let BranchStart { log_index, voters, objects, time_ms, caller, spec, slots } = start;
+        let BranchStart { log_index, voters, objects, time_ms, caller, spec, slots, inserts } = start;
         let (schema_hash, schema) =
             if id.ordinal == 0 { encode_schema(&spec, &slots) } else { Default::default() };
-        let stamp = Stamp {
-            time_ms,
-            epoch: Epoch(0),
-            keep_ms: 0,
-            caller,
-            kind: None,
-            call: 0,
-            is_only_partition: false,
-            schema_hash,
-            schema,
-        };
+        let stamp = Stamp { time_ms, caller, schema_hash, schema, ..Stamp::default() };
+        let mut timeline = Timeline::of_branch(log_index, spec.partitions as usize, &stamp);
+        timeline.inserts = inserts;
         let shared = SharedFiles {
             segments: None,
             objects: StoredObjects { live: objects, ..StoredObjects::default() },
-            timeline: Timeline::of_branch(log_index, spec.partitions as usize, &stamp),
+            timeline,
         };
         let staged = self.entry(id)?.lock_owned().await;
         let staging = self.clone();

@@ -51,14 +51,21 @@ fn selections() -> [RecordParts; 4] {
     };
     [
         RecordParts::default(),
-        RecordParts { scored: None, payload: true, vectors: true, fields: None },
+        RecordParts { scored: None, bytes_max: None, payload: true, vectors: true, fields: None },
         RecordParts {
             scored: None,
+            bytes_max: None,
             payload: true,
             vectors: false,
             fields: fields(&["name", "note", "none"]),
         },
-        RecordParts { scored: None, payload: true, vectors: false, fields: fields(&["disks.size", "on"]) },
+        RecordParts {
+            scored: None,
+            bytes_max: None,
+            payload: true,
+            vectors: false,
+            fields: fields(&["disks.size", "on"]),
+        },
     ]
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_model::history::is_hidden;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
@@ -176,6 +177,10 @@ impl Store {
     /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.
     pub fn next_expiry(&self) -> Option<u64> {
         let state = self.state.lock();
+        // Named moments and deleted collections are states of the past, which never change.
+        if is_hidden(&state.spec.name) {
+            return None;
+        }
         let sealed = state.sealed.iter().filter_map(|sealed| sealed.next_expiry());
         state.in_memory().filter_map(|rows| rows.next_expiry()).chain(sealed).min()
     }

@@ -8,6 +8,8 @@ use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap, SharedCollection};
 use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{CollectionSpec, FieldType};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::schema_from_wire;
 use flotilla_proto::shard;
@@ -20,8 +22,19 @@ use crate::nodes::node_channel::INPROC;
 pub struct PinnedPlacement {
     map: Arc<PlacementMap>,
     collection: SharedCollection,
-    /// The state of each partition, if the request reads a moment.
-    past: Option<Arc<[shard::PartitionState]>>,
+    past: Option<Arc<PastPlacement>>,
+}
+
+/// The moment that a request reads.
+#[derive(Debug)]
+struct PastPlacement {
+    partitions: Vec<shard::PartitionState>,
+    spec: CollectionSpec,
+}
+
+/// Nodes read a moment with the present schema. A read that depends on a difference must fail.
+fn changed_since(kind: &str, name: &str) -> Status {
+    ApiError::FailedPrecondition(format!("{kind} `{name}` was added, changed or dropped after this moment: read without it, or branch the moment")).into()
 }
 
 impl Deref for PinnedPlacement {
@@ -56,15 +69,53 @@ impl PinnedPlacement {
         collection.partitions.truncate(moment.partitions.len());
         collection.slots = slots.into();
         collection.slot_move = None;
-        collection.spec.name = former.name;
-        collection.spec.strategy = former.strategy;
+        collection.spec.name.clone_from(&former.name);
+        collection.spec.strategy = former.strategy.clone();
         collection.spec.partitions = former.partitions;
-        Ok(PinnedPlacement { past: Some(moment.partitions.into()), ..self })
+        Ok(PinnedPlacement {
+            past: Some(Arc::new(PastPlacement { partitions: moment.partitions, spec: former })),
+            ..self
+        })
     }
 
     /// Returns the state of each partition, if the placement belongs to a moment.
     pub(crate) fn past(&self) -> Option<&[shard::PartitionState]> {
-        self.past.as_deref()
+        Some(&self.past.as_ref()?.partitions)
+    }
+
+    /// Rejects the use of a vector that was another one at the moment.
+    pub(crate) fn check_former_vector(&self, name: &str) -> Result<(), Status> {
+        match &self.past {
+            Some(past) if past.spec.vector_ordinal(name) != self.spec.vector_ordinal(name) => {
+                Err(changed_since("vector", name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`PinnedPlacement::check_former_vector`], for all vectors of the moment.
+    pub(crate) fn check_former_vectors(&self) -> Result<(), Status> {
+        self.past
+            .iter()
+            .flat_map(|past| past.spec.vectors.keys())
+            .try_for_each(|name| self.check_former_vector(name))
+    }
+
+    /// Rejects the use of the selected fields if their values had another meaning at the moment.
+    pub(crate) fn check_former_fields(
+        &self,
+        is_used: &dyn Fn(&str, &FieldType) -> bool,
+    ) -> Result<(), Status> {
+        let Some(past) = &self.past else { return Ok(()) };
+        for (path, kind) in past.spec.fields.iter().chain(&self.spec.fields) {
+            let [then, now] =
+                [&past.spec, &self.spec].map(|spec| (spec.fields.get(path), spec.text_settings.get(path)));
+            // The other types only add an index.
+            if (kind.is_text() || *kind == FieldType::Datetime) && then != now && is_used(path, kind) {
+                return Err(changed_since("field", path));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the map that the placement belongs to.
@@ -82,8 +133,8 @@ impl PinnedPlacement {
         // Faster than `to_string`.
         let mut id = CollectionId::encode_buffer();
         let collection_id = String::from(self.id.hyphenated().encode_lower(&mut id));
-        let past = self.past.as_ref().map(|states| {
-            let state = self.partitions.iter().zip(&**states).find(|(own, _)| own.id == partition);
+        let past = self.past.as_ref().map(|past| {
+            let state = self.partitions.iter().zip(&past.partitions).find(|(own, _)| own.id == partition);
             Box::new(shard::PastState { state: state.map(|(_, state)| state.clone()), ..Default::default() })
         });
         shard::Target { collection_id, partition: partition.0, epoch: self.epoch.0, fresh: None, past }

@@ -19,6 +19,7 @@ use tonic::Status;
 
 use super::switch::uncovered_records;
 use crate::Router;
+use crate::admin::moments::{self, SchemaAuthor};
 use crate::admin::status::read_status;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
@@ -222,6 +223,7 @@ impl FillTarget {
                 column: self.column.clone(),
             };
             router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(complete_fill)).await?;
+            moments::record_schema(router, &self.collection, SchemaAuthor::Server, deadline).await;
         }
         Ok(())
     }

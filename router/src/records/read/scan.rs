@@ -362,9 +362,13 @@ impl ScanState {
 
     /// Starts the scan with `placement`, or restarts it after the last returned record.
     async fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
-        self.request.check_filter(&placement.spec).await?;
+        self.request.check_filter(&placement).await?;
         let Scan { order, next, from_key, .. } = &self.request.action;
         order.check(&placement.spec).map_err(invalid)?;
+        placement.check_former_fields(&|path, _| order.fields().any(|field| field == path))?;
+        if self.message.with_vectors && !self.request.read.accepts_present_schema {
+            placement.check_former_vectors()?;
+        }
         match self.collection {
             None if !next.is_empty() => {
                 let position = token::decode(next, placement.id, &self.message).map_err(invalid)?;

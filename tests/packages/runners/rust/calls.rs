@@ -37,7 +37,7 @@ pub async fn collections(client: &Client, method: &str, request: &Json) -> Resul
             });
             json!(client.update_aliases(changes).await?)
         }
-        "compact" => json!({"pending": client.compact_collection(Some(name), None).await?.pending}),
+        "compact" => json!({"pending": client.compact_collection(Some(name), None, false).await?.pending}),
         "analyze" => {
             let analysis =
                 client.analyze(text(&request["collection"]), text(&request["field"]), text(&request["text"]));
