@@ -211,3 +211,17 @@ def test_watch_follows_changes():
             assert summary(process.stdout.readline()) == {"removed": 1, "unchanged": 1}
         finally:
             process.kill()
+
+
+def test_one_run_is_one_step_of_an_undo(url):
+    def records():
+        return http.post(f"{url}/v1/records/scan", json={"collection": "documents", "with_payload": True}).json()["records"]
+
+    write({"docs/a.txt": "one", "docs/b.txt": "two"})
+    ingest()
+    before = records()
+    write({"docs/a.txt": "changed", "docs/c.txt": "three"})
+    os.remove("docs/b.txt")
+    assert ingest() == {"added": 1, "updated": 1, "removed": 1}
+    http.post(f"{url}/v1/collections/undo", json={"name": "documents"}).raise_for_status()
+    assert records() == before

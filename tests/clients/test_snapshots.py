@@ -281,3 +281,13 @@ def test_routers_of_a_cluster_share_snapshots_and_report_a_lost_node(start, tmp_
     with pytest.raises(UnexpectedResponse, match="need 3 nodes, but 2 respond"):
         second.recover_snapshot("c", f"file://{tmp_path}/shared/c/{snapshot.name}")
     assert content(first, "c") == expected
+
+
+def test_recovery_is_one_step_of_an_undo(client, http, name):
+    file = download(http, name)
+    client.delete(name, [1, 2])
+    client.set_payload(name, {"a": 1}, [3])
+    before = content(client, name)
+    upload(http, name, file).raise_for_status()
+    http.post("/v1/collections/undo", json={"name": name}).raise_for_status()
+    assert content(client, name) == before

@@ -55,7 +55,7 @@ async fn cluster_matches_the_model() {
 }
 
 /// Returns consecutive seeds: as many, or for as long, as `FLOTILLA_TEST_SEEDS` sets.
-fn seeds() -> Box<dyn Iterator<Item = u64>> {
+pub(crate) fn seeds() -> Box<dyn Iterator<Item = u64>> {
     let first = seed::from_environment();
     let Ok(limit) = std::env::var("FLOTILLA_TEST_SEEDS") else {
         let count = if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { LONG_SEEDS } else { 1 };

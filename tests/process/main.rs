@@ -75,6 +75,7 @@ mod summary;
 mod target_recall;
 mod text_search;
 mod traces;
+mod undo;
 mod uuid_keys;
 mod vector_kinds;
 mod wrapped_files;
