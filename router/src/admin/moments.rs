@@ -254,7 +254,10 @@ pub(crate) async fn take_all(router: &Router, ids: Vec<CollectionId>) {
         let deadline = Deadline::after(MOMENT_TIMEOUT);
         if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
             tracing::debug!(collection = %id, error = status.message(), "cannot take a moment");
-            if !matches!(status.code(), Code::NotFound | Code::FailedPrecondition | Code::Unimplemented) {
+            let is_deleted = router.placement.map().is_some_and(|map| map.collection_by_id(id).is_none());
+            if !is_deleted
+                && !matches!(status.code(), Code::NotFound | Code::FailedPrecondition | Code::Unimplemented)
+            {
                 router.moments.request(id);
             }
         }
@@ -323,7 +326,7 @@ pub(crate) async fn resolve(
     let id = collection.id;
     if !is_covered(&map, requested, collection) || time_ms < aliased_at_ms(&map, id, requested) {
         let reason = format!(
-            "the alias did not stand for its present collection at {}: use a later time, or the name of a collection",
+            "the alias did not refer to its present collection at {}: use a later time, or the name of a collection",
             format_time(time_ms)
         );
         return Err(ApiError::FailedPrecondition(reason).into());
