@@ -95,7 +95,7 @@ pub struct Undo {
 }
 
 impl Client {
-    /// Returns a client whose upserts, patches and deletes together are one new step of [`Client::undo`].
+    /// Joins the upserts, patches and deletes of the returned client to one new step of [`Client::undo`].
     pub fn with_undo_step(mut self) -> Client {
         self.undo_step = crate::request_id::new_client_id().client;
         self

@@ -72,7 +72,7 @@ pub enum WriteRole {
     Plain,
     /// It belongs to the step with this id.
     Step(u64),
-    /// A sync or the server sends it, so it is no step.
+    /// A sync or the server sends it, so it is not a step.
     Automatic,
 }
 

@@ -81,7 +81,7 @@ pub fn entry_name(collection: CollectionId, kind: &str) -> String {
     format!("{COLLECTION_ENTRY_PREFIX}{collection}/{kind}")
 }
 
-/// Returns the name of the entry with the time since which an alias stands for a collection.
+/// Returns the name of the entry with the time since which an alias refers to a collection.
 pub fn alias_entry(collection: CollectionId, alias: &str) -> String {
     entry_name(collection, &format!("aliases/{alias}"))
 }

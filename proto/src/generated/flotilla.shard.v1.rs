@@ -70,7 +70,7 @@ pub struct WriteRequest {
     /// the write belongs to this step of an undo; 0: it is a step by itself
     #[prost(uint64, optional, tag = "16")]
     pub undo_step: ::core::option::Option<u64>,
-    /// a sync or the server sends it, so it is no step
+    /// a sync or the server sends it, so it is not a step
     #[prost(bool, tag = "17")]
     pub is_automatic: bool,
     #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 14")]

@@ -88,7 +88,7 @@ pub(crate) fn line(map: &PlacementMap, id: CollectionId) -> String {
     origin(map, id).predecessors.pop().unwrap_or_else(|| id.to_string())
 }
 
-/// Returns an empty text for a collection that is no branch.
+/// Returns an empty text for a collection that is not a branch.
 pub(crate) fn parent_line(map: &PlacementMap, id: CollectionId) -> String {
     let shard::Origin { ancestors, predecessors, parent_line, .. } = origin(map, id);
     // Older versions have stored only the ancestors.
@@ -130,7 +130,7 @@ pub(super) fn named_at_ms(map: &PlacementMap, id: CollectionId) -> u64 {
 }
 
 /// Whether a right on a name or an alias covers a collection. A name covers all that have had it, but an
-/// alias only those that it has stood for, and the named moments of its collection.
+/// alias only those that it has referred to, and the named moments of its collection.
 pub(crate) fn is_covered(map: &PlacementMap, name: &str, collection: &CollectionPlacement) -> bool {
     let base = split_moment(&collection.spec.name).0;
     match map.aliases.get(name).and_then(|target| map.collection(target)) {
@@ -143,7 +143,7 @@ pub(crate) fn is_covered(map: &PlacementMap, name: &str, collection: &Collection
     }
 }
 
-/// Returns the time since which an alias stands for a collection, in milliseconds since 1970, or 0.
+/// Returns the time since which an alias refers to a collection, in milliseconds since 1970, or 0.
 pub(super) fn aliased_at_ms(map: &PlacementMap, id: CollectionId, alias: &str) -> u64 {
     let entry = map.entries.get(&alias_entry(id, alias));
     entry.and_then(|entry| str::from_utf8(entry).ok()?.parse().ok()).unwrap_or(0)

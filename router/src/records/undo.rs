@@ -45,7 +45,7 @@ pub(crate) async fn undo(
     let name = map.aliases.get(&request.name).unwrap_or(&request.name);
     let to =
         if request.to.is_empty() { last_step(router, &request.name, deadline).await? } else { request.to };
-    // An alias selects only the collections that it has stood for.
+    // An alias selects only the collections that it has referred to.
     let source = format!("{}{MOMENT_SEPARATOR}{to}", request.name);
     let present = if map.collection(name).is_some() { name } else { "" };
     if present.is_empty() && filter.is_some() {

@@ -11,7 +11,7 @@ use flotilla_model::template::is_template;
 use super::{Catalogue, ChangeError, Outcome};
 
 impl Catalogue {
-    /// Also records since when each changed alias stands for its collection, for reads of the past.
+    /// Also records since when each changed alias refers to its collection, for reads of the past.
     pub(super) fn update_aliases_at(
         &mut self,
         changes: Vec<AliasChange>,

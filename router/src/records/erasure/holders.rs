@@ -110,8 +110,8 @@ impl<'a> HolderSearch<'a> {
         }
     }
 
-    /// Like [`HolderSearch::compare`], for relatives that do not derive from `subject`. Returns those whose
-    /// history must end, because it can contain an erased record.
+    /// Like [`HolderSearch::compare`], for relatives that do not derive from `subject`. Returns those that
+    /// can have an erased record in their history.
     pub async fn find_dead_copies<'r>(
         &mut self,
         subject: &CollectionPlacement,
