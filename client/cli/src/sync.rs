@@ -67,7 +67,7 @@ struct SyncStartArgs {
     /// Copy only these columns and the key, separated by commas [default: all, including later ones]
     #[arg(long, value_parser = field_arg::list)]
     columns: Vec<FieldList>,
-    /// Copy only the rows that satisfy this SQL condition on their columns
+    /// Copy only the rows that satisfy this SQL condition. It must not depend on the time or on other tables
     #[arg(long = "where", value_name = "SQL")]
     condition: Option<String>,
     /// Declares a field, such as description:text; can be repeated [default: from the indexes of the table]

@@ -7,7 +7,9 @@ mod rounding;
 mod strict;
 
 pub use rounding::is_rounded;
-pub use strict::{NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, is_number_too_large};
+pub use strict::{
+    NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, find_number, is_number_too_large,
+};
 
 /// The types of a key, for error messages.
 pub const KEY_FORMAT: &str = "a key must be text or an integer";

@@ -25,6 +25,7 @@ const HEAD_BYTES: usize = 64;
 const READ_BYTES: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const SELECT_TREE_START: &[u8] = b"{QUERY :commandType 1 ";
 const COPY_BOTH_TAG: u8 = b'W';
 pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// After this time, the wait for a lock becomes the error of the sync.
@@ -130,6 +131,8 @@ pub struct Connection {
     skipped_bytes: usize,
     /// Whether an error has aborted the open transaction.
     is_aborted: bool,
+    /// That of the first `SELECT`. Later ones belong to the functions that it calls.
+    parse_tree: Option<String>,
 }
 
 impl Connection {
@@ -166,6 +169,7 @@ impl Connection {
                 output: BytesMut::new(),
                 skipped_bytes: 0,
                 is_aborted: false,
+                parse_tree: None,
             };
             let own = [
                 ("user", address.get("user")),
@@ -258,6 +262,14 @@ impl Connection {
         rows.iter().map(|row| Ok(serde_json::from_str(row.text(0)?)?)).collect()
     }
 
+    /// Runs a `SELECT`, and returns its parse tree. Unlike a temporary view, this needs no right.
+    pub(crate) async fn parse_tree(&mut self, sql: &str) -> anyhow::Result<String> {
+        self.parse_tree = None;
+        let settings = "set local client_min_messages = log; set local debug_pretty_print = off";
+        self.query(&format!("{settings}; set local debug_print_parse = on; {sql}")).await?;
+        self.parse_tree.take().context("PostgreSQL has sent no parse tree")
+    }
+
     /// Makes all further reads return the present state.
     pub async fn begin_snapshot(&mut self) -> anyhow::Result<()> {
         self.query("begin isolation level repeatable read read only; select; savepoint snapshot")
@@ -287,6 +299,14 @@ impl Connection {
                 Ok(Received::Message(Message::ReadyForQuery(body))) => {
                     self.is_aborted = body.status() == b'E';
                     return result;
+                }
+                Ok(Received::Message(Message::NoticeResponse(body))) => {
+                    if let Some(tree) =
+                        body.fields().find(|field| Ok(field.value_bytes().starts_with(SELECT_TREE_START)))?
+                    {
+                        self.parse_tree
+                            .get_or_insert_with(|| String::from_utf8_lossy(tree.value_bytes()).into_owned());
+                    }
                 }
                 Ok(Received::CopyBoth) => return result,
                 Ok(Received::Message(_)) => {}

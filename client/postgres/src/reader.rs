@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_client::{Key, Record, Value};
 use flotilla_model::limits::BATCH_MAX;
 use itertools::Itertools as _;
@@ -184,7 +184,8 @@ impl TableReader {
 
     fn lookup_sql(&self, keys: &[Key]) -> String {
         let list = match &self.table.key[..] {
-            [column] if column.value_type() == ValueType::Text => keys
+            // A number of 32 digits is also a notation of a UUID.
+            [column] if matches!(column.value_type(), ValueType::Text | ValueType::Numeric) => keys
                 .iter()
                 .flat_map(Key::notations)
                 .filter_map(|key| literal(column, &key.to_string()))
@@ -226,14 +227,29 @@ impl TableReader {
                     continue;
                 }
                 (None, None) => Value::Null,
-                (None, Some(text)) if is_read_as_json(column) => {
-                    column.value_type().parse_json(text).map_err(|error| format!("{name}: {error}"))?
+                (None, Some(text)) => {
+                    self.value(column, text).map_err(|reason| format!("{name}: {reason}"))?
                 }
-                (None, Some(text)) => column.value_type().parse(text),
             };
             record.payload.insert(name, value);
         }
         Ok(record)
+    }
+
+    fn value(&self, column: &Column, text: &str) -> anyhow::Result<Value> {
+        let value_type = column.value_type();
+        match value_type.inexact_number(text) {
+            // A key is a name rather than an amount, and its column cannot be omitted.
+            Some(_) if self.table.key.iter().any(|key| key.name == column.name) => Ok(text.into()),
+            // As a text among numbers, it would be missing from ranges and sums without a report.
+            Some(number) => {
+                bail!(
+                    "the number {number:.100} would be rounded; round it, convert it to text, or omit the column"
+                )
+            }
+            None if is_read_as_json(column) => Ok(value_type.parse_json(text)?),
+            None => Ok(value_type.parse(text)),
+        }
     }
 
     /// `rest` follows the word `where`.
@@ -283,6 +299,7 @@ fn key_of(cells: &[Option<&str>]) -> Key {
 fn literal(column: &Column, value: &str) -> Option<String> {
     let is_possible = match column.value_type() {
         ValueType::Integer if !column.is_array => value.parse::<i64>().is_ok(),
+        ValueType::Numeric if !column.is_array => value.parse::<f64>().is_ok(),
         ValueType::Uuid if !column.is_array => Key::from(value).uuid().is_some(),
         _ => !value.contains('\0'),
     };

@@ -1,5 +1,6 @@
 //! Reads the definition of a table or a view from the catalog, and derives the schema of its collection.
 
+mod condition;
 mod indexes;
 
 use std::collections::BTreeMap;
@@ -18,9 +19,6 @@ use crate::values::{ValueType, parse_vector, vector_form};
 
 /// The SQLSTATE of a missing right.
 pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
-/// Words of a condition that can change without a write to the row.
-const VOLATILE_WORDS: [&str; 6] =
-    ["select", "now", "current_date", "current_timestamp", "localtimestamp", "random"];
 
 /// The selected part of a table.
 #[derive(Debug, Default, Deserialize)]
@@ -87,10 +85,6 @@ impl Column {
         Some(match (self.form, self.value_type()) {
             (Some(VectorForm::Sparse), _) => {
                 format!("the indices of the vector '{name}' start at 0, not at 1 as in SQL")
-            }
-            // The modifier of a numeric contains its precision.
-            (None, ValueType::Numeric) if !(1..=15).contains(&(self.dims >> 16)) => {
-                format!("the numbers of the column '{name}' are rounded to 64 bits")
             }
             (None, ValueType::Json) if !type_name.starts_with("json") => {
                 format!("the column '{name}' of the type {type_name} is stored as by to_json()")
@@ -205,24 +199,19 @@ impl Table {
     }
 
     async fn select_rows(&mut self, connection: &mut Connection, condition: &str) -> anyhow::Result<()> {
-        ensure!(!condition.contains(';'), "where: must be one condition without `;`; write that as chr(59)");
-        let words = indexes::tokens(condition);
-        if let Some(word) = words.iter().find(|word| VOLATILE_WORDS.contains(&word.to_lowercase().as_str())) {
-            self.notes.push(format!(
-                "the condition contains `{word}`: only a comparison notices rows that start or cease to match without a write"
-            ));
-        }
         // The line break ends a comment.
         self.condition = if condition.is_empty() { "true".to_owned() } else { format!("({condition}\n)") };
-        let Table { name, role, oid, condition, .. } = &self;
+        let Table { name, role, oid, .. } = &self;
         let is_restricted =
             connection.query_text(&format!("select 1 where row_security_active({oid}::oid)")).await?;
         ensure!(
             is_restricted.is_none(),
             "row-level security can hide rows of {name}. Run:\n  ALTER ROLE {role} BYPASSRLS;"
         );
-        let sql = format!("set transaction read only; select from {name} where {condition} limit 0");
-        connection.query(&sql).await.map(drop).context("where")
+        if !condition.is_empty() {
+            condition::check(connection, name, condition).await.context("where")?;
+        }
+        Ok(())
     }
 
     async fn sample_dims(&mut self, connection: &mut Connection) -> anyhow::Result<()> {

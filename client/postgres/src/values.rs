@@ -2,7 +2,7 @@
 
 use flotilla_client::{FieldType, Value};
 use flotilla_formats::datetime::rfc3339;
-use flotilla_formats::json::value_from;
+use flotilla_formats::json::{find_number, value_from};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{Datatype, VectorForm, datetime_text_micros};
 
@@ -49,6 +49,12 @@ impl ValueType {
         })
     }
 
+    /// Returns the first number in the text or the JSON of a value that a record cannot store exactly.
+    pub fn inexact_number(self, text: &str) -> Option<&str> {
+        let has_decimals = matches!(self, ValueType::Numeric | ValueType::Json);
+        has_decimals.then(|| find_number(text.as_bytes(), is_inexact))?
+    }
+
     /// A value without a counterpart, such as `NaN` or `infinity`, remains a text.
     pub fn parse(self, text: &str) -> Value {
         let value = match self {
@@ -85,6 +91,21 @@ impl ValueType {
             (_, value) => value,
         }
     }
+}
+
+/// A float represents the shortest decimal that denotes it. Unlike in a text file, each digit counts, because
+/// PostgreSQL stores and compares all of them.
+fn is_inexact(number: &str) -> bool {
+    let is_integer = number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok();
+    !is_integer
+        && number.parse::<f64>().is_ok_and(|float| {
+            significant_digits(&serde_json::Value::from(float).to_string()) != significant_digits(number)
+        })
+}
+
+fn significant_digits(number: &str) -> String {
+    let mantissa = number.split(['e', 'E']).next().unwrap_or(number);
+    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
 }
 
 /// Returns the form of a type of pgvector, or of an array of it.

@@ -182,7 +182,7 @@ def test_pgvector_types_and_indexes(db, connection):
         create index on shop."Items {%}" (lower(t));
         insert into shop."Items {%}" values ('it''s 5%', '[1,2]', '[0.1,3]', '110', '{1:0.5,9:2}/9',
             array['[1,2]', '[3,4]']::vector[], 'disks', '{a,b}', '{"a": [1, null]}', '2025-01-31 09:00+01',
-            '{0.30000000000000004,1e300}', 1 / 3.0, 'a');
+            '{0.30000000000000004,1e300}', round(1 / 3.0, 15), 'a');
         insert into shop."Items {%}" values ('nulls')""")
 
     distances = {"v": "dot", "m": "dot"}
@@ -202,7 +202,7 @@ def test_pgvector_types_and_indexes(db, connection):
         "meta": {"a": [1, None]},
         "at": "2025-01-31T08:00:00Z",
         "x": [0.1 + 0.2, 1e300],
-        "third": 1 / 3,
+        "third": round(1 / 3, 15),
         "raw": "\\x61",
     }
     sparse = SparseVector([0, 8], [0.5, 2])
@@ -211,7 +211,7 @@ def test_pgvector_types_and_indexes(db, connection):
     spec = report.collection.info().spec
     assert spec.fields == {"the id": "keyword", "t": "text", "tags": "keyword", "at": "datetime"}
     assert spec.languages == {"t": "english"}
-    assert_notes(report, "lower(t)", "index on meta", "type bytea", "start at 0", "rounded")
+    assert_notes(report, "lower(t)", "index on meta", "type bytea", "start at 0")
     assert connection.execute("show extra_float_digits").fetchone() == {"extra_float_digits": "0"}
 
 
@@ -230,7 +230,7 @@ def test_pgvector_types_and_indexes(db, connection):
             InvalidArgumentError,
             "'v' has l2 and ip",
         ),
-        ("alter table t add x json default '1e999'", InvalidArgumentError, "record 1: x: number out of range"),
+        ("alter table t add x json default '1e999'", InvalidArgumentError, "record 1: x: the number 1e999 would be rounded"),
         ("commit; begin; insert into t values (2)", InvalidArgumentError, "has uncommitted changes"),
         ("alter table t rename id to n", InvalidArgumentError, "key: must be a column"),
         ("insert into t values (1)", MismatchError, "counts 2 records but returns 1"),

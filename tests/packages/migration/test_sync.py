@@ -181,6 +181,52 @@ def test_rejected_rows_are_listed_removed_and_stored_after_a_correction(sync):
     wait_until(lambda: sync.table_status()["rejected_rows"] == 0, "no row is rejected")
 
 
+def test_numbers_are_exact_or_their_rows_are_rejected(sync):
+    exact = ["0.000", "-19.990", "0.30000000000000004", "18446744073709551615", "25000000000000000000", "1e300", "1e-7"]
+    inexact = ["25000000000000000001", "-9223372036854775809", "1.000000000000000001", "99999999999999.99", "1e400", "1e-400"]
+    forms = {"n": "%s", "list": "array[1, %s]", "j": "'[%s]'", "b": """'{"a": %s}'""", "p": "row(%s)"}
+    sync.sql("""create domain amount as numeric; create type price as (a numeric);
+        create table t (id text primary key, n amount, list numeric[], j json, b jsonb, p price);
+        insert into t (id, n, b) values ('texts', '-Infinity', '"25000000000000000001"')""")
+    sync.start()
+    for column, form in forms.items():
+        sync.sql(";".join(f"insert into t (id, {column}) values ('{column} {n}', {form % n})" for n in exact + inexact))
+    assert {record.key for record in sync.current().scan()} == {"texts", *(f"{column} {n}" for column in forms for n in exact)}
+    report = sync.command("verify", "t")
+    assert "n: the number 25000000000000000001 would be rounded" in report and "0 different, 30 rejected" in report
+
+
+def test_long_numbers_in_a_key_remain_texts(sync):
+    keys = [str(base + n) for base in [25 * 10**18, 10**31] for n in [1, 2]]
+    sync.sql(f"create table t (id numeric(78, 0) primary key); insert into t select unnest(array[{','.join(keys)}])")
+    sync.start()
+    assert {record.payload["id"] for record in sync.current().scan()} == set(keys)
+    sync.sql("delete from t where id % 2 = 0")
+    assert {record.payload["id"] for record in sync.current().scan()} == set(keys[::2])
+    assert "0 different, 0 rejected" in sync.command("verify", "t")
+
+
+def test_condition_must_depend_only_on_the_row(any_sync):
+    any_sync.sql(f"""{TABLE} alter table t add at timestamptz default '2025-01-31', add today date; create table u (id int);
+        create function listed(int) returns bool immutable language sql as 'select $1 in (table u)';
+        create operator ### (function = listed, rightarg = int)""")
+    for reason, conditions in {
+        "a subquery": ["id in (select id from u)", "n > 0 and exists (table u)"],
+        "listed(integer)": ["listed(id)", "listed(1)", "### id"],
+        "the function": ["at < now()", "age(at) > '1 day'", "random() < 0.5", "body = current_setting('port')"],
+        "the current": ["at < current_date", "body = user"],
+        "the time": ["today < 'Today'", "at <@ '[yesterday,)'::tstzrange", "today - 'now'::text::date > 3"],
+        "a system column": ["ctid < '(1,1)'"],
+        "syntax error": ["n > 5) or (true"],
+    }.items():
+        for condition in conditions:
+            assert reason in any_sync.command(any_sync.url, "--table=t", f"--where={condition}", succeeds=False), condition
+    assert not any_sync.db.collections() and not any_sync.sql("select from pg_publication")
+    any_sync.start("""--where=n > 5 and lower(body) || n not in ('now', '(select 1)') and today is null
+        and at + interval '1 day' > date '2025-01-01' and extract(year from at) = 2025 -- now()""")
+    assert any_sync.current().count() == 15
+
+
 def test_text_keys_without_a_record_of_their_own_are_rejected(sync):
     sync.sql("create table t (id text primary key); insert into t values (md5('a')), (md5('b')), ('42'), ('')")
     sync.start()

@@ -34,8 +34,10 @@ def await_free_slot(sync):
 
 
 def test_killed_copy_resumes_after_its_last_row(sync):
-    # The copy waits at the row 250.
-    condition = "--where=id <> 250 or pg_advisory_xact_lock_shared(1) is not null"
+    # The copy waits at the row 250. A condition can call the immutable functions of an extension.
+    sync.sql("""create function pause(int) returns bool immutable language plpgsql
+        as 'begin perform pg_advisory_xact_lock_shared(1); return true; end'; alter extension vector add function pause""")
+    condition = "--where=id <> 250 or pause(id)"
     sync.sql(f"{TABLE} alter database {sync.url.rpartition('/')[2]} set enable_sort = off")
     with psycopg.connect(sync.url, autocommit=True) as connection:
         connection.execute("select pg_advisory_lock(1)")

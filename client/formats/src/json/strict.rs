@@ -26,7 +26,9 @@ pub fn exact_from(text: &[u8]) -> Result<Json, String> {
 
 /// Checks that no number was rounded when `text` was parsed as `json`.
 pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
-    let Some(number) = has_large_float(json).then(|| rounded_number(text)).flatten() else { return Ok(()) };
+    let Some(number) = has_large_float(json).then(|| find_number(text, is_rounded)).flatten() else {
+        return Ok(());
+    };
     let shown = truncate(number, SHOWN_CHARS_MAX);
     Err(if number.contains('.') {
         format!("the decimal {shown} would be rounded; write it as text")
@@ -134,8 +136,8 @@ fn has_large_float(json: &Json) -> bool {
     }
 }
 
-/// Returns the first number of valid JSON that a record would contain in rounded form.
-fn rounded_number(text: &[u8]) -> Option<&str> {
+/// Returns the first number of valid JSON that satisfies a predicate, as it is written.
+pub fn find_number(text: &[u8], predicate: fn(&str) -> bool) -> Option<&str> {
     let mut position = 0;
     let mut is_string = false;
     while let Some(byte) = text.get(position).copied() {
@@ -145,7 +147,7 @@ fn rounded_number(text: &[u8]) -> Option<&str> {
                 let rest = &text[position..];
                 let length = rest.iter().take_while(|byte| b"0123456789+-.eE".contains(*byte)).count();
                 let number = std::str::from_utf8(&rest[..length]).ok()?;
-                if is_rounded(number) {
+                if predicate(number) {
                     return Some(number);
                 }
                 length

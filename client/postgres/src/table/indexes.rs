@@ -134,7 +134,7 @@ impl Table {
 }
 
 /// Splits SQL into words, quoted texts, `::`, arrows and other single characters.
-pub(super) fn tokens(sql: &str) -> Vec<&str> {
+fn tokens(sql: &str) -> Vec<&str> {
     let is_in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     let mut tokens = Vec::new();
     let mut rest = sql.trim_start();
