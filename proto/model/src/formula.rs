@@ -12,7 +12,7 @@ use crate::filter::CompiledFilter;
 use crate::geo::{self, Point};
 use crate::json_path::JsonPath;
 use crate::record::{self, PathRoot, Payload, Record, Value};
-use crate::schema::datetime_text_micros;
+use crate::schema::datetime_micros;
 
 const MICROS_PER_SECOND: f64 = 1e6;
 
@@ -40,6 +40,9 @@ pub enum Expression {
     Number(FieldPath),
     /// The only value of a field, which must be a datetime, in seconds since 1970.
     Datetime(FieldPath),
+    /// The same for a field that is not declared as a datetime. Its integers could have any unit, so the
+    /// value must be a text.
+    DatetimeText(FieldPath),
     /// The distance from this point to the first one in a field, in metres.
     Distance(Point, FieldPath),
     /// 1 if the condition holds, else 0.
@@ -158,6 +161,9 @@ impl Expression {
             Expression::Score(index) => Ok(point.score(*index)),
             Expression::Number(path) => point.only_value(path, "number", number),
             Expression::Datetime(path) => point.only_value(path, "datetime", datetime),
+            Expression::DatetimeText(path) => point.only_value(path, "datetime", |value| {
+                datetime(value).filter(|_| matches!(value, Value::Text(_)))
+            }),
             Expression::Distance(origin, path) => Ok(origin.distance_m(point.position(path)?)),
             Expression::Condition(filter) => {
                 let Record { key, payload, vectors, .. } = point.record;
@@ -293,6 +299,11 @@ impl FieldPath {
         Ok(FieldPath { positions: Some(JsonPath::parse(&text)?), ..FieldPath::new(&text) })
     }
 
+    /// Returns the path without positions in lists, as a collection declares it.
+    fn declared_path(&self) -> String {
+        self.text.split(['[', ']']).step_by(2).collect()
+    }
+
     /// Returns the root from which the steps lead to the value.
     fn select<'a>(&'a self, payload: &'a Payload) -> PathRoot<'a> {
         let Some(path) = &self.positions else { return PathRoot::Payload(payload) };
@@ -314,10 +325,7 @@ fn number(value: &Value) -> Option<f64> {
 
 /// Returns the seconds since 1970.
 fn datetime(value: &Value) -> Option<f64> {
-    match value {
-        Value::Text(text) => datetime_text_micros(text).map(|micros| micros as f64 / MICROS_PER_SECOND),
-        _ => None,
-    }
+    datetime_micros(value).map(|micros| micros as f64 / MICROS_PER_SECOND)
 }
 
 fn finite(operation: &str, value: f64) -> Result<f64, String> {

@@ -455,7 +455,7 @@ fn formula_from_wire(
     for (name, value) in &wire.defaults {
         defaults.insert(name.clone(), value_from_wire("formula.defaults", value.clone())?);
     }
-    Ok(Formula { parsed: formula::parse(&wire.expression, draft.inputs.len(), &conditions)?, defaults })
+    Ok(Formula { parsed: formula::parse(&wire.expression, draft.inputs.len(), &conditions, spec)?, defaults })
 }
 
 fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Diversity, Violation> {

@@ -25,7 +25,7 @@ use crate::Violation;
 use crate::filter::CompiledFilter;
 use crate::geo::Point;
 use crate::limits::{FORMULA_BYTES_MAX, NESTING_MAX};
-use crate::schema::check_max;
+use crate::schema::{CollectionSpec, FieldType, check_max};
 
 const LOCATION: &str = "formula.expression";
 
@@ -50,6 +50,7 @@ pub fn parse(
     text: &str,
     inputs: usize,
     conditions: &BTreeMap<String, Arc<CompiledFilter>>,
+    spec: &CollectionSpec,
 ) -> Result<ParsedFormula, Violation> {
     check_max(LOCATION, "bytes", FORMULA_BYTES_MAX, text.len())?;
     meter::charge(30 * text.len());
@@ -57,6 +58,7 @@ pub fn parse(
         rest: text,
         inputs,
         conditions,
+        spec,
         depth: 0,
         fields: BTreeSet::new(),
         has_conditions: false,
@@ -81,6 +83,7 @@ struct FormulaParser<'a> {
     rest: &'a str,
     inputs: usize,
     conditions: &'a BTreeMap<String, Arc<CompiledFilter>>,
+    spec: &'a CollectionSpec,
     depth: usize,
     fields: BTreeSet<String>,
     has_conditions: bool,
@@ -184,7 +187,13 @@ impl<'a> FormulaParser<'a> {
                 self.require('\'')?;
                 return Expression::datetime(text).ok_or_else(|| format!("`{text}` is not a datetime"));
             }
-            "datetime" => return self.path().and_then(|path| self.field(path)).map(Expression::Datetime),
+            "datetime" => {
+                let field = self.path().and_then(|path| self.field(path))?;
+                return Ok(match self.spec.fields.get(&field.declared_path()) {
+                    Some(FieldType::Datetime) => Expression::Datetime(field),
+                    _ => Expression::DatetimeText(field),
+                });
+            }
             "distance" => {
                 let field = self.path().and_then(|path| self.field(path))?;
                 let origin = Point::new(self.next_number()?, self.next_number()?)?;
@@ -284,15 +293,19 @@ mod tests {
     use super::*;
     use crate::filter::text;
     use crate::record::{Record, Value};
-    use crate::schema::CollectionSpec;
 
     fn value(formula: &str) -> Result<f64, String> {
-        let cheap =
-            CompiledFilter::new(&text::parse("price < 10").unwrap(), &CollectionSpec::default()).unwrap();
-        let parsed = parse(formula, 2, &[("cheap".to_owned(), Arc::new(cheap))].into())
+        let spec = CollectionSpec {
+            fields: [("times".to_owned(), FieldType::Datetime)].into(),
+            ..Default::default()
+        };
+        let cheap = CompiledFilter::new(&text::parse("price < 10").unwrap(), &spec).unwrap();
+        let parsed = parse(formula, 2, &[("cheap".to_owned(), Arc::new(cheap))].into(), &spec)
             .map_err(|error| error.description)?;
         let place = Value::List(vec![13.0.into(), 52.0.into()]);
         let record = Record::new(1).field("price", 4).field("at", "2026-01-02").field("my place", place);
+        let times = vec![Value::Int(1_773_532_800_000), Value::Int(2026), "2026-01".into()];
+        let record = record.field("times", Value::List(times));
         let defaults = [("stars".to_owned(), 3.into())].into();
         parsed.expression.value(&ScoredRecord { record: &record, scores: &[(0, 0.5)], defaults: &defaults })
     }
@@ -307,6 +320,8 @@ mod tests {
             ("`my place`[1] - `my place`[0]", 39.0),
             ("max(1, min(price, 9), 2)", 4.0),
             ("exp_decay(datetime(at), datetime('2026-01-04'), 86400)", 0.25),
+            ("exp_decay(datetime(times[0]), datetime('2026-03-16'), 86400)", 0.5),
+            ("datetime(times[1]) + datetime(times[2]) - datetime('2026')", 1_767_225_600.0),
             ("lin_decay(price, 0, 4, 0.75) + gauss_decay(distance(`my place`, 52, 13), 0, 1)", 1.75),
         ] {
             assert_eq!(value(formula), Ok(expected), "{formula}");
@@ -322,6 +337,7 @@ mod tests {
             ("$other", "character 7: formula.conditions does not contain `other`"),
             ("price[]", "character 7: expected a position in the list"),
             ("price[0].a", "no value found for `price[0].a` in the payload nor the formula defaults"),
+            ("datetime(price)", "the value of `price` is not a datetime"),
             ("sin(1)", "character 5: unknown function `sin`"),
             ("1 / (price - 4)", "`div` has no finite result"),
         ] {

@@ -40,7 +40,7 @@ fn parse(formula: &Value, defaults: Value, scores: ScoreForm) -> Result<Formula,
     let conditions = conditions
         .into_iter()
         .map(|(name, filter)| (name, Arc::new(CompiledFilter::new(&filter, &spec).unwrap())));
-    let parsed = flotilla_model::formula::parse(&wire.expression, 1, &conditions.collect())
+    let parsed = flotilla_model::formula::parse(&wire.expression, 1, &conditions.collect(), &spec)
         .map_err(Failure::bad_input)?;
     let defaults = wire.defaults.into_iter().map(|(name, value)| (name, value_from_wire("", value).unwrap()));
     Ok(Formula { parsed, defaults: defaults.collect() })
