@@ -15,8 +15,14 @@ use crate::fulltext::{MatchMode, Role};
 use crate::limits::TEXT_QUERY_BYTES_MAX;
 use crate::schema::CollectionSpec;
 
-/// The keyboards of phones replace straight quotes by typographic ones.
-const QUOTES: [char; 6] = ['"', '“', '”', '„', '«', '»'];
+/// The keyboards of phones replace straight quotes by typographic ones. Those for Chinese, Japanese and
+/// Korean write corner brackets, and the full-width form of each operator.
+const QUOTES: [char; 17] =
+    ['"', '“', '”', '„', '‟', '«', '»', '＂', '「', '」', '『', '』', '｢', '｣', '〝', '〞', '〟'];
+const SIGNS: [char; 4] = ['+', '＋', '-', '－'];
+const PLUS_SIGNS: [char; 2] = ['+', '＋'];
+const COLONS: [char; 2] = [':', '：'];
+const STARS: [char; 2] = ['*', '＊'];
 
 /// A phrase, or adjacent words with the same operators.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,7 +67,7 @@ pub(super) fn parse<'a>(
         // A closed phrase is complete, and a prefix would exclude more than the user wrote.
         let is_open = after.is_empty() && !rest.ends_with(QUOTES) && part.role != Some(Role::Excluded);
         part.is_last_prefix |= options.is_last_prefix && is_open;
-        if let Some((name, _)) = part.text.split_once(':')
+        if let Some((name, _)) = part.text.split_once(COLONS)
             && spec.fields.contains_key(name)
             && fields.iter().all(|field| field.name != name)
         {
@@ -85,14 +91,13 @@ fn next_item<'a>(input: &'a str, fields: &[SearchedField<'_>]) -> (InputPart<'a>
     let mut part = InputPart::default();
     let mut rest = input;
     // `--force` is a word.
-    if let Some(after) = input.strip_prefix(['+', '-']).filter(|after| !after.starts_with(['+', '-'])) {
-        part.role = Some(if input.starts_with('+') { Role::Required } else { Role::Excluded });
+    if let Some(after) = input.strip_prefix(SIGNS).filter(|after| !after.starts_with(SIGNS)) {
+        part.role = Some(if input.starts_with(PLUS_SIGNS) { Role::Required } else { Role::Excluded });
         rest = after;
     }
-    let mut named = fields
-        .iter()
-        .enumerate()
-        .filter_map(|(position, field)| Some((position, rest.strip_prefix(field.name)?.strip_prefix(':')?)));
+    let mut named = fields.iter().enumerate().filter_map(|(position, field)| {
+        Some((position, rest.strip_prefix(field.name)?.strip_prefix(COLONS)?))
+    });
     if let Some((position, after)) =
         named.find(|(_, after)| after.starts_with(|char: char| !char.is_whitespace()))
     {
@@ -107,7 +112,7 @@ fn next_item<'a>(input: &'a str, fields: &[SearchedField<'_>]) -> (InputPart<'a>
         // `-e-mail` must not exclude each record with `mail`.
         part.is_phrase = part.role == Some(Role::Excluded);
     }
-    let has_star = part.text.ends_with('*') || rest.starts_with('*');
+    let has_star = part.text.ends_with(STARS) || rest.starts_with(STARS);
     part.is_last_prefix = has_star && part.text.contains(char::is_alphanumeric);
     (part, rest)
 }

@@ -56,6 +56,8 @@ fn inputs_become_clauses() {
         ("t", r#"a "b c" +d -e -"f g""#, "-e -f.g +d a b.c"),
         ("t", "e-mail -x-ray --force a - b", "-x.ray e mail force a b"),
         ("t", r#"27" “a b” "not closed"#, "27 a.b not.closed"),
+        ("t", "＂a b＂ 「c d」『e f』 〝g h〟", "a.b c.d e.f g.h"),
+        ("t", "＋a －＂b c＂ t：d", "-b.c +a d"),
         ("t", "https://a.b/c other:d t: e", "https a b c other d t e"),
         ("t", "東京都 -大阪", "-大阪.阪 東京 京都"),
         ("t en", r#"en:disks t:"a b" files"#, "disk a.b files/file"),
