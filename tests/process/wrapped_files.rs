@@ -146,7 +146,10 @@ fn encoded_vectors_and_fields_are_decoded_or_refused() {
     write_encoded_columns(&files);
     assert_refused(&files, "m.parquet --vector-field v", "set --vector-encoding float16");
     assert_refused(&files, "m.parquet --vector-field sparse", "--skip-field v");
-    assert_refused(&files, "m.parquet --skip-field v", "--skip-field image");
+    assert_refused(&files, "m.parquet --skip-field v --key image.bytes", "binary data");
+    let messages = files.import("images", &words("--records m.parquet --skip-field v")).stderr;
+    assert_eq!(messages.matches("warning: skipped the column `image.bytes`").count(), 1, "{messages}");
+    assert_eq!(files.records("images")[0]["payload"]["image"], json!({"width": 640}));
     let options =
         "m.parquet --key id --vector-field sparse --skip-field v --skip-field image.bytes --json-field extra";
     let payload = json!({"id": 5, "color": "red", "extra": {"a": 1}, "image": {"width": 640}});

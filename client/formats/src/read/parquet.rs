@@ -4,12 +4,13 @@
 //! the map `owner`, unless a column `owner` contains other values. Text, integers, floats, booleans, lists,
 //! structs and maps keep their type. JSON columns are parsed. Floats of 16 and 32 bits, dates, timestamps,
 //! decimals, UUIDs and times of day become numbers or text ([`scalars`]). Null and NaN omit the field of a
-//! column, and are null within lists and structs. The reader rejects files with binary columns that are not
-//! UTF-8, and names the column ([`column_selection`]).
+//! column, and are null within lists and structs. The reader skips columns with binary data, and names them
+//! ([`binary_columns`]).
 //!
 //! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other
 //! programs that write such a file again remove the schema ([`edited_export`]).
 
+mod binary_columns;
 mod column_selection;
 mod column_tree;
 mod int96;
@@ -71,6 +72,8 @@ pub struct ParquetRecordReader {
     range_index: Option<RangeIndex>,
     /// The values of `--skip-field` that match a column.
     pub skipped: Vec<String>,
+    /// A warning for each column that is skipped without that option.
+    pub notes: Vec<String>,
 }
 
 /// Type information that the row reader does not return with its values.
@@ -91,7 +94,7 @@ enum ValueConversion {
     ByteList,
     /// Components of a vector, which keep their binary value.
     Component,
-    /// A part of a struct that `--skip-field` omits.
+    /// Binary data, or a column that `--skip-field` omits.
     Skipped,
 }
 
@@ -104,10 +107,9 @@ impl ParquetRecordReader {
         let reader = catch_panics(|| SerializedFileReader::new(source.clone()))?;
         let metadata = reader.metadata().file_metadata();
         let count = u64::try_from(metadata.num_rows())?;
-        let ColumnSelection { schema, tree, int96, skipped } =
-            ColumnSelection::new(metadata.schema_descr(), options)?;
-        let projection = (!skipped.is_empty()).then_some(schema);
         check_compression(reader.metadata())?;
+        let ColumnSelection { schema, tree, int96, skipped, notes } = ColumnSelection::new(&reader, options)?;
+        let projection = (schema.get_fields() != metadata.schema().get_fields()).then_some(schema);
         let range_index = RangeIndex::read(metadata);
         let fields = metadata.schema_descr().root_schema().get_fields();
         let layout = ExportLayout::read(metadata);
@@ -131,7 +133,7 @@ impl ParquetRecordReader {
         let second_reader = (!int96.is_empty()).then(|| catch_panics(|| SerializedFileReader::new(source)));
         let int96 = second_reader.transpose()?.map(|reader| Int96Columns::new(reader, int96));
         let rows = catch_panics(|| RowIter::from_file_into(Box::new(reader)).project(projection))?;
-        Ok(Self { rows, count, paths, tree, int96, layout, is_edited_export, range_index, skipped })
+        Ok(Self { rows, count, paths, tree, int96, layout, is_edited_export, range_index, skipped, notes })
     }
 
     /// Returns the next row, or `None` at the end.
@@ -249,7 +251,11 @@ impl ParquetRecordReader {
             (Uuid, Field::Bytes(bytes)) => scalars::uuid(bytes.data()),
             (TimeNanos, Field::Long(nanos)) => scalars::time_of_day(u64::try_from(*nanos).ok()),
             (_, Field::Group(row)) => {
-                let fields = row.get_column_iter().enumerate().map(|(index, (name, field))| {
+                let read = row
+                    .get_column_iter()
+                    .enumerate()
+                    .filter(|(index, _)| !tree.child(*index, row.len()).is_skipped());
+                let fields = read.map(|(index, (name, field))| {
                     Ok((name.clone(), self.value(field, tree.child(index, row.len()))?))
                 });
                 Ok(Value::Map(fields.collect::<Result<_, String>>()?))
@@ -258,6 +264,7 @@ impl ParquetRecordReader {
                 let items = list.elements().iter().map(|item| self.value(item, tree));
                 Ok(Value::List(items.collect::<Result<_, _>>()?))
             }
+            (_, Field::MapInternal(_)) if tree.child(0, 2).is_skipped() => Ok(Value::Null),
             (_, Field::MapInternal(map)) => {
                 let fields = map.entries().iter().map(|(name, field)| {
                     Ok((map_key(self.value(name, tree.child(0, 2))?)?, self.value(field, tree.child(1, 2))?))

@@ -134,6 +134,9 @@ impl ImportSource {
         let rows = self.open_rows()?;
         self.has_whole_records = rows.has_whole_records();
         self.print_layout(&rows);
+        if let RowSource::Parquet(file) = &rows {
+            self.print_notes(&file.notes);
+        }
         rows.count()
     }
 

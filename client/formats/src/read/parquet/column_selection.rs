@@ -2,10 +2,12 @@
 
 use anyhow::{bail, ensure};
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit, Type as Physical};
-use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor, Type};
+use parquet::file::reader::FileReader;
+use parquet::schema::types::{ColumnDescriptor, Type};
 
-use super::ValueConversion;
+use super::binary_columns::has_binary_data;
 use super::column_tree::ColumnTree;
+use super::{ValueConversion, catch_panics};
 use crate::read::field_paths::field_name;
 use crate::read::read_options::ReadOptions;
 use crate::read::vector_encoding::{ENCODING_OPTION, VectorEncoding};
@@ -15,19 +17,24 @@ const LIST_LEVELS: [&str; 4] = ["list", "element", "item", "array"];
 
 /// The columns to read.
 pub(super) struct ColumnSelection {
-    /// The schema without the top-level columns that `--skip-field` omits.
+    /// The schema without the top-level columns that are skipped as a whole.
     pub schema: Type,
     pub tree: ColumnTree,
     /// Positions of the INT96 columns in the file.
     pub int96: Vec<usize>,
     /// The values of `--skip-field` that match a column.
     pub skipped: Vec<String>,
+    /// A warning for each column that is skipped without that option.
+    pub notes: Vec<String>,
 }
 
 impl ColumnSelection {
-    /// Selects all columns that the options do not skip.
-    pub fn new(file: &SchemaDescriptor, options: &ReadOptions) -> anyhow::Result<ColumnSelection> {
-        let mut conversions = Vec::new();
+    /// Selects all columns that the options do not skip, except for binary data.
+    pub fn new(reader: &dyn FileReader, options: &ReadOptions) -> anyhow::Result<ColumnSelection> {
+        let file = reader.metadata().file_metadata().schema_descr();
+        let roots = file.root_schema().get_fields();
+        let mut conversions = vec![Vec::new(); roots.len()];
+        let mut notes = Vec::new();
         let mut int96 = Vec::new();
         let mut skipped = Vec::new();
         for (index, column) in file.columns().iter().enumerate() {
@@ -35,26 +42,31 @@ impl ColumnSelection {
             let conversion = if let Some(option) = options.skipping(&path) {
                 skipped.push(option.clone());
                 ValueConversion::Skipped
+            } else if !is_required(&path, options) && catch_panics(|| has_binary_data(reader, index))? {
+                notes.push(format!(
+                    "warning: skipped the column `{path}`, because records cannot store binary data"
+                ));
+                ValueConversion::Skipped
             } else if column.physical_type() == Physical::INT96 {
                 int96.push(index);
                 ValueConversion::Int96(int96.len() - 1)
             } else {
                 conversion(column, &path, options)?
             };
-            if is_read(file.get_column_root(index), options) {
-                conversions.push(conversion);
-            }
+            conversions[file.get_column_root_idx(index)].push(conversion);
         }
-        let fields =
-            file.root_schema().get_fields().iter().filter(|root| is_read(root, options)).cloned().collect();
+        let (fields, conversions): (Vec<_>, Vec<_>) = std::iter::zip(roots.iter().cloned(), conversions)
+            .filter(|(_, columns)| columns.iter().any(|column| *column != ValueConversion::Skipped))
+            .unzip();
         let schema = Type::group_type_builder(file.name()).with_fields(fields).build()?;
-        let tree = ColumnTree::new(&schema, &mut conversions.into_iter());
-        Ok(ColumnSelection { schema, tree, int96, skipped })
+        let tree = ColumnTree::new(&schema, &mut conversions.into_iter().flatten());
+        Ok(ColumnSelection { schema, tree, int96, skipped, notes })
     }
 }
 
-fn is_read(root: &Type, options: &ReadOptions) -> bool {
-    options.skipping(field_name(root.name())).is_none()
+/// Whether an option needs the values of this column.
+fn is_required(path: &str, options: &ReadOptions) -> bool {
+    options.key.iter().chain(&options.vector_field).chain(&options.form.json_fields).any(|name| name == path)
 }
 
 /// Returns the dotted path that options use for a column.

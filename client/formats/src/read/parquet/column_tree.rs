@@ -29,6 +29,10 @@ impl ColumnTree {
         }
     }
 
+    pub(super) fn is_skipped(&self) -> bool {
+        matches!(self, ColumnTree::Column(ValueConversion::Skipped))
+    }
+
     /// Returns the columns of the child `index` of a value with `count` children.
     pub(super) fn child(&self, index: usize, count: usize) -> &ColumnTree {
         match self {

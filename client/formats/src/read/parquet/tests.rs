@@ -101,6 +101,29 @@ fn names_lose_final_dots() {
 }
 
 #[test]
+fn binary_columns_are_skipped_unless_all_values_are_text() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let schema =
+        "message m { required binary image; required fixed_len_byte_array(1) hash; required binary name; }";
+    let schema = Arc::new(parse_message_type(schema).unwrap());
+    let mut writer = SerializedFileWriter::new(file.reopen().unwrap(), schema, Arc::default()).unwrap();
+    for image in [&b"<svg/>"[..], b"\x89PNG"] {
+        let mut group = writer.next_row_group().unwrap();
+        column::<ByteArrayType>(&mut group, &[image.into()], None);
+        column::<FixedLenByteArrayType>(&mut group, &[vec![7_u8].into()], None);
+        column::<ByteArrayType>(&mut group, &[text("cat")], None);
+        group.close().unwrap();
+    }
+    writer.close().unwrap();
+    let mut reader = ParquetRecordReader::open(file.path(), &ReadOptions::default()).unwrap();
+    assert_eq!(reader.notes.len(), 2);
+    for _ in 0..2 {
+        let row = reader.next_row().unwrap().unwrap().unwrap();
+        assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"name":"cat"}"#);
+    }
+}
+
+#[test]
 fn unsupported_column_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f.parquet");
