@@ -279,6 +279,29 @@ async def test_arguments_are_converted_to_the_types_of_the_schema(owner):
         assert await agent.call("delete_records", **target) == {"deleted": 1}
 
 
+@pytest.mark.parametrize("placeholder", [None, False, " ", {}, [], [""], "{}", "{ }", "[]", 0, 0.0, "null", "None"], ids=repr)
+async def test_placeholders_select_the_defaults(owner, placeholder):
+    calls = {
+        "search": {"query": "disk"},
+        "find_records": {},
+        "get_records": {"keys": [1]},
+        "aggregate": {"group_by": ["team"]},
+        "upsert_records": {"records": [{"key": 1, "payload": {}}]},
+        "patch_records": {"keys": ["absent"], "set": {"stars": 0}},
+    }
+    async with owner.connect() as agent:
+        tools = await agent.tools()
+        for name, arguments in calls.items():
+            arguments["collection"] = "notes"
+            unused = dict.fromkeys(tools[name].input_schema["properties"], placeholder)
+            assert await agent.call(name, **unused | arguments) == await agent.call(name, **arguments)
+        await agent.error("delete_records", collection="notes", filter=placeholder)
+        await agent.error("delete_records", collection="notes", keys=placeholder)
+        await agent.error("delete_records", collection="notes", keys=[1], confirm=False)
+        assert len((await agent.call("find_records", collection="notes", limit="0"))["records"]) == len(NOTES)
+        assert (await agent.call("list_collections", prefix="none"))["total"] == 0
+
+
 @both_transports
 async def test_results_are_bounded_and_can_be_continued(owner, transport):
     async with owner.connect(transport) as agent:
@@ -367,6 +390,8 @@ async def test_documents_are_added_and_cited(owner, transport):
         assert await agent.call("aggregate", collection="docs") == {"count": 1}
         await agent.call("add_documents", **long, overwrite=True)
         assert await agent.call("delete_records", collection="docs", keys=[hit["key"]]) == {"deleted": 2}
+        await agent.call("create_collection", collection="docs-*", model="words64")
+        assert (await agent.call("add_documents", **short | {"collection": "docs-a"}))["written"] == 1
 
 
 def test_conversion_of_documents_requires_write_access(owner):

@@ -19,7 +19,7 @@ pub struct FilterText(String);
 impl FilterText {
     /// Returns `None` for all records.
     pub fn expression(&self) -> Option<&str> {
-        Some(self.0.as_str()).filter(|text| !text.trim().is_empty())
+        Some(self.0.as_str()).filter(|text| !text.is_empty())
     }
 }
 
