@@ -8,6 +8,7 @@ use std::time::Duration;
 use flotilla_env::{clock, fs, task};
 use flotilla_log::Lanes;
 
+use super::history_upkeep::RESERVE_FACTOR;
 use crate::partition::registry::Registry;
 use crate::resources::reserve_file::ReserveFile;
 use crate::resources::{DiskSample, ResourceLimits};
@@ -124,12 +125,13 @@ impl DiskController {
     }
 }
 
-/// Compacts the quiet lanes regularly, and all lanes while writes are rejected. Never returns.
+/// Compacts the quiet lanes regularly, and all lanes before a history must end. Never returns.
 async fn shrink_log(lanes: Arc<Lanes>, resources: Arc<ResourceLimits>, quiet: Duration) {
     let mut checked_at = clock::now();
     loop {
         clock::sleep(CHECK_INTERVAL).await;
-        let is_low = resources.disk().is_low;
+        let disk = resources.disk();
+        let is_low = disk.is_low || disk.free < disk.reserve_with_margin().saturating_mul(RESERVE_FACTOR + 1);
         if !is_low && checked_at.elapsed() < quiet {
             continue;
         }

@@ -20,7 +20,9 @@ use crate::partition::registry::Registry;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// History ends while the free space is below this multiple of the disk's reserve.
-const RESERVE_FACTOR: u64 = 2;
+pub(super) const RESERVE_FACTOR: u64 = 2;
+/// A full disk leaves at most this much history, in bytes.
+const KEPT_BYTES_MAX: u64 = 4 << 20;
 /// The history of all replicas may use this fraction (1/n) of the memory limit.
 const MEMORY_DIVISOR: u64 = 16;
 /// Beyond this number of deleted collections, the oldest ones are removed.
@@ -171,6 +173,12 @@ async fn relieve_pressure(
         if lacks_space(registry) {
             parts = parts_on_disk(registry, &map, replicas);
             resource = "disk space";
+            // Such a small rest would not help, whatever fills the disk.
+            if parts.iter().map(|part| part.bytes).sum::<u64>()
+                < KEPT_BYTES_MAX.min(registry.resources().disk().reserve / 4)
+            {
+                break;
+            }
         } else if parts.iter().map(|part| part.bytes).sum::<u64>()
             <= registry.resources().memory_fraction(MEMORY_DIVISOR)
         {
