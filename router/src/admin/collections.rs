@@ -43,7 +43,7 @@ use crate::request::restriction::hide_in_schema;
 use crate::request::scope::Scope;
 use crate::request::scope::check_writable;
 
-/// Number of collections of a template that record a change at the same time.
+/// Number of collections that record a change at the same time.
 const CONCURRENT_RECORDS_MAX: usize = 16;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
@@ -233,7 +233,7 @@ pub(crate) async fn update(
         });
         instances.extend(own.filter_map(|instance| PinnedPlacement::by_id(map.clone(), instance.id)));
     }
-    for_each_instance(&instances, deadline, |instance| {
+    record_in_each(&instances, deadline, |instance| {
         moments::take_before(router, instance, MomentCause::Call, deadline).map(drop).boxed()
     })
     .await;
@@ -245,7 +245,7 @@ pub(crate) async fn update(
     if is_recorded {
         moments::record_schema(router, &name, SchemaAuthor::User, deadline).await;
     }
-    for_each_instance(&instances, deadline, |instance| {
+    record_in_each(&instances, deadline, |instance| {
         moments::record_schema(router, &instance.spec.name, SchemaAuthor::User, deadline).boxed()
     })
     .await;
@@ -253,15 +253,15 @@ pub(crate) async fn update(
 }
 
 /// Uses at most a third of the remaining time.
-async fn for_each_instance<'a>(
-    instances: &'a [PinnedPlacement],
+async fn record_in_each<'a>(
+    collections: &'a [PinnedPlacement],
     deadline: Deadline,
     work: impl FnMut(&'a PinnedPlacement) -> BoxFuture<'a, ()>,
 ) {
-    let all = futures::stream::iter(instances).for_each_concurrent(CONCURRENT_RECORDS_MAX, work);
+    let all = futures::stream::iter(collections).for_each_concurrent(CONCURRENT_RECORDS_MAX, work);
     if tokio::time::timeout(deadline.remaining() / 3, all).await.is_err() {
         tracing::warn!(
-            "the history of some collections lacks the change of their template: undo it with a time"
+            "the history of some collections lacks the moment of a change, because the time was too short"
         );
     }
 }
@@ -334,6 +334,18 @@ pub(crate) async fn update_aliases(
             names.insert(named.name);
         }
     }
+    // Otherwise a later time could round down to a state that the alias has never shown.
+    let map = router.placement.wait_for_map(deadline).await?;
+    let targets = request.changes.iter().filter_map(|change| match change.action.as_ref()? {
+        Action::Collection(name) if !is_template(name) => PinnedPlacement::new(map.clone(), name),
+        Action::RenameTo(_) => PinnedPlacement::new(map.clone(), &change.alias),
+        _ => None,
+    });
+    let targets: Vec<_> = targets.unique_by(|target| target.id).collect();
+    record_in_each(&targets, deadline, |target| {
+        moments::take_before(router, target, MomentCause::Call, deadline).map(drop).boxed()
+    })
+    .await;
     let response =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update_aliases)).await?;
     names.iter().for_each(|name| scope.audit_outcome(Some(name), Code::Ok));

@@ -86,6 +86,7 @@ pub(crate) async fn history(
     for (position, collection) in line.iter().enumerate().take(PREDECESSORS_MAX) {
         let since_ms =
             line.get(position + 1).and_then(|earlier| removed_at_ms(&earlier.spec.name)).unwrap_or(0);
+        let since_ms = since_ms.max(lineage::aliased_at_ms(&map, collection.id, &request.name));
         let request = shard::TimelineRequest {
             events: limit as u32,
             before_ms,

@@ -152,7 +152,14 @@ async fn take(router: &Router, id: CollectionId, deadline: Deadline) -> Result<u
         // Each alias must be able to select the moment.
         let aliased_ms =
             placement.aliases().iter().map(|alias| aliased_at_ms(placement.map(), id, alias)).max();
-        match store_cut(router, &placement, aliased_ms.unwrap_or(0), deadline).await {
+        match store_cut(
+            router,
+            &placement,
+            aliased_ms.map_or(0, |time_ms| time_ms.max(named_at_ms(placement.map(), id))),
+            deadline,
+        )
+        .await
+        {
             Ok(moment) => return Ok(moment.time_ms),
             Err(CallError::StalePlacement) => {}
             Err(CallError::Failed(status)) => return Err(status),
@@ -340,7 +347,7 @@ pub(crate) async fn resolve(
         }
         // The predecessor is removed. This collection can have a moment at that time, but under another name.
         let named_ms = named_at_ms(&map, id);
-        if time_ms < named_ms && id_suffix(moment).is_none() {
+        if time_ms < named_ms && (id_suffix(moment).is_none() || requested != base) {
             let [time, oldest] = [time_ms, named_ms].map(format_time);
             let reason = format!(
                 "the history of collection `{base}` does not contain {time}: its oldest moment is {oldest}"

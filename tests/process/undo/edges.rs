@@ -133,6 +133,29 @@ fn alias_reads_only_the_past_that_it_has_stood_for() {
     assert_eq!(database.read_as(LIVE, &format!("live@{published}")).unwrap().len(), 4);
 }
 
+#[test]
+fn drafts_stay_hidden_after_a_new_alias_a_promotion_and_a_rename() {
+    let database = with_records("docs");
+    database.branch("docs", "docs@kept");
+    database.delete("docs", &[1]);
+    database.set_alias("live", "docs");
+    let published = format!("live@{}", now_ms());
+    database.branch("docs", "try");
+    database.patch("docs", 0, json!({"a": 1}));
+    assert_eq!(database.read_as(LIVE, &published).unwrap().len(), 9);
+
+    let id = database.call("collections/get", json!({"name": "try"}))["collection"]["id"].take();
+    let draft = format!("{}~{}", database.delete("try", &[2]), id.as_str().unwrap());
+    database.call("collections/promote", json!({"name": "try", "force": true}));
+    database.read(&format!("docs@{draft}"));
+    database.read_as(LIVE, &format!("live@{draft}")).unwrap_err();
+
+    database.call("collections/delete", json!({"name": "docs"}));
+    database.create("docs", 1);
+    database.call("collections/rename", json!({"name": "docs", "to": "live"}));
+    database.read_as(LIVE, "live@kept").unwrap_err();
+}
+
 fn derived_vector(model: &str, replaces: Option<&str>) -> Value {
     json!({"v": {"embedding": {"model": model, "fields": ["text"], "replaces": replaces}}})
 }

@@ -64,6 +64,11 @@ impl Catalogue {
         self.map.collection_by_id(id).cloned().ok_or_else(stale)
     }
 
+    fn origin(&self, id: CollectionId) -> Origin {
+        let entry = self.map.entries.get(&entry_name(id, "origin"));
+        entry.and_then(|entry| Origin::decode(&entry[..]).ok()).unwrap_or_default()
+    }
+
     /// An error changes nothing. Idempotent.
     pub(super) fn branch(
         &mut self,
@@ -145,11 +150,15 @@ impl Catalogue {
         let is_promoted =
             self.map.collections.hidden_of(name).any(|other| removed_at_ms(&other.spec.name).is_some());
         // An unrelated collection that had the name keeps it, so that an undo can bring it back.
-        let origin = self.map.entries.get(&entry_name(id, "origin"));
-        let origin = origin.and_then(|entry| Origin::decode(&entry[..]).ok()).unwrap_or_default();
+        let line = [vec![id.to_string()], self.origin(id).predecessors].concat();
         let hidden = self.map.collections.hidden_of(former).filter(|other| {
-            removed_at_ms(&other.spec.name).is_none()
-                || !is_promoted && origin.predecessors.contains(&other.id.to_string())
+            if removed_at_ms(&other.spec.name).is_some() {
+                return !is_promoted && line.contains(&other.id.to_string());
+            }
+            let Origin { ancestors, parent_line, .. } = self.origin(other.id);
+            let mut sources = ancestors.iter().map(|ancestor| &ancestor.id).chain(&parent_line);
+            // Older versions move all named moments, and the replicas must agree.
+            self.command_set < crate::STEPS_COMMAND_SET || sources.any(|source| line.contains(source))
         });
         let hidden: Vec<(CollectionId, String)> =
             hidden.map(|other| (other.id, other.spec.name.replacen(former, name, 1))).collect();
