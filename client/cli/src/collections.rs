@@ -285,6 +285,11 @@ impl CollectionsArgs {
                 let response = client.delete_collection(name.get()).await?;
                 print_change(output, "deleted", name.get())?;
                 response.holders.iter().for_each(|holder| eprintln!("note: `{holder}` keeps its records"));
+                anyhow::ensure!(
+                    response.pending.is_empty(),
+                    "its records are not erased yet: run `flotilla collections compact --wait`; {}",
+                    response.pending.join("; ")
+                );
                 target.print_undo(name.get(), &response.undo);
                 Ok(())
             }

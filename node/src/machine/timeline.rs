@@ -26,6 +26,8 @@ const SCHEMA_BYTES_MAX: usize = 8 << 20;
 const OPEN_EVENTS_MAX: usize = 32;
 /// Maximum number of [`Timeline::inserts`].
 const INSERT_RANGES_MAX: usize = 256;
+/// From this number on, no write adds to [`Timeline::new_keys`].
+const NEW_KEYS_MAX: usize = 4_096;
 
 /// The kind of an [`Event`]. Log entries contain it, so the order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -168,6 +170,10 @@ pub struct Timeline {
     /// with such a version derives from no earlier one. Erasures need this fact beyond the history.
     #[serde(skip)]
     pub inserts: BTreeMap<LogIndex, LogIndex>,
+    /// The hashes of the first keys that a branch has added, each with its log index. Unlike `inserts`, they
+    /// outlast changes of their records.
+    #[serde(skip)]
+    pub new_keys: BTreeMap<u64, LogIndex>,
 }
 
 impl Timeline {
@@ -175,7 +181,7 @@ impl Timeline {
     pub fn encode(&self, bytes: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
         let durations: Vec<u64> =
             self.events.iter().map(|event| event.last_ms.saturating_sub(event.time_ms)).collect();
-        postcard::to_extend(&(self, self.last_server_work, &self.inserts, durations), bytes)
+        postcard::to_extend(&(self, self.last_server_work, &self.inserts, &self.new_keys, durations), bytes)
     }
 
     /// Decodes the timeline of this or an older version.
@@ -183,7 +189,8 @@ impl Timeline {
         let (mut timeline, rest) = postcard::take_from_bytes::<Timeline>(bytes)?;
         let mut durations = vec![0; timeline.events.len()];
         if !rest.is_empty() {
-            (timeline.last_server_work, timeline.inserts, durations) = postcard::from_bytes(rest)?;
+            (timeline.last_server_work, timeline.inserts, timeline.new_keys, durations) =
+                postcard::from_bytes(rest)?;
         }
         for (event, duration_ms) in timeline.events.iter_mut().zip(durations) {
             event.last_ms = event.time_ms.saturating_add(duration_ms);
@@ -200,6 +207,11 @@ impl Timeline {
     pub fn written_before(&self, before_ms: u64) -> u64 {
         let times = self.events.iter().flat_map(|event| [event.time_ms, event.last_ms]);
         times.filter(|time_ms| *time_ms < before_ms).max().unwrap_or(0)
+    }
+
+    /// Whether [`Timeline::new_keys`] accepts the keys of another write.
+    pub fn collects_new_keys(&self) -> bool {
+        self.forked_at != 0 && self.new_keys.len() < NEW_KEYS_MAX
     }
 
     /// Adds a write to [`Timeline::inserts`]. Must precede its [`Timeline::record`].

@@ -103,6 +103,7 @@ pub(super) async fn timeline(
         written_ms: if before_ms > 0 { timeline.written_before(before_ms) } else { 0 },
         inserts: if with_inserts { timeline.inserts.clone() } else { Default::default() },
         last_write_ms: timeline.last_write_ms,
+        new_keys: if with_inserts { timeline.new_keys.clone() } else { Default::default() },
         history_start,
         events: events.map(event_to_wire).collect(),
         ..Default::default()
@@ -164,8 +165,11 @@ pub(super) async fn fork(
     let at = read_terms.ownership.past.as_ref().map_or(0, |past| past.state.at);
     let inserts =
         replica.timeline().inserts.range(..=at).map(|(first, last)| (*first, at.min(*last))).collect();
+    let mut new_keys = replica.timeline().new_keys.clone();
+    new_keys.retain(|_, index| *index <= at);
     let start = BranchStart {
         inserts,
+        new_keys,
         log_index: start.log_index.max(1),
         voters: start.voters.into_iter().map(NodeId).collect(),
         objects: objects_from_wire(&start.objects).collect(),

@@ -86,6 +86,11 @@ pub fn alias_entry(collection: CollectionId, alias: &str) -> String {
     entry_name(collection, &format!("aliases/{alias}"))
 }
 
+/// Identifies an encoded key among those that a branch has added.
+pub fn key_hash(key: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(key)
+}
+
 impl CollectionSpec {
     /// Returns how long the collection keeps its past. Zero turns the history off.
     pub fn history(&self) -> Duration {

@@ -192,6 +192,9 @@ pub struct TimelineResponse {
     /// some ranges of versions that only new keys have received: from the first to the last
     #[prost(btree_map = "uint64, uint64", tag = "10")]
     pub inserts: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// the hashes of some keys that a branch has added, each with its log index
+    #[prost(btree_map = "fixed64, uint64", tag = "11")]
+    pub new_keys: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimelineEvent {

@@ -1289,7 +1289,7 @@ pub struct DeleteCollectionRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCollectionResponse {
-    /// with tenant: descriptions of the remaining work; empty: no node has its records
+    /// with tenant or permanent: the remaining work; empty: no node has its records
     #[prost(string, repeated, tag = "1")]
     pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// the moment before the call, for Undo; empty: the deletion is permanent

@@ -391,6 +391,10 @@ pub(crate) async fn delete(
     if present.is_some() || removed.is_empty() {
         remove(router, name, deadline).await?;
     }
+    if request.permanent {
+        let pending = super::compaction::erase_removed(router, deadline).await;
+        response.pending = pending.unwrap_or_else(|status| vec![status.message().to_owned()]);
+    }
     Ok(response)
 }
 

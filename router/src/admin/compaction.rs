@@ -23,6 +23,8 @@ use crate::nodes::node_client::rpc;
 
 /// Number of descriptions of the remaining work for each node.
 const PENDING_MAX: usize = 10;
+/// The pause between two rounds of a call that waits for the end.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a node in the first round. It waits at most 7 s for its replicas.
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -65,6 +67,21 @@ pub(crate) async fn delete_tenant(
         pending.push("the tenant has created a collection again: revoke its credentials".to_owned());
     }
     Ok(v1::DeleteCollectionResponse { pending, ..Default::default() })
+}
+
+/// Waits for half of the time until no node has the records of removed collections. Returns the pending work.
+pub(super) async fn erase_removed(router: &Router, deadline: Deadline) -> Result<Vec<String>, Status> {
+    let last_call = deadline.capped(deadline.remaining() / 2);
+    let deadline = deadline.capped(deadline.remaining() * 3 / 4);
+    loop {
+        let map = super::cluster::current_map(router, deadline).await?;
+        let pending =
+            erase(router, &map, &[CollectionId::nil().to_string()], BTreeMap::new(), deadline).await?.pending;
+        if pending.is_empty() || last_call.remaining().is_zero() {
+            return Ok(pending);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn erase(

@@ -7,7 +7,6 @@
 mod holders;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use flotilla_model::history::split_moment;
 use flotilla_model::ids::CollectionId;
@@ -25,7 +24,6 @@ use crate::request::scope::Scope;
 
 /// A response names at most this number of collections in each list.
 const NAMES_MAX: usize = 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The collections that an erasure compacts or removes.
 type Affected<'a> = BTreeMap<CollectionId, &'a CollectionPlacement>;
@@ -158,7 +156,7 @@ pub(crate) async fn complete(
             break response.pending.join("; ");
         }
         request.log_indexes = response.log_indexes;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(compaction::POLL_INTERVAL).await;
     };
     Err(ApiError::FailedPrecondition(format!(
         "the records are deleted, but not erased: compact the collection; {reason}"

@@ -18,6 +18,8 @@ fn patched_copy_prevents_an_erasure_and_own_records_do_not() {
     database.branch("prod", "try");
     database.fill("try", 20..30, "own");
     database.patch("try", 0, json!({"a": 1}));
+    database.fill("try", 9..15, "mixed");
+    database.patch("try", 20, json!({"a": 1}));
     // In the second round, no history reaches back to the branch.
     for key in [7, 8] {
         database.patch("try", key, json!({"a": 1}));
@@ -38,6 +40,7 @@ fn erasure_of_a_branch_reaches_its_sibling_and_its_deleted_parent() {
     let moment = database.delete("prod", &[1]);
     database.fill("a", 20..21, "own");
     database.delete("a", &[20]);
+    database.patch("a", 0, json!({"a": 1}));
     database.assert_erases("a", "own-20-end");
     assert_eq!(database.read(&format!("prod@{moment}")).len(), 10);
 
@@ -80,6 +83,24 @@ fn permanent_delete_is_complete_in_a_new_collection_and_a_new_branch() {
         database.read_as(ADMIN, &moment).unwrap_err();
         assert_eq!(database.files_with(marker), [] as [&Path; 0]);
     }
+}
+
+#[test]
+fn dropped_vectors_reloaded_records_and_deleted_collections_count() {
+    let database = with_records("prod");
+    database.branch("prod", "try");
+    database.call("collections/update", json!({"name": "prod", "drop_vectors": ["v"]}));
+    assert_eq!(database.erase(ADMIN, "prod").unwrap(), ["try"]);
+    database.undo("prod");
+    database.delete("try", &[7]);
+    database.fill("try", 7..8, "reloaded");
+    database.delete("prod", &[7]);
+    assert_eq!(database.erase(ADMIN, "prod").unwrap(), ["try"]);
+    assert_eq!(
+        database.call("collections/delete", json!({"name": "try", "permanent": true}))["pending"],
+        json!([])
+    );
+    assert_eq!(database.files_with("reloaded-7-end"), [] as [&Path; 0]);
 }
 
 #[test]

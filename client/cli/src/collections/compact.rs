@@ -73,7 +73,8 @@ impl CompactArgs {
                 client.compact_collection(name, Some(progress), self.force).await.context(failure.clone())?;
             holders.append(&mut progress.holders);
         }
-        let effect = if self.force { "" } else { ". Nothing was erased; --force erases all other copies" };
+        let effect =
+            if self.force { "" } else { ". Nothing was erased; --force erases the collection nevertheless" };
         anyhow::ensure!(
             holders.is_empty(),
             "deleted or replaced records remain in `{}`: delete them there, or delete these collections and \

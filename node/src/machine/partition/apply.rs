@@ -9,6 +9,7 @@
 //! A new version is the log index of the write. Keys that came from another partition add an offset, because
 //! the log of that partition can be longer.
 
+use flotilla_model::history::key_hash;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 use flotilla_raft::machine::Reply;
@@ -45,8 +46,12 @@ impl PartitionMachine {
 
     /// Stores the rows of a user. Their keys must be writable here.
     pub(super) fn write(&mut self, index: LogIndex, mut rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
+        let collects_new_keys = self.published_state.timeline.lock().collects_new_keys();
         for row in &mut rows {
             row.version = self.new_version(index, &row.key);
+            if collects_new_keys && self.store.version_of(&row.key)?.is_none() {
+                self.published_state.timeline.lock().new_keys.insert(key_hash(&row.key), index);
+            }
         }
         self.stage_copies(index, rows.iter().map(|row| row.key.as_slice()))?;
         self.rewrite(index, rows)
@@ -69,6 +74,11 @@ impl PartitionMachine {
             self.record_touched(index, bytes.iter().map(Vec::as_slice));
             self.stage_copies(index, bytes.iter().map(Vec::as_slice))?;
         }
+        let mut timeline = self.published_state.timeline.lock();
+        if !timeline.new_keys.is_empty() {
+            keys.iter().for_each(|key| _ = timeline.new_keys.remove(&key_hash(&key.to_bytes())));
+        }
+        drop(timeline);
         self.store.delete(index, keys)
     }
 

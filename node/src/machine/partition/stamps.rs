@@ -51,6 +51,8 @@ impl PartitionMachine {
                     });
                 }
                 _ if stamp.kind == Some(EventKind::Replace) => {
+                    // An undo with a filter can return an inherited record to any key.
+                    timeline.new_keys.clear();
                     let applied =
                         self.replaces.applied.iter().last().filter(|applied| {
                             self.replaces.generation > generation && applied.index == index

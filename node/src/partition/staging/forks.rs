@@ -39,6 +39,8 @@ pub struct BranchStart {
     pub slots: Vec<u16>,
     /// The inherited part of [`Timeline::inserts`].
     pub inserts: BTreeMap<LogIndex, LogIndex>,
+    /// The inherited part of [`Timeline::new_keys`].
+    pub new_keys: BTreeMap<u64, LogIndex>,
 }
 
 fn fork_error(fault: &Fault) -> ApiError {
@@ -79,12 +81,14 @@ impl Staging {
 
     /// Makes a forked folder durable, so that the registry can adopt it.
     pub async fn finish_fork(self: &Arc<Staging>, id: StagedId, start: BranchStart) -> Result<(), ApiError> {
-        let BranchStart { log_index, voters, objects, time_ms, caller, spec, slots, inserts } = start;
+        let BranchStart { log_index, voters, objects, time_ms, caller, spec, slots, inserts, new_keys } =
+            start;
         let (schema_hash, schema) =
             if id.ordinal == 0 { encode_schema(&spec, &slots) } else { Default::default() };
         let stamp = Stamp { time_ms, caller, schema_hash, schema, ..Stamp::default() };
         let mut timeline = Timeline::of_branch(log_index, spec.partitions as usize, &stamp);
         timeline.inserts = inserts;
+        timeline.new_keys = new_keys;
         let shared = SharedFiles {
             segments: None,
             objects: StoredObjects { live: objects, ..StoredObjects::default() },

@@ -36,7 +36,8 @@ impl VectorSlot {
         !self.is_dropped && self.final_name() == name
     }
 
-    fn final_name(&self) -> &str {
+    /// Returns the name of the vector, without the suffix that it has during a change of the model.
+    pub fn final_name(&self) -> &str {
         self.column.split_once(ORDINAL_SEPARATOR).map_or(&self.column, |(name, _)| name)
     }
 

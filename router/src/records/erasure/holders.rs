@@ -7,11 +7,11 @@
 //! - the record was added to the relative after both have parted;
 //! - the erased collection has not changed the record since then.
 //!
-//! Versions prove them in most cases. Otherwise the last common state does, while the history contains it.
+//! The last common state proves them while the history contains it. Later, versions do in most cases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use flotilla_model::history::split_moment;
+use flotilla_model::history::{key_hash, split_moment};
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
@@ -91,6 +91,10 @@ impl<'a> HolderSearch<'a> {
             if self.found.len() == NAMES_MAX || lineage::is_named_moment(subject) {
                 break;
             }
+            if dropped_columns(subject).any(|column| relative.spec.vector_of_column(column).is_some()) {
+                self.add(relative, "a dropped vector");
+                continue;
+            }
             let Some(key) = self.find_copy(subject, relative).await? else { continue };
             let mut content = "deleted or replaced records".to_owned();
             if self.scope.can_see(&relative.spec.name) && self.scope.can_see(&subject.spec.name) {
@@ -135,14 +139,20 @@ impl<'a> HolderSearch<'a> {
         relative: &CollectionPlacement,
     ) -> Result<bool, Status> {
         let Some(base) = lineage::merge_base(self.map, subject.id, relative.id) else { return Ok(true) };
+        if dropped_columns(subject).next().is_some() {
+            return Ok(true);
+        }
         let mut cursor = changes::start(self.router, "", &subject.spec.name, self.deadline).await?;
         cursor.from = Some(state_of(&base));
-        let comparison = Comparison { filter: None, is_by_version: true, limit: BATCH_MAX };
+        let is_addition = |Difference { old, new, .. }: &Difference| {
+            old.iter().all(|old| new.as_ref().is_some_and(|new| has_all_values(new, old, relative)))
+        };
+        let comparison = Comparison { filter: None, is_by_version: false, limit: BATCH_MAX };
         loop {
             match unless_forgotten(
                 changes::next_page(self.router, &mut cursor, &comparison, self.deadline).await,
             )? {
-                Some((differences, is_complete)) if differences.iter().all(|change| change.old.is_none()) => {
+                Some((differences, is_complete)) if differences.iter().all(is_addition) => {
                     if is_complete {
                         return Ok(false);
                     }
@@ -167,34 +177,36 @@ impl<'a> HolderSearch<'a> {
         loop {
             let (differences, is_complete) =
                 changes::next_page(router, &mut cursor, &comparison, deadline).await?;
-            // The versions in the subject, by key.
-            let mut suspects = BTreeMap::new();
-            for Difference { old: own, new: copy, .. } in differences {
-                let Some(copy) = copy else { continue };
-                let is_harmless = own.as_ref().is_some_and(|own| has_all_values(own, &copy, relative))
-                    || base.as_ref().is_some_and(|base| {
-                        let proof =
-                            VersionProof { subject, relative, shared: &base.log_indexes, inserts: &inserts };
-                        // After an undo or a promotion, the subject may not derive from the base.
-                        proof.is_independent(own.as_ref().filter(|_| inherited == base.log_indexes), &copy)
-                    });
-                suspects.extend((!is_harmless).then(|| (copy.key, own.map(|own| own.version))));
-            }
-            if let Some(base) = &base
-                && let Some(shared) = unless_forgotten(
-                    changes::versions(router, &state_of(base), suspects.keys().collect(), deadline).await,
-                )?
-            {
-                suspects.retain(|key, own| shared.get(key).is_some_and(|shared| Some(*shared) != *own));
+            let mut suspects =
+                Vec::from_iter(differences.into_iter().filter_map(|change| Some((change.old, change.new?))));
+            suspects
+                .retain(|(own, copy)| own.as_ref().is_none_or(|own| !has_all_values(own, copy, relative)));
+            if let Some(base) = &base {
+                let keys = suspects.iter().map(|(_, copy)| &copy.key).collect();
+                let shared =
+                    unless_forgotten(changes::versions(router, &state_of(base), keys, deadline).await)?;
+                let proof = VersionProof { subject, relative, shared: &base.log_indexes, inserts: &inserts };
+                suspects.retain(|(own, copy)| match &shared {
+                    Some(shared) => shared
+                        .get(&copy.key)
+                        .is_some_and(|version| own.as_ref().is_none_or(|own| own.version != *version)),
+                    // After an undo or a promotion, the subject may not derive from the base.
+                    None => {
+                        !proof.is_independent(own.as_ref().filter(|_| inherited == base.log_indexes), copy)
+                    }
+                });
             }
             if is_complete || !suspects.is_empty() {
-                return Ok(suspects.into_keys().next());
+                return Ok(suspects.into_iter().next().map(|(_, copy)| copy.key));
             }
         }
     }
 
-    /// Returns `TimelineResponse.inserts` of each partition; none if keys have moved meanwhile.
-    async fn inserts_of(&self, collection: &CollectionPlacement) -> Result<Vec<BTreeMap<u64, u64>>, Status> {
+    /// Returns the known inserts of each partition; none if keys have moved meanwhile.
+    async fn inserts_of(
+        &self,
+        collection: &CollectionPlacement,
+    ) -> Result<Vec<shard::TimelineResponse>, Status> {
         let request = shard::TimelineRequest { with_inserts: true, ..Default::default() };
         let mut placements = self.router.placement.sequence_of(collection.id, self.deadline).await?;
         loop {
@@ -202,7 +214,7 @@ impl<'a> HolderSearch<'a> {
             match moments::timelines(self.router, &placement, &request, self.deadline).await {
                 Ok(_) if placement.slots != collection.slots => return Ok(Vec::new()),
                 Ok(partitions) => {
-                    return Ok(partitions.into_iter().map(|partition| partition.value.inserts).collect());
+                    return Ok(partitions.into_iter().map(|partition| partition.value).collect());
                 }
                 Err(CallError::StalePlacement) => {}
                 Err(CallError::Failed(status)) => return Err(status),
@@ -218,13 +230,17 @@ struct VersionProof<'a> {
     /// The log indexes of the last common state.
     shared: &'a [LogIndex],
     /// Those of the relative.
-    inserts: &'a [BTreeMap<u64, u64>],
+    inserts: &'a [shard::TimelineResponse],
 }
 
 impl VersionProof<'_> {
     /// Whether the relative has added the record, or has changed it alone.
     fn is_independent(&self, own: Option<&Record>, copy: &Record) -> bool {
         let VersionProof { subject, relative, shared, inserts } = *self;
+        let hash = key_hash(&copy.key.to_bytes());
+        if inserts.iter().zip(shared).any(|(partition, index)| partition.new_keys.get(&hash) > Some(index)) {
+            return true;
+        }
         let owner = relative.partition_of(&copy.key).map(|owner| owner.id);
         let Some(ordinal) = relative.partitions.iter().position(|partition| Some(partition.id) == owner)
         else {
@@ -233,11 +249,22 @@ impl VersionProof<'_> {
         // After a growth, the version of a record can come from the log of any partition.
         let has_same_layout = subject.slots == relative.slots && shared.len() == relative.partitions.len();
         let shared = if has_same_layout { &shared[ordinal..=ordinal] } else { shared };
-        let range = inserts.get(ordinal).and_then(|ranges| ranges.range(..=copy.version).next_back());
+        let range =
+            inserts.get(ordinal).and_then(|partition| partition.inserts.range(..=copy.version).next_back());
         let is_inserted = range.is_some_and(|(_, last)| copy.version <= *last);
         let is_unchanged = own.is_some_and(|own| shared.iter().all(|index| own.version <= *index));
         shared.iter().all(|index| copy.version > *index) && (is_inserted || is_unchanged)
     }
+}
+
+/// Iterates over the columns of the dropped vectors, except for those of former models.
+fn dropped_columns(collection: &CollectionPlacement) -> impl Iterator<Item = &str> {
+    let dropped = collection
+        .spec
+        .vector_slots
+        .iter()
+        .filter(|slot| slot.is_dropped && !collection.spec.embeddings.contains_key(slot.final_name()));
+    dropped.map(|slot| slot.column.as_str())
 }
 
 /// Derived vectors do not count, because the relative can have another model for the same text.
