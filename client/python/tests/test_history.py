@@ -54,3 +54,9 @@ def test_erasure_names_the_holders(db, items):
         items.compact()
     db.delete_collection(f"{items.name}@kept")
     items.compact()
+
+
+def test_delete_in_batches_is_one_step(db, items):
+    fill(items, 3)
+    items.delete([0, *range(10, 2_000), 1])
+    assert db.undo(items.name, dry_run=True).added == 2

@@ -168,7 +168,10 @@ export class Client {
    */
   async deleteCollection(name: string, options: DeleteOptions = {}): Promise<void> {
     const [fields, callOptions] = splitOptions(options);
-    const { holders } = await this.call("collections/delete", { ...fields, name }, callOptions);
+    const { holders, pending } = await this.call("collections/delete", { ...fields, name }, callOptions);
+    if (pending.length > 0) {
+      throw new FlotillaError("failed_precondition", `deleted, but not erased yet: ${pending.join("; ")}`);
+    }
     if (fields.permanent && holders.length > 0) {
       this.#dispatcher.warn(`these branches and named moments keep their records: ${holders.join(", ")}`);
     }

@@ -174,7 +174,10 @@ export class Collection<P extends object = Payload> {
     return (await this.#dispatcher.call("collections/analyze", request, options)).tokens;
   }
 
-  /** Starts to remove deleted data from disk. Repeat it with the `log_indexes` until `pending` is empty. */
+  /**
+   * Starts to remove deleted data from disk. Repeat it with the `log_indexes` until `pending` is empty. If a
+   * response has `holders`, these keep some of the data, and the call has started only with `force`.
+   */
   async compact(
     options: Omit<v1.CompactCollectionRequest, "name"> & CallOptions = {},
   ): Promise<v1.CompactCollectionResponse> {
@@ -247,8 +250,10 @@ export class Collection<P extends object = Payload> {
     }
     let deleted = 0;
     let undo = "";
+    let undoStep: bigint | undefined;
     const { tokens } = await writeBatches("keys", target, async ({ rows: keys }) => {
-      const response = await this.#call("records/delete", options, { keys });
+      undoStep ??= keys.length > 1 ? crypto.getRandomValues(new BigUint64Array(1))[0] : undefined;
+      const response = await this.#call("records/delete", options, { keys, undo_step: undoStep ?? 0 });
       undo = deleted === 0 ? response.undo : undo;
       deleted += Number(response.deleted);
       return response;

@@ -40,6 +40,7 @@ interface RequestFields {
   collection?: string;
   request?: unknown;
   matching?: unknown;
+  permanent?: boolean;
   rerank?: unknown;
   stage?: { rerank?: unknown };
   spec?: CollectionSpecInput;
@@ -171,9 +172,9 @@ export class Dispatcher {
     if (REQUEST_STREAMS.has(method) || RESPONSE_STREAMS.has(method)) {
       return { timeoutMs: options.timeoutMs ?? Infinity };
     }
-    // The retry of a patch by filter or of a reranking starts again, so an attempt can use the whole time.
+    // The retry of a patch by filter, an erasure or a reranking starts again, so an attempt gets all the time.
     const attemptTimeoutMs =
-      request.matching || request.rerank || request.stage?.rerank
+      request.matching || request.permanent || request.rerank || request.stage?.rerank
         ? timeoutMs
         : (this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT);
     return { timeoutMs, attemptTimeoutMs };

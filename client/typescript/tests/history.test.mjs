@@ -21,7 +21,7 @@ test("an undo restores all batches of a delete", async () => {
   const { undo: to } = await items.delete(Array(3_400).keys());
   assert.equal(await db.collection(`undone@${to}`).count(), 3_500);
   assert.equal((await items.history()).events[0].operation, "delete");
-  assert.equal((await items.undo({ to, dry_run: true })).added, 3_400);
+  assert.equal((await items.undo({ dry_run: true })).added, 3_400);
   await items.undo({ to, filter: "n < 5" });
   await db.deleteCollection("undone");
   await items.undo();

@@ -10,7 +10,7 @@ import msgspec
 
 from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
 from ._collection import AsyncCollection, Collection
-from ._errors import AlreadyExistsError, NotFoundError, invalid, warn
+from ._errors import AlreadyExistsError, NotFoundError, error_with_code, invalid, warn
 from ._filters import FilterLike
 from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
@@ -148,12 +148,14 @@ class AsyncClient:
         """
         try:
             request = present(name=name, permanent=permanent or None)
-            holders = (await self._caller.call("collections/delete", request)).get("holders")
+            response = await self._caller.call("collections/delete", request)
         except NotFoundError:
             if not missing_ok:
                 raise
             return
-        if permanent and holders:
+        if pending := "; ".join(response.get("pending", ())):
+            raise error_with_code("failed_precondition", f"deleted, but not erased yet: {pending}")
+        if permanent and (holders := response.get("holders")):
             warn(f"these branches and named moments keep their records: {', '.join(holders)}")
 
     async def rename_collection(self, name: str, to: str) -> None:

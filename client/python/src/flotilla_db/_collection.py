@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import secrets
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
@@ -170,16 +171,19 @@ class AsyncCollection:
             if derived_models(await self._spec()).get(name) != model:
                 raise error_with_code("aborted", f"another call has cancelled the change to {model!r}")
 
-    async def compact(self) -> None:
+    async def compact(self, *, force: bool = False) -> None:
         """Removes deleted and replaced records from the files of all nodes. Waits without a time limit.
 
-        Also ends the history. Raises an error if a branch or a named moment still has such a record.
+        Also ends the history. Raises an error if a related collection or a named moment still has such a
+        record. It has then changed nothing, or with `force` has erased all other copies.
         """
-        request: dict[str, Any] = {"name": self.name}
+        request: dict[str, Any] = {"name": self.name, "force": force}
+        names: list[str] = []
         while (response := await self._caller.call("collections/compact", request))["pending"]:
             request["log_indexes"] = response["log_indexes"]
+            names += response.get("holders", ())
             await self._caller.transport.runtime.sleep(_COMPACT_INTERVAL_S)
-        if holders := ", ".join(response.get("holders", ())):
+        if holders := ", ".join([*names, *response.get("holders", ())]):
             raise error_with_code("failed_precondition", f"deleted or replaced records remain in {holders}")
 
     async def _input(self, data: Any, key: str, keys: Iterable[Key] | None, vectors: Vectors | None) -> Input:
@@ -308,15 +312,26 @@ class AsyncCollection:
     ) -> WriteResult:
         """Deletes a list of keys, or the records that match a filter. `removed` counts those that existed.
 
-        With `permanent`, it also ends the history, and warns about the branches that keep the records.
+        With `permanent`, it also runs `compact` with `force`, but only warns about the remaining copies.
         """
         request = self._request(filter=filter, permanent=permanent or None)
         if (keys is None) == (filter is None):
             raise invalid("keys", "pass either keys or filter")
+        caller = self._caller.with_long_timeout().with_long_attempts() if permanent else self._caller
         if keys is None:
-            return add_response(WriteResult(), await self._caller.call("records/delete", request))
-        write = BulkWrite(self._caller, "records/delete", lambda batch: request | {"keys": batch})
-        return await write.run(key_batches(keys_to_json(keys)))
+            return add_response(WriteResult(), await caller.call("records/delete", request))
+        batches = list(key_batches(keys_to_json(keys)))
+        if batches and len(batches[0].keys) > 1:
+            request |= {"undo_step": secrets.randbits(53)}
+
+        def message(batch: msgspec.Raw) -> Message:
+            # Each erasure rewrites segments. The first one checks the rights; the last one covers the rest.
+            erases = permanent and (batch is batches[0].encoded or batch is batches[-1].encoded)
+            return {**request, "keys": batch, "permanent": erases}
+
+        result = await BulkWrite(caller, "records/delete", message).run(batches)
+        result.undo = "" if permanent else result.undo
+        return result
 
     async def get(
         self, keys: Iterable[Key], *, fields: Sequence[str] | None = None, with_vectors: bool = False

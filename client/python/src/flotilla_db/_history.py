@@ -41,6 +41,8 @@ class HistoryEvent(Struct):
     records: int
     undo: str
     """The moment before the event. Empty if the history does not contain it."""
+    is_step: bool = False
+    """`Client.undo` without a moment takes back the last such event."""
 
 
 class NamedMoment(Struct):
