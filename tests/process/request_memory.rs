@@ -14,16 +14,33 @@ use std::time::Duration;
 
 use axum::http::{Request, Response};
 use bytes::Bytes;
+use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::process::{Service, command};
 use tokio::net::TcpStream;
 use tonic::Status;
 
 const COLLECTION: &str = "c";
-/// Settings for dense requests, and the growth that one of them may cause: the budget, and a quarter of it
-/// for the allocator.
-const SMALL_BUDGET: &str = "memory:\n  max_heap_mb: 96\n";
-const GROWTH_BYTES_MAX: usize = 60 << 20;
+/// Allows the budget, and a quarter of it for the allocator.
+const SMALL_BUDGET: DenseLoad = DenseLoad {
+    request_bytes: 1 << 20,
+    settings: "memory:\n  max_heap_mb: 96\n",
+    growth_bytes_max: 60 << 20,
+};
+
+/// The size of dense requests, the settings of their server, and the growth that each may cause.
+#[derive(Clone, Copy)]
+struct DenseLoad {
+    request_bytes: usize,
+    settings: &'static str,
+    growth_bytes_max: usize,
+}
+
+/// Whether a smaller request of the same kind would be decoded.
+fn is_too_large(error: &str) -> bool {
+    error.contains(OVER_BUDGET_ADVICE) || error.contains(TOO_MANY_ELEMENTS)
+}
 
 /// A server whose resident memory follows its allocations.
 struct MeasuredServer {

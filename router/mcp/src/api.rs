@@ -133,7 +133,7 @@ fn status_from_json(error: &Value) -> Status {
 }
 
 /// Estimates the memory of a JSON text together with its tree of values.
-fn parsed_bytes(json: &[u8]) -> usize {
+pub fn parsed_bytes(json: &[u8]) -> usize {
     let sizes =
         json.chunks(8 << 10).inspect(|part| meter::charge(part.len())).flatten().map(|byte| match byte {
             b'{' => 640,

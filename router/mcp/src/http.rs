@@ -7,16 +7,18 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::any;
+use flotilla_model::parse_memory::{DecodingLimit, PARSED_BASE_BYTES};
 use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_port::json_error;
 use flotilla_port::receive::{BodyReceiver, ReservedBuffer};
 use flotilla_port::schedule;
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Caller, Right};
+use flotilla_proto::api_error::invalid;
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
 use tonic::{Code, Status};
 
-use crate::api::Api;
+use crate::api::{Api, parsed_bytes};
 use crate::server::ToolServer;
 
 const PATH: &str = "/mcp";
@@ -59,6 +61,8 @@ impl Endpoint {
         let mut api = Api::new(self.json_calls, head.headers.clone(), head.extensions.clone());
         api.branch = head.uri.path().strip_prefix(BRANCH_PATH).map(str::to_owned);
         let server = ToolServer { api, is_read_only: head.uri.path() == READ_ONLY_PATH };
+        let bytes = REQUEST_COPIES * parsed_bytes(&body);
+        DecodingLimit::new(PARSED_BASE_BYTES, body.len()).check("message", bytes).map_err(invalid)?;
         server.api.reserve_copies(&body, REQUEST_COPIES)?;
         schedule::prepare(0).await;
         // The port has already checked the host and the origin.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_model::parse_memory::with_reservations;
+use flotilla_model::parse_memory::{DecodingLimit, PARSED_BASE_BYTES, with_reservations};
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
 use flotilla_port::schedule;
 use flotilla_proto::access::Right;
@@ -116,20 +116,23 @@ impl RestCall {
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
-        let reserve: fn(usize) = if self.right == Right::Admin {
-            |bytes| reserve(CATALOGUE_CHANGE_COPIES * bytes)
+        let (copies, reserve): (usize, fn(usize)) = if self.right == Right::Admin {
+            (CATALOGUE_CHANGE_COPIES, |bytes| reserve(CATALOGUE_CHANGE_COPIES * bytes))
         } else {
-            reserve
+            (1, reserve)
         };
+        let limit = |size| DecodingLimit::new(PARSED_BASE_BYTES / copies, size / copies);
         // Other requests do not wait for a large body.
         match self.take_body() {
             CallBody::Json(body) => {
                 let body = self.state.reader.read(&self.headers, body, bytes_max).await?;
-                schedule::process(body.len, || with_reservations(reserve, || parse_json(body, seed))).await
+                let size = body.len;
+                let parse = || with_reservations(limit(size), reserve, || parse_json(body, seed));
+                schedule::process(size, parse).await.map_err(Failure::bad_input)?
             }
             CallBody::Message(value, size) => {
-                let parse = || with_reservations(reserve, || seed.deserialize(Metered(value)));
-                Ok(schedule::process(size, parse).await?)
+                let parse = || with_reservations(limit(size), reserve, || seed.deserialize(Metered(value)));
+                Ok(schedule::process(size, parse).await.map_err(Failure::bad_input)??)
             }
         }
     }

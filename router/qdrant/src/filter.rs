@@ -19,10 +19,10 @@ use std::sync::Arc;
 
 use flotilla_meter as meter;
 use flotilla_model::filter::{Filter, KeySlice};
-use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::limits::{FILTER_NODES_MAX, FILTER_VALUES_MAX};
 use flotilla_model::parse_memory;
 use flotilla_model::record::Key;
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::schema::{CollectionSpec, check_max};
 use serde::Deserialize;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess};
@@ -162,7 +162,16 @@ fn convert_all(
     conditions: Option<OneOrMany<Condition>>,
 ) -> Result<Vec<Filter>, Failure> {
     let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
-    conditions.into_iter().map(|condition| condition.convert(scope)).collect()
+    let mut filters = Vec::with_capacity(conditions.len());
+    let mut parts = 0;
+    for condition in conditions {
+        let filter = condition.convert(scope)?;
+        // One condition can become many, which the parser has not counted. Single ones can still be merged.
+        parts += condition_count(&filter);
+        check_max("filter", "conditions", FILTER_NODES_MAX, parts).map_err(Failure::bad_input)?;
+        filters.push(filter);
+    }
+    Ok(filters)
 }
 
 impl_deserialize! {

@@ -28,7 +28,7 @@ use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_model::parse_memory::with_reservations;
+use flotilla_model::parse_memory::{DecodingLimit, with_reservations};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::ServiceLayouts;
 use flotilla_port::messages::check_messages;
@@ -79,9 +79,10 @@ fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
     // The parsed result becomes the message, which is then encoded and copied once.
     RequestAccount::reserve_for_response(result.len()).map_err(Status::from)?;
-    let result = with_reservations(reserve, || {
+    let result = with_reservations(DecodingLimit::NONE, reserve, || {
         A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)))
-    })?;
+    })
+    .map_err(Failure::bad_input)??;
     Ok(A::from_result(result, time).encode_to_vec())
 }
 

@@ -5,9 +5,10 @@ use std::fmt;
 
 use flotilla_meter as meter;
 use flotilla_model::limits::PAYLOAD_BYTES_MAX;
+use flotilla_model::parse_memory::with_payload_exemption;
 use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
-use serde::{Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::visitor::impl_deserialize;
 
@@ -22,6 +23,13 @@ impl_deserialize! {
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PayloadJson, A::Error> {
         read_fields(map, &RemainingBytes(Cell::new(PAYLOAD_BYTES_MAX))).map(PayloadJson)
     }
+}
+
+/// Reads the [`PayloadJson`] of a write, which is exempt from the limit on decoding.
+pub(crate) fn written_payload<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    with_payload_exemption(|| T::deserialize(deserializer))
 }
 
 /// How many bytes the stored form of a payload may still take.
@@ -54,8 +62,16 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        self.0.take::<D::Error>(2)?;
-        deserializer.deserialize_any(self)
+        let remaining = self.0;
+        let value = deserializer.deserialize_any(self)?;
+        // The sizes of `CollectionSpec::check_payload`, without the nested values.
+        remaining.take::<D::Error>(match &value {
+            Value::Map(_) => 1,
+            Value::Null | Value::Bool(_) | Value::List(_) => 2,
+            Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => 9,
+            Value::Text(text) => text.len() + 2,
+        })?;
+        Ok(value)
     }
 }
 
@@ -91,7 +107,6 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
     }
 
     fn visit_string<E: Error>(self, text: String) -> Result<Value, E> {
-        self.0.take::<E>(text.len())?;
         Ok(Value::Text(text))
     }
 

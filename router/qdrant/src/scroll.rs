@@ -10,6 +10,8 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_router::RecordRequest;
 use serde::Deserialize;
+use serde::de::value::{MapAccessDeserializer, StrDeserializer};
+use serde::de::{Error, MapAccess};
 use serde_json::{Value as Json, json};
 
 use crate::answer::Answer;
@@ -21,6 +23,7 @@ use crate::json_path::JsonPath;
 use crate::pages::{ListOptions, NextOffset, PointList, RecordPages};
 use crate::selection::{OrderField, Selection, WithPayload, WithVectors};
 use crate::target::TargetCollection;
+use crate::visitor::impl_deserialize;
 
 /// Number of points without a `limit`.
 pub(crate) const LIMIT_DEFAULT: usize = 10;
@@ -44,15 +47,25 @@ struct ScrollRequest {
 
 /// A field by which points are sorted, alone or with a direction.
 #[derive(Debug, Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
-pub(crate) enum OrderBy {
-    Key(JsonPath),
-    Directed {
-        key: JsonPath,
-        direction: Option<Direction>,
-        /// The first value. For datetimes, a number is in microseconds since 1970, like `order_value`.
-        start_from: Option<Json>,
-    },
+#[serde(remote = "Self", deny_unknown_fields)]
+pub(crate) struct OrderBy {
+    key: JsonPath,
+    direction: Option<Direction>,
+    /// The first value. For datetimes, a number is in microseconds since 1970, like `order_value`.
+    start_from: Option<Json>,
+}
+
+impl_deserialize! {
+    OrderBy by deserialize_any, "a path or an object with the member `key`";
+
+    fn visit_str<E: Error>(self, key: &str) -> Result<OrderBy, E> {
+        let key = JsonPath::deserialize(StrDeserializer::<E>::new(key))?;
+        Ok(OrderBy { key, direction: None, start_from: None })
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OrderBy, A::Error> {
+        OrderBy::deserialize(MapAccessDeserializer::new(map))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -102,10 +115,7 @@ pub(crate) fn ordered_scan(
     selection: Selection,
     order_by: OrderBy,
 ) -> Result<(RecordRequest<Scan>, Selection), Failure> {
-    let (key, direction, start_from) = match order_by {
-        OrderBy::Key(key) => (key, None, None),
-        OrderBy::Directed { key, direction, start_from } => (key, direction, start_from),
-    };
+    let OrderBy { key, direction, start_from } = order_by;
     let is_descending = direction == Some(Direction::Desc);
     let path = key
         .dotted()

@@ -1,14 +1,14 @@
-//! The memory budget holds for the densest bodies of all routes of the REST API.
+//! The memory limits hold for the densest bodies of all routes of the REST API.
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use serde_json::Value;
 
-use super::{COLLECTION, GROWTH_BYTES_MAX, MeasuredServer, SMALL_BUDGET, send_json};
+use super::{COLLECTION, DenseLoad, MeasuredServer, SMALL_BUDGET, is_too_large, send_json};
 use crate::qdrant::Rest;
 
-const BODY_BYTES: usize = 1 << 20;
+const DEFAULT_BUDGET: DenseLoad =
+    DenseLoad { request_bytes: 4 << 20, settings: "", growth_bytes_max: 128 << 20 };
 /// The densest elements of a list of any values: a map with one entry, and lists with one element.
 const ANY: &[&str] = &[r#"{"":0}"#, "[[[[[[[[]]]]]]]]"];
 const MAP: &[&str] = &[r#"{"":0}"#];
@@ -62,6 +62,11 @@ const BODIES: &[(&str, &str, &[&str])] = &[
     ),
     ("POST /collections/{name}/points/scroll", r#"{"order_by":{"key":"b","start_from":[@]}}"#, ANY),
     ("POST /collections/{name}/points/scroll", r#"{"with_payload":{"exclude":[@]}}"#, PATH),
+    (
+        "POST /collections/{name}/points/scroll",
+        r#"{"filter":{"must":[@]}}"#,
+        &[r#"{"key":"a.b.c.d","match":{"except":[1]}}"#],
+    ),
     ("POST /collections/{name}/facet", r#"{"key":"a","filter":{"should":[@]}}"#, TREE),
     (
         "POST /collections/{name}/points/query",
@@ -114,8 +119,18 @@ fn routes_with_body(description: &Value) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn densest_bodies_of_all_routes_stay_within_the_limit() {
+    check_routes(SMALL_BUDGET).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn dense_bodies_cannot_fill_the_default_budget() {
+    check_routes(DEFAULT_BUDGET).await;
+}
+
+async fn check_routes(load: DenseLoad) {
     let dir = crate::folder();
-    let (server, _) = MeasuredServer::with_collection(dir.path(), SMALL_BUDGET).await;
+    let (server, _) = MeasuredServer::with_collection(dir.path(), load.settings).await;
     let (_, description) = Rest(server.address).send("GET /openapi.json", "");
     assert_eq!(
         routes_with_body(&description),
@@ -126,11 +141,11 @@ async fn densest_bodies_of_all_routes_stay_within_the_limit() {
     for (route, template, elements) in BODIES {
         let request = route.replace("{name}", COLLECTION).replace("{vector}", "v");
         for element in *elements {
-            let mut count = (BODY_BYTES / (element.len() + 1)).next_power_of_two();
+            let mut count = load.request_bytes / (element.len() + 1);
             // Halves the list until the server parses it.
             loop {
                 let body = template.replace('@', &vec![*element; count].join(","));
-                let limit = GROWTH_BYTES_MAX;
+                let limit = load.growth_bytes_max;
                 let send = async { send_json(server.address, &request, "", body.as_bytes()) };
                 let (response, growth) = server.peak_growth(send).await;
                 let summary =
@@ -140,10 +155,10 @@ async fn densest_bodies_of_all_routes_stay_within_the_limit() {
                 if growth > limit {
                     excesses.push(summary);
                 }
-                if !response.contains(OVER_BUDGET_ADVICE) {
+                if !is_too_large(&response) {
                     break;
                 }
-                count /= 2;
+                count = count.next_power_of_two() / 2;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The memory budget holds for the densest messages of all gRPC methods. The test generates them from the
+//! The memory limits hold for the densest messages of all gRPC methods. The test generates them from the
 //! descriptors.
 
 use std::collections::{BTreeMap, HashMap};
@@ -6,16 +6,16 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use flotilla_port::decoded_size::{FLOTILLA_LAYOUTS, MethodLayout, ServiceLayouts};
-use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use flotilla_tests::rpc;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-use super::{COLLECTION, GROWTH_BYTES_MAX, MeasuredServer, SMALL_BUDGET};
+use super::{COLLECTION, DenseLoad, MeasuredServer, SMALL_BUDGET, is_too_large};
 
-const MESSAGE_BYTES: usize = 1 << 20;
+const DEFAULT_BUDGET: DenseLoad =
+    DenseLoad { request_bytes: 1 << 20, settings: "", growth_bytes_max: 96 << 20 };
 /// Number of elements with which the test compares the density of lists.
 const SAMPLE_ELEMENTS: usize = 64;
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -131,7 +131,12 @@ fn dense_requests<'a>(
 
 /// Sends the densest request of each method, and one request for each list. Halves each until the server
 /// decodes it.
-async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static ServiceLayouts) -> usize {
+async fn check_methods(
+    descriptors: &[u8],
+    package: &str,
+    layouts: &'static ServiceLayouts,
+    load: DenseLoad,
+) -> usize {
     let files = FileDescriptorSet::decode(descriptors).unwrap().file;
     let mut schema = Schema::default();
     files.iter().for_each(|file| schema.add(&format!(".{}", file.package()), &file.message_type));
@@ -153,15 +158,21 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
         }
     }
     let dir = crate::folder();
-    let (server, client) = MeasuredServer::with_collection(dir.path(), SMALL_BUDGET).await;
+    let (server, client) = MeasuredServer::with_collection(dir.path(), load.settings).await;
     let mut excesses = Vec::new();
     let mut highest = (0, String::new());
     for (name, DenseRequest { method, path, element, .. }) in &requests {
+        // Only the budget limits a valid payload.
+        if load.settings.is_empty()
+            && path.iter().any(|(_, field)| matches!(field.name(), "payload" | "set" | "change"))
+        {
+            continue;
+        }
         let sample_bytes = schema.message(path, element, SAMPLE_ELEMENTS).len();
-        let mut count = (MESSAGE_BYTES * SAMPLE_ELEMENTS / sample_bytes).next_power_of_two();
+        let mut count = (load.request_bytes * SAMPLE_ELEMENTS / sample_bytes).next_power_of_two();
         loop {
             let message = schema.message(path, element, count);
-            let limit = GROWTH_BYTES_MAX;
+            let limit = load.growth_bytes_max;
             let channel = client.channel();
             let (result, growth) =
                 server.peak_growth(rpc::call(&channel, method, message, CALL_TIMEOUT)).await;
@@ -170,7 +181,7 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
             if growth > limit {
                 excesses.push(summary);
             }
-            if !result.is_err_and(|status| status.message().contains(OVER_BUDGET_ADVICE)) {
+            if !result.is_err_and(|status| is_too_large(status.message())) {
                 break;
             }
             count /= 2;
@@ -184,11 +195,25 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn densest_messages_of_all_methods_stay_within_the_limit() {
-    assert!(check_methods(flotilla_proto::DESCRIPTORS, "flotilla.v1", &FLOTILLA_LAYOUTS).await > 40);
+    assert!(
+        check_methods(flotilla_proto::DESCRIPTORS, "flotilla.v1", &FLOTILLA_LAYOUTS, SMALL_BUDGET).await > 40
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn densest_messages_of_all_qdrant_methods_stay_within_the_limit() {
-    assert!(check_methods(flotilla_qdrant::DESCRIPTORS, "qdrant", &QDRANT_LAYOUTS).await > 60);
+    assert!(check_methods(flotilla_qdrant::DESCRIPTORS, "qdrant", &QDRANT_LAYOUTS, SMALL_BUDGET).await > 60);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn dense_messages_cannot_fill_the_default_budget() {
+    check_methods(flotilla_proto::DESCRIPTORS, "flotilla.v1", &FLOTILLA_LAYOUTS, DEFAULT_BUDGET).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn dense_qdrant_messages_cannot_fill_the_default_budget() {
+    check_methods(flotilla_qdrant::DESCRIPTORS, "qdrant", &QDRANT_LAYOUTS, DEFAULT_BUDGET).await;
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flotilla_model::limits::FILTER_NODES_MAX;
+use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
 use flotilla_proto::v1;
 use flotilla_qdrant::messages::point_id::PointIdOptions;
 use flotilla_qdrant::messages::{self, PointId, PointStruct, UpsertPoints};
@@ -97,7 +99,8 @@ async fn pages_are_complete_if_a_node_returns_them_in_parts() {
 async fn one_record_can_have_very_many_maps() {
     let dir = crate::folder();
     let (server, client) = MeasuredServer::with_collection(dir.path(), "").await;
-    let payload = json!({"a": vec![json!({"b": true}); 45_000]});
+    // The stored form has almost the maximum size, and the decoded one exceeds each limit on decoding.
+    let payload = json!({"a": vec![json!({"b": true}); 209_000]});
     let body = json!({"points": [{"id": 1, "vector": {}, "payload": payload}]}).to_string();
     let response = send_json(server.address, "PUT /collections/c/points", "", body.as_bytes());
     assert!(response.starts_with("HTTP/1.0 200"), "{response}");
@@ -106,4 +109,30 @@ async fn one_record_can_have_very_many_maps() {
         v1::GetRequest { collection: COLLECTION.into(), keys, with_payload: true, ..Default::default() };
     let exported = client.get(get).await.unwrap().records.remove(0);
     client.upsert_records(COLLECTION, vec![v1::Record { version: 0, ..exported }]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn limit_on_decoding_admits_the_largest_filter() {
+    let dir = crate::folder();
+    let (server, _) = MeasuredServer::with_collection(dir.path(), "").await;
+    for (request, body, condition) in [
+        (
+            "POST /v1/records/count",
+            r#"{"collection":"c","filter":{"any":[@]}}"#,
+            r#"{"equal":{"field":"a","value":1}}"#,
+        ),
+        (
+            "POST /collections/c/points/scroll",
+            r#"{"filter":{"should":[@]}}"#,
+            r#"{"key":"a","match":{"value":1}}"#,
+        ),
+    ] {
+        for (element, count, expected) in
+            [(condition, FILTER_NODES_MAX - 1, "HTTP/1.0 200"), ("{}", 1 << 18, TOO_MANY_ELEMENTS)]
+        {
+            let body = body.replace('@', &vec![element; count].join(","));
+            let response = send_json(server.address, request, "", body.as_bytes());
+            assert!(response.contains(expected), "{request}: {response}");
+        }
+    }
 }

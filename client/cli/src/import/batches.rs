@@ -17,6 +17,7 @@ use flotilla_formats::read::vector_encoding::{VectorEncoding, is_byte_list};
 use flotilla_formats::record_size::{payload_bytes, weight};
 use flotilla_formats::vector_file::VectorFileReader;
 use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
@@ -70,10 +71,9 @@ pub struct Batch {
     pub byte_vectors: usize,
 }
 
-/// Whether the server has too little memory for a request of this size. The second text is that of older
-/// servers.
+/// Whether the server has too little memory for a request of this size.
 pub fn is_too_large(error: &flotilla_client::Error) -> bool {
-    [OVER_BUDGET_ADVICE, "has too many elements"].iter().any(|text| error.to_string().contains(text))
+    [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS].iter().any(|text| error.to_string().contains(text))
 }
 
 impl Batch {

@@ -2,7 +2,8 @@
 //!
 //! An empty element of a list has 2 bytes on the wire, but hundreds in memory. One pass over the field
 //! headers finds all such elements; it skips texts and packed floats in one step. The sizes of the decoded
-//! types come from the descriptors ([`layout`]), so a new field or method needs no check of its own.
+//! types come from the descriptors ([`layout`]), so a new field or method needs no check of its own. The pass
+//! ends at the first element beyond the [`DecodingLimit`].
 
 mod layout;
 #[cfg(test)]
@@ -13,6 +14,8 @@ use std::sync::LazyLock;
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
+use flotilla_model::limits::{BATCH_MAX, PAYLOAD_BYTES_MAX};
+use flotilla_model::parse_memory::DecodingLimit;
 use flotilla_proto::charged_input::ChargedInput;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
@@ -25,6 +28,8 @@ pub const CATALOGUE_CHANGE_COPIES: usize = 8;
 pub const PATCH_COPIES: usize = 5;
 /// The decoder rejects deeper messages.
 pub const DEPTH_MAX: usize = 100;
+/// The base of the [`DecodingLimit`] of a message, without the server's copies.
+const DECODED_BASE_BYTES: usize = 24 << 20;
 /// Records up to this size are not examined. The densest one takes about 3 MiB, and the server decodes one at
 /// a time.
 const SMALL_RECORD_BYTES: usize = 16 << 10;
@@ -66,15 +71,22 @@ impl MethodLayout {
     /// Returns the bytes that the server allocates when it decodes this request.
     ///
     /// # Errors
-    /// If the message is malformed.
+    /// If the message is malformed, or exceeds its [`DecodingLimit`].
     pub fn decoded_bytes(&self, message: &[u8]) -> Result<usize, Violation> {
-        let mut scan = MessageScan { messages: self.messages, bytes: 0, temporary_bytes: 0 };
         let request = &self.messages[self.request];
+        // A node must accept every message that a router derives from an accepted request.
+        let limit = if request.is_public {
+            DecodingLimit::new(DECODED_BASE_BYTES, message.len())
+        } else {
+            DecodingLimit::NONE
+        };
+        let mut scan = MessageScan::new(self.messages, limit);
         match scan.message(request, message, request.factor, 0) {
             Ok(()) => Ok(scan.bytes.saturating_add(scan.temporary_bytes)),
             Err(ScanError::Malformed) => {
                 Err(Violation::new("message", format!("is not a valid {}", request.name)))
             }
+            Err(ScanError::TooDense(violation)) => Err(*violation),
             Err(ScanError::TooDeep) => {
                 Err(Violation::new("message", format!("has more than {DEPTH_MAX} levels")))
             }
@@ -85,6 +97,7 @@ impl MethodLayout {
 enum ScanError {
     Malformed,
     TooDeep,
+    TooDense(Box<Violation>),
 }
 
 impl From<prost::DecodeError> for ScanError {
@@ -99,9 +112,29 @@ struct MessageScan {
     /// The memory of the largest part that exists only for a short time: a decoded record, or the copy of a
     /// message.
     temporary_bytes: usize,
+    limit: DecodingLimit,
+    /// The part of `bytes` that counts for the limit.
+    limited_bytes: usize,
+    /// Number of payloads so far.
+    payloads: usize,
+    /// The stored bytes that the current payload can still have. While this is above 0, allocations are
+    /// exempt from the limit.
+    payload_room: usize,
 }
 
 impl MessageScan {
+    fn new(messages: &'static [MessageLayout], limit: DecodingLimit) -> MessageScan {
+        MessageScan {
+            messages,
+            bytes: 0,
+            temporary_bytes: 0,
+            limit,
+            limited_bytes: 0,
+            payloads: 0,
+            payload_room: 0,
+        }
+    }
+
     /// Adds the allocations of a message. Each of them counts `factor` times.
     fn message(
         &mut self,
@@ -116,6 +149,7 @@ impl MessageScan {
         let bytes_before = self.bytes;
         let mut lengths = [0; LIST_COUNTERS];
         let mut seen_fields = 0_u64;
+        let mut payload_room = None;
         while !input.is_empty() {
             meter::charge(10);
             let (number, wire_type) = decode_key(&mut input)?;
@@ -127,6 +161,11 @@ impl MessageScan {
                 None
             };
             let Some(Some(field)) = layout.fields.get(number as usize) else { continue };
+            if field.is_payload {
+                // Each entry of a payload is one occurrence of the field.
+                self.payload_room = payload_room.unwrap_or_else(|| self.start_payload());
+            }
+            self.payload_room = self.payload_room.saturating_sub(field.storage.stored_bytes_min());
             let mut factor = factor;
             let bytes = match field.storage {
                 Storage::Inline | Storage::Boxed => {
@@ -147,9 +186,12 @@ impl MessageScan {
                     map_entry_bytes(lengths[counter], field.element_bytes)
                 }
             };
-            self.add(bytes.saturating_mul(factor));
+            self.add(field, bytes.saturating_mul(factor))?;
             if let Some(content) = content {
                 self.content(field, content, factor, depth)?;
+            }
+            if field.is_payload {
+                payload_room = Some(std::mem::take(&mut self.payload_room));
             }
             if layout.copies > 0 {
                 let copied_bytes = (self.bytes - bytes_before).saturating_mul(layout.copies);
@@ -169,23 +211,35 @@ impl MessageScan {
         let messages = self.messages;
         match field.content {
             Content::Fixed(_) | Content::Varint => {}
-            Content::Text => self.add(text_bytes(content.len()).saturating_mul(factor)),
+            Content::Text => self.add(field, text_bytes(content.len()).saturating_mul(factor))?,
             Content::Message(index) => self.message(&messages[index], content, factor, depth + 1)?,
             Content::Record(index) => {
                 if content.len() > SMALL_RECORD_BYTES {
-                    let mut scan = MessageScan { bytes: 0, temporary_bytes: 0, ..*self };
+                    let mut scan = MessageScan::new(messages, self.limit);
                     scan.message(&messages[index], content, 1, depth + 1)?;
                     self.temporary_bytes = self.temporary_bytes.max(scan.bytes);
                 }
                 // The server keeps the converted record, which is about as large as the encoded one.
-                self.add(content.len());
+                self.add(field, content.len())?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, bytes: usize) {
+    /// Returns the room of a further payload. Only the payloads of one batch are exempt from the limit.
+    fn start_payload(&mut self) -> usize {
+        self.payloads += 1;
+        if self.payloads <= BATCH_MAX { PAYLOAD_BYTES_MAX } else { 0 }
+    }
+
+    fn add(&mut self, field: &FieldLayout, bytes: usize) -> Result<(), ScanError> {
         self.bytes = self.bytes.saturating_add(bytes);
+        if self.payload_room == 0 {
+            self.limited_bytes = self.limited_bytes.saturating_add(bytes);
+        }
+        self.limit
+            .check(&field.name, self.limited_bytes)
+            .map_err(|violation| ScanError::TooDense(violation.into()))
     }
 }
 

@@ -230,9 +230,11 @@ fn filters_with_very_many_conditions_are_rejected_while_they_are_read() {
         let budget = Arc::new(MemoryBudget::default());
         budget.set_process_limit(8 << 20);
         let parse = || {
-            parse_memory::with_reservations(crate::metered::reserve, || {
-                serde_json::from_str::<FilterJson>(&filter).is_ok()
-            })
+            parse_memory::with_reservations(
+                parse_memory::DecodingLimit::NONE,
+                crate::metered::reserve,
+                || serde_json::from_str::<FilterJson>(&filter).is_ok(),
+            )
         };
         let result = RequestAccount::new(budget, std::time::Duration::MAX)
             .enter(|| flotilla_meter::catch::<ApiError, _>(parse));

@@ -13,7 +13,7 @@ use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::{FilterJson, IndexedPaths};
 use crate::ids::PointId;
 use crate::metered::MemberName;
-use crate::payload::PayloadJson;
+use crate::payload::{PayloadJson, written_payload};
 use crate::target::TargetCollection;
 use crate::vectors::{Document, VectorInputs, VectorJson};
 use crate::visitor::{impl_deserialize, impl_seed};
@@ -25,6 +25,7 @@ struct PointJson {
     /// Optional if the collection has a derived vector.
     #[serde(alias = "vectors")]
     vector: Option<VectorInputs>,
+    #[serde(default, deserialize_with = "written_payload")]
     payload: Option<PayloadJson>,
 }
 
@@ -43,7 +44,7 @@ struct EncodedPayload(Vec<u8>);
 impl<'de> Deserialize<'de> for EncodedPayload {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EncodedPayload, D::Error> {
         let encoded = with_temporary_memory(|| {
-            let PayloadJson(payload) = PayloadJson::deserialize(deserializer)?;
+            let PayloadJson(payload) = written_payload(deserializer)?;
             Ok::<_, D::Error>(record_to_encoded(&Record { payload, ..Record::new(0) }))
         })?;
         take_memory(encoded.capacity());

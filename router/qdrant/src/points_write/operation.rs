@@ -17,7 +17,7 @@ use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
 use crate::metered::MemberName;
-use crate::payload::PayloadJson;
+use crate::payload::{PayloadJson, written_payload};
 use crate::target::TargetCollection;
 use crate::vectors::{VectorInputs, VectorJson};
 use crate::visitor::impl_seed;
@@ -80,7 +80,7 @@ struct PointVectors {
 }
 
 fn changed_payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PayloadJson, D::Error> {
-    with_temporary_copies(PATCH_COPIES, || PayloadJson::deserialize(deserializer))
+    with_temporary_copies(PATCH_COPIES, || written_payload(deserializer))
 }
 
 /// Returns the points to change. Without a condition, a filter selects all points.

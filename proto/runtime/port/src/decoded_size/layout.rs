@@ -24,6 +24,15 @@ const RECORD_LISTS: [(&str, &str); 6] = [
     (".flotilla.shard.v1.ReplacePart.records", ".flotilla.v1.Record"),
     (".qdrant.UpsertPoints.points", ".qdrant.PointStruct"),
 ];
+/// The server keeps the elements of this type encoded until it parses them.
+const ENCODED_ELEMENT: &str = ".qdrant.Condition";
+/// Fields with values for one record, besides those with the name `payload`.
+const PAYLOAD_FIELDS: [&str; 4] = [
+    ".flotilla.v1.Patch.set",
+    ".flotilla.v1.PatchMatching.set",
+    ".flotilla.v1.PayloadChange.merge",
+    ".flotilla.v1.PayloadChange.replace",
+];
 /// Messages that the server copies while it checks them or sends them to a partition, with the number of
 /// copies.
 const COPIED_MESSAGES: [(&str, usize); 11] = [
@@ -55,10 +64,15 @@ pub(super) struct MessageLayout {
     pub(super) copies: usize,
     /// How often each allocation of the message counts if it is a request.
     pub(super) factor: usize,
+    /// Whether clients can send the message.
+    pub(super) is_public: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct FieldLayout {
+    /// `Message.field`.
+    pub(super) name: String,
+    pub(super) is_payload: bool,
     pub(super) storage: Storage,
     pub(super) content: Content,
     /// Size of one value, without its own allocations.
@@ -72,6 +86,17 @@ pub(super) enum Storage {
     Boxed,
     List(usize),
     Map(usize),
+}
+
+impl Storage {
+    /// Returns the least that one value adds to the stored size of a payload.
+    pub(super) fn stored_bytes_min(self) -> usize {
+        match self {
+            Storage::Inline | Storage::Boxed => 0,
+            Storage::List(_) => 1,
+            Storage::Map(_) => 2,
+        }
+    }
 }
 
 /// The encoding of the values of a field. Messages have the index of their layout.
@@ -138,16 +163,25 @@ impl<'a> MessageTypes<'a> {
         let copies =
             COPIED_MESSAGES.iter().find(|(copied, _)| copied == name).map_or(0, |(_, copies)| *copies);
         let factor = if CATALOGUE_CHANGES.contains(&name.as_str()) { CATALOGUE_CHANGE_COPIES } else { 1 };
-        MessageLayout { name: message.name().to_owned(), fields, copies, factor }
+        let is_public = name.starts_with(".flotilla.v1.") || name.starts_with(".qdrant.");
+        MessageLayout { name: message.name().to_owned(), fields, copies, factor, is_public }
     }
 
     fn field_layout(&self, parent: usize, field: &FieldDescriptorProto, counter: usize) -> FieldLayout {
-        let (parent_name, _) = &self.all[parent];
+        let (parent_name, message) = &self.all[parent];
+        let name = format!("{}.{}", message.name(), field.name());
         let full_name = format!("{parent_name}.{}", field.name());
+        let is_payload = field.name() == "payload" || PAYLOAD_FIELDS.contains(&full_name.as_str());
         let record = RECORD_LISTS.iter().find(|(list, _)| *list == full_name);
         if let Some(record) = record.and_then(|(_, record)| self.indexes.get(*record)) {
             let content = Content::Record(*record);
-            return FieldLayout { storage: Storage::List(counter), content, element_bytes: SHARED_BYTES };
+            return FieldLayout {
+                name,
+                is_payload,
+                storage: Storage::List(counter),
+                content,
+                element_bytes: SHARED_BYTES,
+            };
         }
         let child = self.message_of(field);
         let is_map = child
@@ -166,7 +200,9 @@ impl<'a> MessageTypes<'a> {
             (None, Type::Double | Type::Fixed64 | Type::Sfixed64) => Content::Fixed(8),
             (None, _) => Content::Varint,
         };
-        FieldLayout { storage, content, element_bytes: self.value_bytes(field) }
+        let is_encoded = field.label() == Label::Repeated && field.type_name() == ENCODED_ELEMENT;
+        let element_bytes = if is_encoded { SHARED_BYTES } else { self.value_bytes(field) };
+        FieldLayout { name, is_payload, storage, content, element_bytes }
     }
 
     fn message_of(&self, field: &FieldDescriptorProto) -> Option<usize> {

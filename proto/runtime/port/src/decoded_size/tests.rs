@@ -41,16 +41,41 @@ fn computed_size_is_slightly_above_the_allocations() {
 }
 
 #[test]
-fn dense_message_needs_the_memory_of_all_elements() {
-    let bytes = decoded_bytes("Search/SearchBatch", &[0x0a, 0].repeat(1 << 19)).unwrap();
-    assert!(bytes >= size_of::<v1::SearchRequest>() << 19, "{bytes}");
+fn dense_message_is_rejected_with_its_field() {
+    let error = decoded_bytes("Search/SearchBatch", &[0x0a, 0].repeat(1 << 19)).unwrap_err();
+    assert_eq!(error.field, "SearchBatchRequest.searches");
+}
+
+/// Encodes `content` within fields of these numbers, from the outermost to the innermost.
+fn nested(numbers: &[u32], content: Vec<u8>) -> Vec<u8> {
+    numbers.iter().rfold(content, |content, number| {
+        let mut message = Vec::new();
+        prost::encoding::bytes::encode(*number, &content, &mut message);
+        message
+    })
+}
+
+#[test]
+fn only_payloads_within_their_limits_are_exempt() {
+    // The value of an entry: a list of maps with one entry each.
+    let maps = |count| nested(&[2, 6], nested(&[1, 7, 1], Vec::new()).repeat(count));
+    let upsert = |count| decoded_bytes("Records/Upsert", &nested(&[2, 3], maps(count)));
+    assert!(upsert(PAYLOAD_BYTES_MAX / 3).unwrap() > 200 << 20);
+    assert!(upsert(PAYLOAD_BYTES_MAX / 2).is_err());
+    let patch =
+        |count| decoded_bytes("Records/Patch", &nested(&[2], nested(&[1, 2], maps(100)).repeat(count)));
+    assert!(patch(BATCH_MAX).unwrap() > 100 << 20);
+    assert!(patch(2 * BATCH_MAX).is_err());
 }
 
 #[test]
 fn unknown_fields_do_not_hide_the_following_ones() {
     // A group with the number 15, which contains a number.
     let message = [&[0x7b, 0x08, 1, 0x7c], &*[0x0a, 0].repeat(1 << 19)].concat();
-    assert!(decoded_bytes("Search/SearchBatch", &message).unwrap() >= size_of::<v1::SearchRequest>() << 19);
+    assert_eq!(
+        decoded_bytes("Search/SearchBatch", &message).unwrap_err().field,
+        "SearchBatchRequest.searches"
+    );
 }
 
 #[test]
