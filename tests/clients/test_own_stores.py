@@ -180,3 +180,9 @@ def test_llama_index_modes_and_deletes(articles):
     assert query("disk", 9) == "3"
     articles.clear()
     assert query("disk", 9) == ""
+
+
+def test_store_uses_the_template_of_its_name(db):
+    db.create_collection("customer-*", embedding=MODEL, fields={"text": "text"})
+    LangChainStore(db, "customer-a").add_texts(TEXTS)
+    assert db["customer-a"].count() == len(TEXTS)

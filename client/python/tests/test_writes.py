@@ -11,7 +11,16 @@ import polars
 import pyarrow
 import pytest
 
-from flotilla_db import F, FlotillaWarning, InvalidArgumentError, Patch, Record, SparseVector, VectorParams
+from flotilla_db import (
+    F,
+    FlotillaWarning,
+    InvalidArgumentError,
+    NotFoundError,
+    Patch,
+    Record,
+    SparseVector,
+    VectorParams,
+)
 from flotilla_db._input import Input
 
 COUNT = 2500
@@ -214,3 +223,22 @@ def test_failed_replacement_keeps_the_old_set(items, bad_value):
     assert [record.key for record in items.scan()] == ["old"]
     assert items.replace(F.n >= 0, columns()).removed == 1
     assert items.replace(F.n >= 0, {"key": [], "n": 1, "vector": numpy.array([])}).removed == COUNT
+
+
+def test_first_write_creates_the_collection_from_its_template(db):
+    db.create_collection("customer-*", dims=2)
+    rows = [{"key": key, "vector": [1, 1]} for key in range(COUNT)]
+    for count in (0, 1, COUNT):
+        upserted, replaced = db[f"customer-u{count}"], db[f"customer-r{count}"]
+        assert upserted.upsert(rows[:count]).written == upserted.count() == count
+        assert replaced.replace("true", rows[:count]).written == replaced.count() == count
+    # The object still has the schema of the deleted collection, and the record lacks its vector.
+    db.delete_collection(upserted.name)
+    assert upserted.upsert(replaced.get([1])).written == 1
+    with pytest.raises(NotFoundError):
+        db["customer-patched"].patch(Patch(key, set={"a": 1}) for key in range(COUNT))
+    with pytest.raises(NotFoundError):
+        db["no-customer"].upsert(rows)
+    for name in db.collections():
+        if name.startswith("customer-"):
+            db.delete_collection(name)

@@ -205,8 +205,12 @@ export class Collection<P extends object = Payload> {
     };
     const result = await writeBatches("records", this.#whole(records, options), write, {
       onProgress,
-      isEmbedded: () => this.#isEmbedded(options),
+      isEmbedded: () => this.#vectorsForNewRecords(options).then(hasEmbedding),
     });
+    if (counts.upserted + result.conflicts.length === 0) {
+      // An empty input has no batch that would create the collection.
+      await this.#vectorsForNewRecords(options);
+    }
     return { ...counts, ...result };
   }
 
@@ -224,7 +228,7 @@ export class Collection<P extends object = Payload> {
       return response;
     };
     const result = await writeBatches("patches", patches, write, {
-      isEmbedded: () => this.#isEmbedded(options),
+      isEmbedded: () => this.#declaredVectors(options).then(hasEmbedding),
     });
     return { patched, ...result };
   }
@@ -272,7 +276,7 @@ export class Collection<P extends object = Payload> {
   ): Promise<v1.ReplaceResponse> {
     checkItems("records", records);
     const collection = this.name;
-    const isEmbedded = () => this.#isEmbedded(options);
+    const isEmbedded = () => this.#vectorsForNewRecords(options).then(hasEmbedding);
     const whole = this.#whole(records, options);
     async function* messages() {
       yield { collection, filter };
@@ -399,11 +403,11 @@ export class Collection<P extends object = Payload> {
     // The old values of a replica would overwrite newer ones.
     const options = { signal, timeoutMs, readPreference: "master", with_vectors: true } as const;
     return wholeRecords(
-      expandRows(records, () => this.#declaredVectors(options)),
-      (keys, withPayload) =>
-        this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] }) as Promise<
-          StoredRecord<Payload>[]
-        >,
+      expandRows(records, () => this.#vectorsForNewRecords(options)),
+      (keys, withPayload) => {
+        const read = () => this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] });
+        return this.#readOrCreate(read, options) as Promise<StoredRecord<Payload>[]>;
+      },
     );
   }
 
@@ -419,8 +423,22 @@ export class Collection<P extends object = Payload> {
     return this.#vectors!;
   }
 
-  async #isEmbedded(options: CallOptions): Promise<boolean> {
-    return hasEmbedding(await this.#declaredVectors(options));
+  async #vectorsForNewRecords(options: CallOptions): Promise<DeclaredVectors> {
+    return this.#vectors ?? this.#readOrCreate(() => this.#declaredVectors(options), options);
+  }
+
+  /** Runs a read that prepares an upsert or a replacement. */
+  async #readOrCreate<T>(read: () => Promise<T>, { signal, timeoutMs }: CallOptions): Promise<T> {
+    try {
+      return await read();
+    } catch (error) {
+      if (!(error instanceof FlotillaError && error.code === "not_found")) {
+        throw error;
+      }
+      // An empty upsert creates a missing collection from its template.
+      await this.#call("records/upsert", { signal, timeoutMs });
+      return read();
+    }
   }
 
   /** Sends a request with the name of this collection, the request fields among `options`, and `more`. */

@@ -220,3 +220,18 @@ test("a flat row contains the key, the vectors and the payload", async () => {
   assert.deepEqual(record.vectors, { default: [1, 2], image: [1] });
   assert.deepEqual(record.payload, { tags: [3], version: "v2" });
 });
+
+test("the first write creates the collection from its template", async () => {
+  await db.createCollection("customer-*", SPEC);
+  const withoutVectors = [{ key: 1, version: 1, vectors: {}, payload: {} }];
+  const inputs = [[], rows(1), rows(2_000), [{ key: 1, vector: [1, 1] }], withoutVectors];
+  for (const [index, records] of inputs.entries()) {
+    await db.collection(`customer-u${index}`).upsert(records);
+    await db.collection(`customer-r${index}`).replace("true", records);
+    assert.equal(await db.collection(`customer-u${index}`).count(), records.length);
+    assert.equal(await db.collection(`customer-r${index}`).count(), records.length);
+  }
+  const patches = rows(100).map(({ key }) => ({ key, set: { n: 1 } }));
+  await assert.rejects(db.collection("customer-patched").patch(patches), { code: "not_found" });
+  await assert.rejects(db.collection("no-customer").upsert(rows(100)), { code: "not_found" });
+});

@@ -13,7 +13,7 @@ import numpy
 
 from ._bulk import BulkWrite, add_response, batches_with_progress, before_write, locate_row
 from ._caller import Caller, Message
-from ._errors import FlotillaError, error_with_code, invalid
+from ._errors import FlotillaError, NotFoundError, error_with_code, invalid
 from ._fill import wait_for_fill
 from ._filters import FilterLike
 from ._input import (
@@ -86,6 +86,13 @@ class AsyncCollection:
 
     async def _spec(self) -> CollectionSpec:
         return self._cached_spec or (await self.info()).spec
+
+    async def _spec_for_new_records(self) -> CollectionSpec:
+        with contextlib.suppress(NotFoundError):
+            return await self._spec()
+        # An empty upsert creates a missing collection from its template.
+        await self._caller.call("records/upsert", self._request())
+        return await self._spec()
 
     async def info(self) -> CollectionInfo:
         """Returns the schema, the size and the progress of the indexes."""
@@ -193,8 +200,10 @@ class AsyncCollection:
         )
         has_vector_names = isinstance(vectors, Mapping) or (vectors is None and are_records)
         with before_write():
-            needs_schema = not (has_vector_names and is_small(data))
-            return Input(data, key, keys, vectors, (await self._spec()).vectors if needs_schema else {})
+            # An empty list has no batch that would create the collection.
+            needs_schema = not (has_vector_names and is_small(data)) or (are_records and not data)
+            declared = (await self._spec_for_new_records()).vectors if needs_schema else {}
+            return Input(data, key, keys, vectors, declared)
 
     async def upsert(
         self,
@@ -568,6 +577,7 @@ class AsyncCollection:
 class Collection:
     """The records of a collection. All methods raise `NotFoundError` if it does not exist.
 
+    If its name has a template, `upsert` and `replace` create it instead.
     The object caches the schema. `info` reloads it, for example after another client has added a vector.
     """
 

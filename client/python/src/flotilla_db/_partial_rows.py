@@ -3,13 +3,14 @@
 An upsert replaces whole records, so writing such a row would delete the parts that the read has omitted.
 """
 
+import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from ._caller import Caller
-from ._errors import invalid
+from ._errors import NotFoundError, invalid
 from ._input import Batch, Omission, pack
 from ._values import normalized_key
 
@@ -27,8 +28,11 @@ async def complete(caller: Caller, collection: str, batch: Batch) -> Iterator[Ba
         "with_vectors": any(each.vectors for each in omissions),
         "read": _CURRENT,
     }
-    response = await caller.call("records/get", request, has_binary_vectors=True)
-    by_key = {normalized_key(record["key"]): record for record in response["records"]}
+    by_key: dict[int | str, Any] = {}
+    # The write creates a missing collection from its template, or reports it.
+    with contextlib.suppress(NotFoundError):
+        response = await caller.call("records/get", request, has_binary_vectors=True)
+        by_key = {normalized_key(record["key"]): record for record in response["records"]}
     records = msgspec.json.decode(batch.encoded)
     for row, omission in batch.omissions.items():
         record = records[row - batch.rows.start]

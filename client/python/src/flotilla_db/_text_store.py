@@ -10,7 +10,7 @@ from typing import Any
 
 from . import stage
 from ._client import Client, connect, open
-from ._errors import NotFoundError, invalid
+from ._errors import AccessDeniedError, NotFoundError, invalid
 from ._filters import F, Filter, FilterLike
 from ._hosts import FilePath
 from ._models import Hit, Passage, Record
@@ -77,7 +77,7 @@ def comparison(field: str, operator: str, value: Any) -> Filter:
 
 
 class TextStore:
-    """Without a model, the first write determines the dimensions. Until then, the collection is missing."""
+    """Without a model or a template, the collection is missing until a write determines the dimensions."""
 
     def __init__(
         self, db: Client | FilePath, name: str, model: str | None, fields: Mapping[str, str]
@@ -90,6 +90,9 @@ class TextStore:
         self._exists = False
         self.has_model = False
         with contextlib.suppress(NotFoundError):
+            # Creates a missing collection from its template, unless the key may only read.
+            with contextlib.suppress(AccessDeniedError):
+                self.collection.upsert([])
             self.has_model = has_embedding(self.collection.info().spec.vectors)
             self._exists = True
         if model:

@@ -87,6 +87,8 @@ impl Tool for AddDocuments {
 
     async fn run(self, api: &Api) -> Result<Output, Status> {
         let mut documents = documents_by_file(self.documents)?;
+        // An empty upsert creates a missing collection from its template.
+        api.call("records/upsert", &json!({"collection": self.collection})).await?;
         if !has_documents(api, &self.collection).await? {
             return Err(Status::invalid_argument(
                 "collection: is not a collection of documents; use create_collection, or upsert_records",
