@@ -67,6 +67,14 @@ def test_unchanged_values_survive_updates_new_keys_and_the_filter(any_sync, iden
     )
 
 
+def test_writes_are_no_steps_of_an_undo(sync):
+    sync.sql(TABLE)
+    sync.start()
+    sync.apply("update t set n = 0", "delete from t where id < 5", "delete from t where id = 9")
+    events = sync.db.history("t").events
+    assert {event.is_step for event in events if event.operation in ("upsert", "delete")} == {False}
+
+
 def test_vectors_follow_updates_and_new_types(sync):
     sync.sql(f"""{TABLE} alter table t add v vector(600), add twice int generated always as (2 * n) virtual;
         update t set v = array(select sin(id * k) from generate_series(1, 600) k)""")

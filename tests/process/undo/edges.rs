@@ -25,7 +25,7 @@ fn patched_copy_prevents_an_erasure_and_own_records_do_not() {
         database.patch("try", key, json!({"a": 1}));
         let moment = database.delete("prod", &[key]);
         assert_eq!(database.erase(ADMIN, "prod").unwrap(), ["try"]);
-        assert_eq!(database.erase(ADMIN, "").unwrap(), ["try"]);
+        assert_eq!(database.erase(ADMIN, "").unwrap(), ["prod", "try"]);
         assert!(database.read(&format!("prod@{moment}")).contains_key(&key));
         database.delete("try", &[key]);
         database.assert_erases("prod", &format!("first-{key}-end"));

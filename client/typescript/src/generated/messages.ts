@@ -856,6 +856,8 @@ export type CommitRestoreResponse = {
 };
 
 export type CompactCollectionRequest = {
+  /** start although there are `holders` */
+  force?: boolean;
   /** empty to start; from the previous response to continue */
   log_indexes?: {
     [key: string]: Int64;
@@ -865,7 +867,10 @@ export type CompactCollectionRequest = {
 };
 
 export type CompactCollectionResponse = {
-  /** If nothing is pending: the branches and the named moments that still contain a record which their parent has deleted or replaced. */
+  /**
+   * Only in the first response, like the warnings: the related collections and the named moments that contain a record which
+   * the collection has deleted or replaced, at most 20. Without `force`, the call has then changed nothing.
+   */
   holders: string[];
   /** For each partition that has started, the log index up to which it removes deleted data. */
   log_indexes: {
@@ -873,6 +878,8 @@ export type CompactCollectionResponse = {
   };
   /** descriptions of the remaining work, at most 10 per node; empty: complete */
   pending: string[];
+  /** a record of each holder, and the effects on other collections */
+  warnings: string[];
 };
 
 /** A record that a write left unchanged. */
@@ -1067,7 +1074,7 @@ export type DeleteCollectionRequest = {
 export type DeleteCollectionResponse = {
   /** the branches and the named moments, which keep their records */
   holders: string[];
-  /** with tenant: descriptions of the remaining work; empty: no node has its records */
+  /** with tenant or permanent: the remaining work; empty: no node has its records */
   pending: string[];
   /** the moment before the call, for Undo; empty: the deletion is permanent */
   undo: string;
@@ -1088,8 +1095,8 @@ export type DeleteRequest = {
    */
   keys?: KeyList;
   /**
-   * Also end the history of the collection and of its branches, and start Collections.Compact. Requires the admin role. The
-   * warnings name the branches and the named moments that still contain deleted records.
+   * Also run Collections.Compact with `force` to its end. Requires the admin role for the collection and its relatives. The
+   * warnings name the relatives that still contain deleted records. FAILED_PRECONDITION: deleted, but not erased in time.
    */
   permanent?: boolean;
   /** optional; recognizes retries */
@@ -1098,6 +1105,10 @@ export type DeleteRequest = {
    * as in UpsertRequest
    */
   sync_term?: Int64;
+  /**
+   * as in UpsertRequest
+   */
+  undo_step?: Int64;
 };
 
 export type DeleteResponse = {
@@ -1738,7 +1749,12 @@ export type HistoryEvent = {
   /** empty without authentication */
   caller: string;
   collection: string;
-  /** upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote */
+  /** Undo without a moment takes back the last such event */
+  is_step: boolean;
+  /**
+   * upsert | patch | delete | delete_matching | patch_matching | replace | update_schema | branch | delete_collection | undo | promote |
+   * restore | batch (a step with several operations) | fill | expire (the last two are work of the server)
+   */
   operation: string;
   /**
    * written or deleted; 0 for operations on the whole collection
@@ -2642,6 +2658,10 @@ export type PatchRequest = {
   patches?: PatchList;
   /** optional; recognizes retries */
   request?: RequestId;
+  /**
+   * as in UpsertRequest
+   */
+  undo_step?: Int64;
 };
 
 export type PatchResponse = {
@@ -4549,6 +4569,10 @@ export type UpsertRequest = {
    * Time to live in milliseconds, at most 100 years, for records without expires_at_ms. 0: they do not expire.
    */
   ttl_ms?: Int64;
+  /**
+   * Writes with the same random number are one step of Collections.Undo, which returns to the moment before the first one. 0: none.
+   */
+  undo_step?: Int64;
 };
 
 export type UpsertResponse = {
