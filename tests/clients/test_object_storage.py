@@ -269,7 +269,8 @@ def test_other_clusters_and_old_copies_change_nothing(store):
     objects = store.objects()
     with store.server("copy") as client:
         assert client["docs"].get([5])[0].payload["n"] == 5
-        client.delete_collection("docs", permanent=True)
+        with pytest.raises(flotilla_db.FlotillaError, match="not erased yet"):
+            client.with_options(timeout=10).delete_collection("docs", permanent=True)
         warnings = lambda: (store.folder / "copy/server.log").read_text().count("another copy of this cluster")
         wait_until(lambda: warnings() > 3, "the copy has passed its pause after the start")
         assert store.metric("object_store_read_only") == 1

@@ -50,7 +50,7 @@ def test_erasure_names_the_holders(db, items):
     db.branch(items.name, f"{items.name}@kept")
     with pytest.warns(FlotillaWarning, match="@kept"):
         items.delete([1], permanent=True)
-    with pytest.raises(FlotillaError, match="@kept"):
+    with pytest.warns(FlotillaWarning, match="record `1`"), pytest.raises(FlotillaError, match="@kept"):
         items.compact()
     db.delete_collection(f"{items.name}@kept")
     items.compact()
