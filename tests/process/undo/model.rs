@@ -22,6 +22,8 @@ struct Moment {
     records: Records,
     /// The number of its operation.
     serial: usize,
+    /// Whether the alias referred to its collection then.
+    was_live: bool,
 }
 
 #[derive(Default)]
@@ -83,7 +85,12 @@ impl ModelRun {
     fn add_step(&mut self, name: &str, records: Records) {
         let history = self.database.call("collections/history", json!({"name": name}));
         let step = items(&history["events"]).iter().find(|event| event["is_step"] == true).unwrap();
-        let moment = Moment { text: step["undo"].as_str().unwrap().to_owned(), records, serial: self.serial };
+        let moment = Moment {
+            text: step["undo"].as_str().unwrap().to_owned(),
+            records,
+            serial: self.serial,
+            was_live: self.alias.0 == name,
+        };
         assert!(
             !moment.text.is_empty() && self.model(name).moments.iter().all(|other| other.text != moment.text),
             "{history}"
@@ -174,7 +181,9 @@ impl ModelRun {
 
     fn read_past(&mut self, name: &str) {
         let Collection { moments, erased_at, .. } = &self.collections[name];
-        let Some(Moment { text, records, serial }) = moments.iter().choose(&mut self.rng) else { return };
+        let Some(Moment { text, records, serial, was_live }) = moments.iter().choose(&mut self.rng) else {
+            return;
+        };
         match self.database.read_as(ADMIN, &format!("{name}@{text}")) {
             Ok(past) => assert_same(&past, records, text),
             Err(error) => assert!(
@@ -182,11 +191,11 @@ impl ModelRun {
                 "{name}@{text}: {error}"
             ),
         }
-        match self.database.read_as(LIVE, &format!("live@{text}")) {
-            Ok(past) => {
-                assert!(*serial > self.alias.1 && (self.alias.0 != name || past == *records), "live@{text}")
+        if self.alias.0 == name {
+            match self.database.read_as(LIVE, &format!("live@{text}")) {
+                Ok(past) => assert!(*was_live && past == *records, "live@{text}"),
+                Err(error) => assert!(*serial <= self.alias.1.max(*erased_at), "{error}"),
             }
-            Err(error) => assert!(self.alias.0 != name || *serial <= self.alias.1.max(*erased_at), "{error}"),
         }
     }
 
