@@ -261,7 +261,7 @@ async fn record_in_each<'a>(
     let all = futures::stream::iter(collections).for_each_concurrent(CONCURRENT_RECORDS_MAX, work);
     if tokio::time::timeout(deadline.remaining() / 3, all).await.is_err() {
         tracing::warn!(
-            "the history of some collections lacks the moment of a change, because the time was too short"
+            "the history of some collections lacks the change of their template: undo it with a time"
         );
     }
 }
@@ -334,18 +334,6 @@ pub(crate) async fn update_aliases(
             names.insert(named.name);
         }
     }
-    // Otherwise a later time could round down to a state that the alias has never shown.
-    let map = router.placement.wait_for_map(deadline).await?;
-    let targets = request.changes.iter().filter_map(|change| match change.action.as_ref()? {
-        Action::Collection(name) if !is_template(name) => PinnedPlacement::new(map.clone(), name),
-        Action::RenameTo(_) => PinnedPlacement::new(map.clone(), &change.alias),
-        _ => None,
-    });
-    let targets: Vec<_> = targets.unique_by(|target| target.id).collect();
-    record_in_each(&targets, deadline, |target| {
-        moments::take_before(router, target, MomentCause::Call, deadline).map(drop).boxed()
-    })
-    .await;
     let response =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update_aliases)).await?;
     names.iter().for_each(|name| scope.audit_outcome(Some(name), Code::Ok));

@@ -331,7 +331,8 @@ pub(crate) async fn resolve(
     let collection =
         map.collection(holder).ok_or_else(|| ApiError::NotFound("collection", base.to_owned()))?;
     let id = collection.id;
-    if !is_covered(&map, requested, collection) || time_ms < aliased_at_ms(&map, id, requested) {
+    let aliased_ms = aliased_at_ms(&map, id, requested);
+    if !is_covered(&map, requested, collection) || time_ms < aliased_ms {
         let reason = format!(
             "the alias did not refer to its present collection at {}: use a later time, or the name of a collection",
             format_time(time_ms)
@@ -354,7 +355,7 @@ pub(crate) async fn resolve(
             );
             return Err(ApiError::FailedPrecondition(reason).into());
         }
-        match moment_at(router, &placement, time_ms, deadline).await {
+        match moment_at(router, &placement, time_ms, aliased_ms, deadline).await {
             Ok(moment) => return Ok(CollectionState { placement, moment: Some(moment) }),
             Err(CallError::StalePlacement) => {}
             Err(CallError::Failed(status)) => return Err(status),
@@ -366,6 +367,7 @@ async fn moment_at(
     router: &Router,
     placement: &PinnedPlacement,
     time_ms: u64,
+    aliased_ms: u64,
     deadline: Deadline,
 ) -> Result<shard::Moment, CallError> {
     let name = split_moment(&placement.spec.name).0;
@@ -373,7 +375,8 @@ async fn moment_at(
     if placement.spec.history().is_zero() {
         return Err(refusal(format!("collection `{name}` keeps no history")));
     }
-    let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX);
+    // A time must not round down to a state that the alias has never shown.
+    let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX).max(aliased_ms);
     let request = shard::TimelineRequest { before_ms, ..Default::default() };
     let partitions = timelines(router, placement, &request, deadline).await?;
     let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms(), u64::max);

@@ -163,7 +163,7 @@ fn drafts_stay_hidden_after_a_new_alias_a_promotion_and_a_rename() {
     let published = format!("live@{}", now_ms());
     database.branch("docs", "try");
     database.patch("docs", 0, json!({"a": 1}));
-    assert_eq!(database.read_as(LIVE, &published).unwrap().len(), 9);
+    assert!(!database.read_as(LIVE, &published).is_ok_and(|records| records.contains_key(&1)));
 
     let id = database.call("collections/get", json!({"name": "try"}))["collection"]["id"].take();
     let draft = format!("{}~{}", database.delete("try", &[2]), id.as_str().unwrap());
