@@ -256,7 +256,8 @@ export class Collection<P extends object = Payload> {
     let undo = "";
     let undoStep: bigint | undefined;
     const { tokens } = await writeBatches("keys", target, async ({ rows: keys }) => {
-      undoStep ??= keys.length > 1 ? crypto.getRandomValues(new BigUint64Array(1))[0] : undefined;
+      // A small first batch is the only one, and may share the step of other small deletes.
+      undoStep ??= keys.length > 9 ? crypto.getRandomValues(new BigUint64Array(1))[0] : undefined;
       const response = await this.#call("records/delete", options, { keys, undo_step: undoStep ?? 0 });
       undo = deleted === 0 ? response.undo : undo;
       deleted += Number(response.deleted);

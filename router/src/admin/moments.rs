@@ -39,8 +39,8 @@ const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// A time rounds down by at most this number of milliseconds.
 const ROUNDING_MS_MAX: u64 = 4_000;
-/// Deletes of single keys share a moment for this time.
-const SINGLE_DELETE_PAUSE: Duration = Duration::from_secs(1);
+/// Small deletes share a moment for this time.
+const SMALL_DELETE_PAUSE: Duration = Duration::from_secs(1);
 const CONCURRENT_MOMENTS_MAX: usize = 8;
 
 /// A collection, or its state at a moment.
@@ -175,7 +175,7 @@ pub(crate) fn request(router: &Router, placement: &PinnedPlacement) {
 }
 
 /// Takes the moment before a destructive call, and returns its time. Returns `None` within a series of
-/// single deletes, or after a failure: a delete must also work while the history does not.
+/// small deletes, or after a failure: a delete must also work while the history does not.
 pub(crate) async fn take_before(
     router: &Router,
     placement: &PinnedPlacement,
@@ -189,7 +189,7 @@ pub(crate) async fn take_before(
     let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 4));
     let last = router.moments.request(placement.id);
     let taken = deadline.enforce(async {
-        let mut last = if cause != MomentCause::SingleDelete {
+        let mut last = if cause != MomentCause::SmallDelete {
             last.lock().await
         } else {
             last.try_lock().map_err(|_| Status::aborted("busy"))?
@@ -199,8 +199,8 @@ pub(crate) async fn take_before(
             Some((_, time_ms, last @ MomentCause::Step(_))) if last == cause => {
                 return Ok((time_ms > 0).then_some(time_ms));
             }
-            Some((started, _, last @ MomentCause::SingleDelete))
-                if last == cause && started + SINGLE_DELETE_PAUSE > called =>
+            Some((started, _, last @ MomentCause::SmallDelete))
+                if last == cause && started + SMALL_DELETE_PAUSE > called =>
             {
                 return Ok(None);
             }

@@ -58,6 +58,8 @@ use crate::request::scope::{Outcome, ScopedResponse};
 use crate::request::scope::{check_writable, current_caller};
 use crate::request::unknown_fields::RequestFields;
 
+/// With several partitions, each moment delays all writes, so deletes of up to this many keys share one.
+const SMALL_DELETE_KEYS_MAX: usize = 9;
 /// The memory of a filter or a change in a message, relative to its encoded size.
 const MESSAGE_MEMORY_FACTOR: usize = 8;
 
@@ -100,12 +102,13 @@ impl Write {
     }
 
     /// Decides for all APIs whether a write is a step of an undo, or a part of one.
-    fn moment_cause(&self) -> Option<MomentCause> {
+    fn moment_cause(&self, partitions: usize) -> Option<MomentCause> {
+        let small_keys_max = if partitions == 1 { 1 } else { SMALL_DELETE_KEYS_MAX };
         match &self.change {
             _ if self.sync_term != 0 => None,
             _ if self.undo_step != 0 => Some(MomentCause::Step(self.undo_step)),
             Change::Upsert { .. } | Change::Patch(_) => None,
-            Change::Delete(keys) if keys.len() <= 1 => Some(MomentCause::SingleDelete),
+            Change::Delete(keys) if keys.len() <= small_keys_max => Some(MomentCause::SmallDelete),
             Change::Delete(_) | Change::DeleteMatching | Change::PatchMatching(_) => Some(MomentCause::Call),
         }
     }
@@ -261,7 +264,7 @@ pub(super) async fn apply(
 ) -> Result<WriteOutcome, Status> {
     let CheckedWrite { is_plain, has_stored_keys, mut warnings, records } = checked;
     let Write { id, sent_hash, has_computed_vectors, embed_until, sync_term, undo_step, .. } = request.action;
-    let cause = request.action.moment_cause();
+    let cause = request.action.moment_cause(placement.partitions.len());
     let request_id = router.ids.acquire(id).map_err(invalid)?;
     let mut context = WriteContext {
         router,
@@ -299,7 +302,7 @@ pub(super) async fn apply(
         None => None,
     };
     context.undo_step =
-        cause.filter(|cause| *cause != MomentCause::SingleDelete || undo_ms.is_some()).map(|_| undo_step);
+        cause.filter(|cause| *cause != MomentCause::SmallDelete || undo_ms.is_some()).map(|_| undo_step);
     context.after_ms = undo_ms.unwrap_or(0);
     let mut acknowledged = Acknowledgements::default();
     let mut placements = router.placement.sequence_after(placement, deadline);

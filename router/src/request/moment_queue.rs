@@ -19,8 +19,8 @@ pub(crate) enum MomentCause {
     Call,
     /// A write of the step with this id. Only the first one needs a moment.
     Step(u64),
-    /// A delete of one key. These can be very frequent, so a series of them shares a moment.
-    SingleDelete,
+    /// A delete of few keys. These can be very frequent, so a series of them shares a moment.
+    SmallDelete,
 }
 
 /// The start of a router's last cut of a collection, the time of its moment, and its cause. Locked during a

@@ -115,14 +115,14 @@ impl ModelRun {
             1 => (qdrant + "/payload", json!({"filter": selector, "payload": set})),
             2 => ("records/delete".into(), json!({"collection": name, "filter": filter})),
             3 => ("records/replace".into(), json!({"collection": name, "filter": filter})),
-            4 => (qdrant + "/delete", json!({"points": Vec::from_iter(0..=last + 1)})),
+            4 => (qdrant + "/delete", json!({"points": Vec::from_iter(0..=last + 10)})),
             5 => (
                 qdrant + "/batch",
                 json!({"operations": [{"clear_payload": {"points": [last]}}, {"delete": {"filter": selector}}, {"delete": {"points": [last]}}]}),
             ),
             6 => (
                 "records/delete".into(),
-                json!({"collection": name, "keys": Vec::from_iter((0..=last).step_by(KEY_GAP as usize).chain([1]))}),
+                json!({"collection": name, "keys": Vec::from_iter((0..=last).step_by(KEY_GAP as usize).chain(1..10))}),
             ),
             _ => {
                 self.upsert(name, self.serial);

@@ -8,7 +8,7 @@ use super::*;
 
 /// Calls that are one step, each with an example. `MANY` becomes a list of ids that needs several batches.
 const STEPS: &[(&str, &str)] = &[
-    ("records/delete", r#"{"collection": "c", "keys": [1, 2]}"#),
+    ("records/delete", r#"{"collection": "c", "keys": [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]}"#),
     ("records/delete", r#"{"collection": "c", "keys": [1]}"#),
     ("records/delete", r#"{"collection": "c", "filter": "n < 5"}"#),
     ("records/patch", r#"{"collection": "c", "matching": {"filter": "n < 5", "set": {"a": 1}}}"#),
@@ -103,7 +103,7 @@ fn undo_takes_back_exactly_the_last_step_and_the_later_writes() {
         for step in STEPS {
             // An undo that misses the step returns to this older one.
             database.fill("c", 0..10, "old");
-            database.call("records/delete", json!({"collection": "c", "keys": [8, 9]}));
+            database.call("records/delete", json!({"collection": "c", "keys": Vec::from_iter(8..18)}));
             database.fill("c", 0..20, "new");
             let expected = database.dump("c");
             send(&database, *step);

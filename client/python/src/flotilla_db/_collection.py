@@ -330,7 +330,7 @@ class AsyncCollection:
         if keys is None:
             return add_response(WriteResult(), await caller.call("records/delete", request))
         batches = list(key_batches(keys_to_json(keys)))
-        if batches and len(batches[0].keys) > 1:
+        if len(batches) > 1:
             request |= {"undo_step": secrets.randbits(53)}
 
         def message(batch: msgspec.Raw) -> Message:
