@@ -240,7 +240,10 @@ pub(crate) enum SchemaAuthor {
 
 /// Records a change of the schema, so that later moments have the new one.
 pub(crate) async fn record_schema(router: &Router, name: &str, author: SchemaAuthor, deadline: Deadline) {
-    let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 2));
+    let deadline = match author {
+        SchemaAuthor::User => deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 2)),
+        SchemaAuthor::Server => deadline,
+    };
     let change = Step::SchemaChanged(author == SchemaAuthor::User);
     let recorded = async {
         let mut placements = router.placement.sequence(name, deadline);

@@ -197,7 +197,7 @@ impl FillTarget {
     ///
     /// Each leader that answers rejects older placements from then on. A write that it has admitted before
     /// can still lack the vector; the fill finds that record like any other.
-    pub async fn complete_if_filled(&self, router: &Router) -> Result<(), Status> {
+    pub async fn complete_if_filled(&self, router: &std::sync::Arc<Router>) -> Result<(), Status> {
         let deadline = Deadline::after(CALL_TIMEOUT);
         let response = read_status(router, &self.collection, &ReadOptions::default(), deadline).await?;
         let embeddings = response.status.unwrap_or_default().embeddings;
@@ -222,8 +222,19 @@ impl FillTarget {
                 collection_id: self.id.to_string(),
                 column: self.column.clone(),
             };
-            router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(complete_fill)).await?;
-            moments::record_schema(router, &self.collection, SchemaAuthor::Server, deadline).await;
+            let router = router.clone();
+            let name = self.collection.clone();
+            // The new schema cancels this fill, but the history must still record it.
+            let completion = tokio::spawn(async move {
+                router
+                    .fanout
+                    .meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(complete_fill))
+                    .await?;
+                crate::admin::cluster::current_map(&router, deadline).await?;
+                moments::record_schema(&router, &name, SchemaAuthor::Server, deadline).await;
+                Ok(())
+            });
+            return completion.await.map_err(|error| Status::internal(error.to_string()))?;
         }
         Ok(())
     }
