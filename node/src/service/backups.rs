@@ -146,14 +146,17 @@ impl BackupService {
             id => Change::RestoreOver(restored, parse_id("replaced_id", id)?),
         };
         // The retries end before the deadline, so that the caller receives the reason of a rejection.
-        self.shard.meta.submit(change, timeout / 2).await.map_err(|error| match error {
+        let committed = async {
+            self.shard.meta.submit(change, timeout / 2).await?;
+            self.shard.meta.read_map(timeout).await
+        };
+        let map = committed.await.map_err(|error| match error {
             // The caller cannot choose another node, but it can repeat the call.
             ApiError::NotLeader { .. } => {
                 ApiError::Unavailable("the meta group has no stable leader".to_owned())
             }
             error => error,
         })?;
-        let map = self.shard.meta.read_map(timeout).await?;
         self.shard.registry.wait_for_epoch(map.epoch, timeout).await?;
         Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
     }
