@@ -279,9 +279,15 @@ impl ModelRun {
     }
 
     fn delete_permanently(&mut self, name: &str, key: u64) {
-        let response = self
-            .database
-            .call("records/delete", json!({"collection": name, "keys": [key], "permanent": true}));
+        let request = json!({"collection": name, "keys": [key], "permanent": true});
+        // On a busy machine, the erasure can outlast one call, which then reports the remaining work.
+        let attempt = || {
+            self.database
+                .call_as(ADMIN, "records/delete", request.clone())
+                .inspect_err(|error| assert!(error.contains("deleted, but not erased"), "{error}"))
+                .ok()
+        };
+        let response = eventually_blocking("the erasure ends", TIMEOUT, attempt).unwrap();
         println!("  {key}: {}", response["coverage"]["warnings"]);
         self.model(name).records.remove(&key);
         self.check_erasure(name, ADMIN, !response.to_string().contains("still contains"));
