@@ -37,29 +37,22 @@ impl Cluster {
         Ok(applied.with_context(|| format!("{request:?}"))?.moves)
     }
 
-    /// Waits until these moves are done. They can run one after the other, so each has its own timeout.
+    /// Waits until these moves are done.
     ///
     /// # Errors
     /// Returns an error, with the state of each move, if a move fails, is aborted, or exceeds the timeout.
     pub async fn wait_for_moves(&self, moves: &[u64]) -> anyhow::Result<()> {
-        for count in 1..=moves.len() {
-            self.wait_for_some_moves(moves, count).await?;
-        }
-        Ok(())
-    }
-
-    async fn wait_for_some_moves(&self, moves: &[u64], count: usize) -> anyhow::Result<()> {
         let client = self.client().await?.with_deadline(CALL_TIMEOUT);
         let mut last = String::new();
-        let done = eventually("another move is done", SETTLE_TIMEOUT, async || {
+        let done = eventually("all moves are done", SETTLE_TIMEOUT, async || {
             let all_moves = client.moves(v1::MovesRequest {}).await.ok()?.moves;
             let ours: Vec<v1::Move> = all_moves.into_iter().filter(|m| moves.contains(&m.id)).collect();
             last = ours.iter().map(|m| format!("\n  {m:?}")).collect();
             if let Some(failed) = ours.iter().find(|m| has_failed(m)) {
                 return Some(Err(anyhow::anyhow!("move {} failed: {}", failed.id, failed.note)));
             }
-            let done = ours.iter().filter(|m| m.state() == v1::MoveState::Done);
-            (done.count() >= count).then_some(Ok(()))
+            let is_done = |id: &u64| ours.iter().any(|m| m.id == *id && m.state() == v1::MoveState::Done);
+            moves.iter().all(is_done).then_some(Ok(()))
         })
         .await;
         match done {
