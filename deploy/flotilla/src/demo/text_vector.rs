@@ -10,8 +10,6 @@
 //! The same text produces the same vector on every computer: the hash is fixed, and a golden test verifies
 //! it.
 
-use std::collections::BTreeMap;
-
 /// Dimensions of a text vector.
 pub const DIMS: usize = 384;
 
@@ -23,30 +21,31 @@ const PIECE_WEIGHT: f32 = 0.25;
 /// Returns the vector of `text`, with length 1. Text without words produces the first unit vector.
 pub fn text_vector(text: &str) -> Vec<f32> {
     let mut vector = vec![0.0_f32; DIMS];
-    for (feature, count) in features(text) {
-        let base = if feature.starts_with('#') { PIECE_WEIGHT } else { WORD_WEIGHT };
-        let hash = hash(feature.as_bytes());
-        let sign = if hash >> 63 == 0 { 1.0 } else { -1.0 };
-        vector[(hash % DIMS as u64) as usize] += sign * base * (1.0 + (count as f32).ln());
+    for (mut hashes, weight) in features(text).into_iter().zip([WORD_WEIGHT, PIECE_WEIGHT]) {
+        hashes.sort_unstable();
+        for equal in hashes.chunk_by(|a, b| a == b) {
+            let sign = if equal[0] >> 63 == 0 { 1.0 } else { -1.0 };
+            vector[(equal[0] % DIMS as u64) as usize] += sign * weight * (1.0 + (equal.len() as f32).ln());
+        }
     }
     normalise(&mut vector);
     vector
 }
 
-/// Counts the features: words, and pieces with a leading `#`. The map is sorted, so that sums are rounded the
-/// same everywhere.
-fn features(text: &str) -> BTreeMap<String, u32> {
-    let mut counts = BTreeMap::new();
-    let lower = text.to_lowercase();
-    let words = lower.split(|c: char| !c.is_alphanumeric());
-    for word in words.filter(|word| !word.is_empty() && !STOP_WORDS.contains(word)) {
-        *counts.entry(word.to_owned()).or_insert(0) += 1;
-        let marked: Vec<char> = ['<'].into_iter().chain(word.chars()).chain(['>']).collect();
-        for piece in marked.windows(3) {
-            *counts.entry(['#'].iter().chain(piece).collect()).or_insert(0) += 1;
+/// Returns the hashes of the words, and those of their pieces with a leading `#`.
+fn features(text: &str) -> [Vec<u64>; 2] {
+    let mut words = Vec::new();
+    let mut pieces = Vec::new();
+    for word in text.to_lowercase().split(|c: char| !c.is_alphanumeric()) {
+        if word.is_empty() || STOP_WORDS.contains(&word) {
+            continue;
         }
+        words.push(hash(&[word.as_bytes()]));
+        let marked = format!("<{word}>");
+        let bounds: Vec<usize> = marked.char_indices().map(|(at, _)| at).chain([marked.len()]).collect();
+        pieces.extend(bounds.windows(4).map(|at| hash(&[b"#", &marked.as_bytes()[at[0]..at[3]]])));
     }
-    counts
+    [words, pieces]
 }
 
 fn normalise(vector: &mut [f32]) {
@@ -59,10 +58,12 @@ fn normalise(vector: &mut [f32]) {
 
 /// FNV-1a with a finalizer that distributes short inputs over all 64 bits. Must never change, because stored
 /// vectors depend on it.
-fn hash(bytes: &[u8]) -> u64 {
+fn hash(parts: &[&[u8]]) -> u64 {
     let mut h = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in bytes {
-        h = (h ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    for part in parts {
+        for byte in *part {
+            h = (h ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        }
     }
     h = (h ^ (h >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     h ^ (h >> 29)
@@ -80,9 +81,11 @@ mod tests {
     fn text_vector_matches_golden() {
         let vector = text_vector("Web server in production, web tier");
         let largest = (0..DIMS).max_by(|a, b| vector[*a].abs().total_cmp(&vector[*b].abs())).unwrap();
-        let digest =
-            hash(&vector.iter().flat_map(|v| ((v * 1e4).round() as i32).to_le_bytes()).collect::<Vec<_>>());
-        assert_eq!((hash(b"web"), largest, digest), GOLDEN);
+        let digest = hash(&[&vector
+            .iter()
+            .flat_map(|v| ((v * 1e4).round() as i32).to_le_bytes())
+            .collect::<Vec<_>>()]);
+        assert_eq!((hash(&[b"web"]), largest, digest), GOLDEN);
     }
 
     const GOLDEN: (u64, usize, u64) = (11_806_048_386_355_021_207, 151, 13_434_266_357_342_742_287);
