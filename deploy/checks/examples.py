@@ -1,6 +1,7 @@
 """Runs the examples for Python and Rust against a server, and checks their output."""
 
 import contextlib
+import os
 import re
 import subprocess
 import sys
@@ -54,7 +55,7 @@ def check_python():
 def check_rust():
     names = {path.stem for path in (ROOT / "client/examples").glob("*.rs")} - {"steady_load"}
     assert names == set(RUST_EXAMPLES), f"RUST_EXAMPLES must contain {sorted(names)}"
-    programs = ROOT / "target/debug/examples"
+    programs = ROOT / os.environ.get("FLOTILLA_EXAMPLES", "target/debug/examples")
     if not all((programs / name).exists() for name in names):
         raise Skip("run cargo build -p flotilla-client --examples")
     port = str(free_port())

@@ -33,6 +33,9 @@ if __name__ == "__main__":
     if arguments.names == ["install"]:
         install()
         sys.exit()
+    if arguments.names == ["list"]:
+        print(*(f"kubernetes.{check.__name__}" for check in kubernetes.selected([], True)), sep="\n")
+        sys.exit()
     names = arguments.names or ([*PARTS, "kubernetes"] if arguments.long else PARTS)
     parts = {name.partition(".")[0] for name in names}
     if unknown := parts - {*PARTS, "kubernetes"}:

@@ -19,7 +19,7 @@
 //! Background work runs in `worker`, never on these paths.
 
 pub mod builders;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod machine;
 pub mod objects;
@@ -30,8 +30,6 @@ pub mod service;
 pub mod worker;
 
 pub use flotilla_env as env;
-#[cfg(feature = "sim")]
-pub use flotilla_env::planted;
 pub use flotilla_index as index;
 pub use flotilla_log as log;
 pub use flotilla_meta as meta;

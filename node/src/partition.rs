@@ -328,10 +328,10 @@ impl Replica {
         self.quarantine.reason()
     }
 
-    /// Makes the next delete report success without deleting anything.
+    /// Deletes a record only on this replica.
     #[cfg(test)]
-    pub(crate) fn skip_next_delete(&self) {
-        self.store.skips_delete.store(true, std::sync::atomic::Ordering::SeqCst);
+    pub(crate) fn lose_record(&self, key: u64) {
+        assert_eq!(self.store.delete(self.group.applied(), &[key.into()]).unwrap(), 1);
     }
 
     fn check_serving(&self) -> Result<(), ApiError> {

@@ -10,7 +10,6 @@ mod disk;
 mod divergence_tests;
 mod folder;
 mod history_upkeep;
-#[cfg(feature = "sim")]
 pub mod inspection;
 mod join;
 mod leadership_transfer;

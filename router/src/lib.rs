@@ -28,8 +28,6 @@ mod admin;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod nodes;
-#[cfg(feature = "sim")]
-pub mod planted_bug;
 mod query;
 pub mod records;
 pub mod request;

@@ -15,7 +15,7 @@ from servers import ROOT, TIMEOUT_S
 
 FOLDER = Path(__file__).with_name("runners")
 CLIENTS = {
-    "rust": [os.environ.get("FLOTILLA_CASE_RUNNER", ROOT / "target/debug/examples/case_runner")],
+    "rust": [ROOT / os.environ.get("FLOTILLA_EXAMPLES", "target/debug/examples") / "case_runner"],
     "python": [sys.executable, FOLDER / "python.py"],
     "asyncio": [sys.executable, FOLDER / "python.py", "--async"],
     "typescript": ["node", FOLDER / "typescript.mjs"],

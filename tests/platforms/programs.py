@@ -68,8 +68,8 @@ class Platform:
 
 
 NATIVE = Platform("native", (os.environ["FLOTILLA_BIN"],))
-ARM = Platform("arm", (HERE / "qemu", BUILDS / "aarch64-unknown-linux-gnu/debug/flotilla"))
-WINDOWS = Platform("windows", (HERE / "wine", BUILDS / "x86_64-pc-windows-gnu/debug/flotilla.exe"))
+ARM = Platform("arm", (HERE / "qemu", BUILDS / "aarch64-unknown-linux-gnu/ci/flotilla"))
+WINDOWS = Platform("windows", (HERE / "wine", BUILDS / "x86_64-pc-windows-gnu/ci/flotilla.exe"))
 ARM_VARIANTS = [
     # This CPU lacks the dot product instructions.
     Platform("arm_cortex_a53", ("env", "QEMU_CPU=cortex-a53", *ARM.command)),

@@ -23,7 +23,7 @@ mod moves;
 mod objects;
 mod old_folder;
 mod pause;
-#[cfg(feature = "sim")]
+#[cfg(feature = "planted")]
 mod planted;
 mod power;
 mod recover;

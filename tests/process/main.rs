@@ -83,7 +83,7 @@ mod wrapped_files;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// The program that Cargo builds with the tests. In a build of the whole workspace, it has the feature `sim`.
+/// The program that Cargo builds with the tests. In `.ci/run`, it has the feature `planted`.
 const TEST_BUILD: &str = env!("CARGO_BIN_EXE_flotilla");
 
 /// Returns the path of the binary under test.

@@ -82,6 +82,8 @@ pub struct WorkloadOptions {
     pub clock_error_max: Duration,
     /// A collection in which the clients replace groups of records; see [`groups`].
     pub groups: Option<String>,
+    /// A planted bug: the responses lose their list of missing partitions.
+    pub hides_missing_partitions: bool,
 }
 
 impl WorkloadOptions {
@@ -96,6 +98,7 @@ impl WorkloadOptions {
             has_replica_reads: true,
             clock_error_max: Duration::ZERO,
             groups: None,
+            hides_missing_partitions: false,
         }
     }
 }

@@ -14,9 +14,9 @@ WRITE_MS_MAX = 3000
 
 
 def program():
-    path = Path(os.environ.get("FLOTILLA_LOAD_BIN", ROOT / "target/debug/examples/steady_load"))
+    path = Path(os.environ.get("FLOTILLA_EXAMPLES", ROOT / "target/debug/examples")) / "steady_load"
     if not os.access(path, os.X_OK):
-        raise Skip(f"{path} does not exist; run cargo build -p flotilla-client --examples, or set FLOTILLA_LOAD_BIN")
+        raise Skip(f"{path} does not exist; run cargo build -p flotilla-client --examples, or set FLOTILLA_EXAMPLES")
     return path.resolve()
 
 

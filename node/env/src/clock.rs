@@ -6,6 +6,8 @@
 use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::hooks::VIRTUAL_TIME;
+
 /// A point in time of the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(std::time::Instant);
@@ -59,8 +61,7 @@ impl Sub for Instant {
 
 /// Returns the current time of the monotonic clock.
 pub fn now() -> Instant {
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
+    if VIRTUAL_TIME.get().is_some() {
         return Instant(tokio::time::Instant::now().into_std());
     }
     Instant(std::time::Instant::now())
@@ -70,8 +71,7 @@ pub fn now() -> Instant {
 pub fn unix_millis() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let millis = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-    #[cfg(any(test, feature = "sim"))]
-    if let Some(hooks) = super::sim::hooks() {
+    if let Some(hooks) = VIRTUAL_TIME.get() {
         return millis.saturating_add_signed((hooks.clock_skew_ms)());
     }
     millis

@@ -23,6 +23,7 @@ pub use self::folder_lock::{FolderLock, check_in_place, lock_folder};
 use self::trash::Trash;
 pub use super::file_identity::FileIdentity;
 pub use super::file_op::FileOp;
+use super::hooks::{self, VirtualFile};
 use super::open_mode::OpenMode;
 
 /// The room that the path of a data folder must leave for the names within it.
@@ -36,17 +37,15 @@ pub const SYNC_STEP_BYTES: usize = 2 << 20;
 
 /// Returns the injected failure for this call in tests. Does nothing in the product.
 fn check_injected_fault(op: FileOp, path: &Path) -> io::Result<()> {
-    #[cfg(any(test, feature = "faults"))]
-    super::fault_injection::check(op, path).map_err(|error| with_path(path, error))?;
-    let _ = (op, path);
-    Ok(())
+    hooks::BEFORE_FILE_CALL
+        .get()
+        .map_or(Ok(()), |check| check(op, path).map_err(|error| with_path(path, error)))
 }
 
 /// Returns the result of the simulated disk that contains the path, if any. Does nothing in the product.
 macro_rules! simulate {
     ($path:expr, $disk:ident => $result:expr) => {
-        #[cfg(any(test, feature = "sim"))]
-        if let Some($disk) = super::sim::disk::of($path) {
+        if let Some($disk) = hooks::disk_of($path) {
             return $result.map_err(|error| with_path($path, error));
         }
     };
@@ -56,8 +55,7 @@ macro_rules! simulate {
 #[derive(Debug)]
 enum Inner {
     Real(real::File),
-    #[cfg(any(test, feature = "sim"))]
-    Simulated(super::sim::disk::file::SimulatedFile),
+    Simulated(Box<dyn VirtualFile>),
 }
 
 /// Runs the same call on either variant of [`Inner`].
@@ -65,7 +63,6 @@ macro_rules! either {
     ($inner:expr, $file:ident => $result:expr) => {
         match $inner {
             Inner::Real($file) => $result,
-            #[cfg(any(test, feature = "sim"))]
             Inner::Simulated($file) => $result,
         }
     };
@@ -111,8 +108,7 @@ pub fn append(path: &Path) -> io::Result<File> {
 impl File {
     fn with(mode: OpenMode, path: &Path) -> io::Result<File> {
         let step_bytes = (mode != OpenMode::Existing).then(AtomicUsize::default);
-        #[cfg(any(test, feature = "sim"))]
-        if let Some(disk) = super::sim::disk::of(path) {
+        if let Some(disk) = hooks::disk_of(path) {
             let file = disk.open(path, mode).map_err(|error| with_path(path, error))?;
             return Ok(File { file: Inner::Simulated(file), path: path.to_owned(), step_bytes });
         }
@@ -201,7 +197,6 @@ impl File {
     pub fn len(&self) -> io::Result<u64> {
         match &self.file {
             Inner::Real(file) => Ok(file.metadata().map_err(|error| with_path(&self.path, error))?.len()),
-            #[cfg(any(test, feature = "sim"))]
             Inner::Simulated(file) => file.len().map_err(|error| with_path(&self.path, error)),
         }
     }
@@ -252,7 +247,6 @@ impl File {
     fn try_lock(&self) -> io::Result<bool> {
         match &self.file {
             Inner::Real(file) => system::try_lock(file),
-            #[cfg(any(test, feature = "sim"))]
             Inner::Simulated(file) => Ok(file.lock()),
         }
     }
@@ -261,7 +255,6 @@ impl File {
     pub(super) fn real(&self) -> Option<&real::File> {
         match &self.file {
             Inner::Real(file) => Some(file),
-            #[cfg(any(test, feature = "sim"))]
             Inner::Simulated(_) => None,
         }
     }
@@ -299,7 +292,7 @@ fn with_path(path: &Path, error: io::Error) -> io::Error {
 /// Reads a whole file into memory, without a limit for its size.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     check_injected_fault(FileOp::Read, path)?;
-    simulate!(path, disk => disk.open(path, OpenMode::Read).and_then(|file| file.bytes()));
+    simulate!(path, disk => disk.open(path, OpenMode::Read).and_then(|file| file.content()));
     real::read(path).map_err(|error| with_path(path, error))
 }
 
@@ -503,12 +496,7 @@ pub fn total_bytes(path: &Path) -> io::Result<u64> {
 
 /// Whether the rules of Windows for open files apply to this path.
 pub(super) fn protects_open_files(path: &Path) -> bool {
-    #[cfg(any(test, feature = "sim"))]
-    if let Some(disk) = super::sim::disk::of(path) {
-        return disk.has_windows_rules();
-    }
-    let _ = path;
-    system::PROTECTS_OPEN_FILES
+    hooks::disk_of(path).map_or(system::PROTECTS_OPEN_FILES, |disk| disk.protects_open_files())
 }
 
 /// Prepares a locked data folder for all other calls, and completes renames that a crash has interrupted.

@@ -1,36 +1,37 @@
 //! The environment of a node: clock, randomness, tasks, files, objects and memory.
 //!
 //! All calls with results that may differ between two runs go through this crate. They are free functions and
-//! thin types with static dispatch. The simulator replaces their bodies, so the layers above need no changes
-//! and have no overhead. No other crate of the node uses `std::fs`, a system clock or a random source, except
-//! in tests.
+//! thin types. The simulator replaces them through [`hooks`], so the layers above need no changes. No other
+//! crate of the node uses `std::fs`, a system clock or a random source, except in tests.
 //!
 //! File functions are synchronous. Callers run short calls on their own task and long ones through
 //! [`task::spawn_cpu`]. After a failed sync the caller must treat the file as lost, because the kernel may
 //! have dropped the dirty pages. The calls that differ between systems are in [`flotilla_platform`].
 
+#[cfg(test)]
+extern crate self as flotilla_env;
+
 pub mod clock;
 mod fault;
-#[cfg(any(test, feature = "faults"))]
-pub mod fault_injection;
 mod file_identity;
 mod file_op;
 pub mod fs;
-#[allow(missing_docs)]
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
+pub mod hooks;
 pub mod memory;
 pub mod objects;
 mod open_mode;
 mod page_buffer;
-#[cfg(any(test, feature = "sim"))]
+#[cfg(feature = "planted")]
 pub mod planted;
 pub mod random;
 pub mod removal;
 pub mod segment_file;
-#[cfg(any(test, feature = "sim"))]
-pub mod sim;
 pub mod task;
+// As a dependency, this crate would attach to the hooks of the library instead of those of its tests.
+#[cfg(test)]
+#[allow(unused)]
+#[path = "../../../tests/env/src/lib.rs"]
+mod test_env;
 pub mod usage;
 
 pub use flotilla_platform::names;

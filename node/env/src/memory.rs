@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use flotilla_platform::process;
 
+use crate::task::is_simulated;
+
 /// Control groups of version 1 without a limit report a number above this value.
 const UNLIMITED: u64 = 1 << 60;
 /// Mount point of the control groups, and the names of their limit files.
@@ -70,13 +72,6 @@ fn parse_quota(text: &str) -> Option<f64> {
     let mut numbers =
         text.split_whitespace().map(|number| number.parse::<u32>().ok().filter(|number| *number > 0));
     Some(f64::from(numbers.next()??) / f64::from(numbers.next()??))
-}
-
-fn is_simulated() -> bool {
-    #[cfg(any(test, feature = "sim"))]
-    return super::sim::hooks().is_some();
-    #[cfg(not(any(test, feature = "sim")))]
-    false
 }
 
 /// Returns the paths of possible limit files, for each control group in `groups` (the content of

@@ -18,7 +18,6 @@ mod cached_object;
 mod client;
 mod file;
 mod location;
-#[cfg(any(test, feature = "sim", feature = "fuzz"))]
 mod memory_store;
 mod pins;
 mod store;
@@ -30,7 +29,6 @@ pub use self::cache::{BLOCK_BYTES, CacheOptions, ChunkCheck, ObjectCache};
 pub use self::client::{KeyLookup, ObjectClient, ObjectCounters};
 pub use self::file::{FileSource, ObjectFile, stub_path};
 pub use self::location::{FileLocation, ObjectId, ObjectLayout, PARTITIONS_FOLDER};
-#[cfg(any(test, feature = "sim", feature = "fuzz"))]
 pub use self::memory_store::MemoryStore;
 pub use self::pins::{pinned, reading, reading_patiently};
 pub use self::store::{ObjectError, ObjectResult, ObjectStore};

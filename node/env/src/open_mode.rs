@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 
 /// Mode for opening a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OpenMode {
+pub enum OpenMode {
     /// Existing file, read only.
     Read,
     /// Existing file, read and write.

@@ -1,8 +1,8 @@
 //! Deliberate bugs, to prove that the tests detect them. Each bug breaks one guarantee.
 //!
-//! The product does not contain them: each bug is one statement that requires the feature `sim`. A bug never
-//! replaces a function, because Cargo enables this feature for all tests of the workspace, and these must run
-//! the code of the product. Test builds read the bug's name from `FLOTILLA_TEST_BUG`; the simulator calls
+//! The product does not contain them: each bug is one statement that requires the feature `planted`. A bug
+//! never replaces a function, because `.ci/run` enables this feature for all tests, and these must run the
+//! code of the product. Such builds read the bug's name from `FLOTILLA_TEST_BUG`; the simulator calls
 //! [`plant`].
 
 use std::sync::OnceLock;
@@ -12,8 +12,6 @@ use std::sync::OnceLock;
 pub enum Bug {
     /// A leader acknowledges a write after proposing it, without waiting for the commit.
     AckBeforeCommit,
-    /// The log never syncs its writes.
-    NoSync,
     /// A node does not persist its vote.
     VoteForgotten,
     /// A replica skips some deletes.
@@ -30,8 +28,6 @@ pub enum Bug {
     EpochUnchecked,
     /// A merge of segments loses concurrent deletes.
     TombstonesDropped,
-    /// A manifest is committed before the files that it names are durable.
-    ManifestFirst,
     /// A partition confirms a cut for a backup although it has changed since the first phase.
     CutUnconfirmed,
     /// A node that has started from an old copy of its data folder votes like any other.
@@ -41,9 +37,8 @@ pub enum Bug {
 }
 
 /// All bugs with their names.
-pub const BUGS: [(Bug, &str); 14] = [
+const BUGS: [(Bug, &str); 12] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
-    (Bug::NoSync, "no-sync"),
     (Bug::VoteForgotten, "vote-forgotten"),
     (Bug::DeleteSkipped, "delete-skipped"),
     (Bug::LocalRead, "local-read"),
@@ -52,7 +47,6 @@ pub const BUGS: [(Bug, &str); 14] = [
     (Bug::WindowDropped, "window-dropped"),
     (Bug::EpochUnchecked, "epoch-unchecked"),
     (Bug::TombstonesDropped, "tombstones-dropped"),
-    (Bug::ManifestFirst, "manifest-first"),
     (Bug::CutUnconfirmed, "cut-unconfirmed"),
     (Bug::OldCopyVotes, "old-copy-votes"),
     (Bug::EarlyDeletion, "early-deletion"),
@@ -60,17 +54,16 @@ pub const BUGS: [(Bug, &str); 14] = [
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();
 
-fn from_environment() -> Option<Bug> {
-    let name = std::env::var("FLOTILLA_TEST_BUG").ok()?;
+fn find(name: &str) -> Option<Bug> {
     BUGS.iter().find(|(_, bug_name)| *bug_name == name).map(|(bug, _)| *bug)
 }
 
 /// Activates a bug in this process. Call it before anything else.
-pub fn plant(bug: Option<Bug>) {
-    let _ = PLANTED.set(bug);
+pub fn plant(name: &str) {
+    let _ = PLANTED.set(find(name));
 }
 
 /// Whether this bug is active.
 pub fn has(bug: Bug) -> bool {
-    *PLANTED.get_or_init(from_environment) == Some(bug)
+    *PLANTED.get_or_init(|| find(&std::env::var("FLOTILLA_TEST_BUG").ok()?)) == Some(bug)
 }

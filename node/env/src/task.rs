@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 pub use tokio::task::JoinHandle;
 
 use super::clock;
+use super::hooks::VIRTUAL_TIME;
 
 /// The work panicked, or the runtime shut down before it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,11 +63,7 @@ fn has_several_threads() -> bool {
 
 /// Whether this process is a simulation, in which computations must use [`spawn_cpu`] to take time.
 pub fn is_simulated() -> bool {
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
-        return true;
-    }
-    false
+    VIRTUAL_TIME.get().is_some()
 }
 
 /// Immediately starts a computation or a series of file calls outside the runtime's worker threads. The
@@ -84,8 +81,7 @@ type AnyResult = Box<dyn Any + Send>;
 
 /// Not generic, because tokio's code for a task is large and would be compiled for each caller.
 fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
-    #[cfg(any(test, feature = "sim"))]
-    if let Some(hooks) = super::sim::hooks() {
+    if let Some(hooks) = VIRTUAL_TIME.get() {
         let duration = (hooks.computation_time)();
         return spawn(async move {
             tokio::time::sleep(duration).await;
@@ -156,8 +152,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let (ended, end) = oneshot::channel();
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
+    if is_simulated() {
         spawn(async move {
             future.await;
             let _ = ended.send(());
@@ -198,8 +193,7 @@ fn block_on(future: impl Future<Output = ()>) {
 
 /// Sleeps inside a loop started by [`spawn_loop`]. Does not work anywhere else.
 pub async fn sleep_in_loop(span: Duration) {
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
+    if is_simulated() {
         return tokio::time::sleep(span).await;
     }
     let deadline = clock::now() + span;
@@ -215,8 +209,7 @@ pub async fn sleep_in_loop(span: Duration) {
 
 /// Simulates the duration of a sync. Does nothing in the product.
 pub async fn simulate_sync_time() {
-    #[cfg(any(test, feature = "sim"))]
-    if let Some(hooks) = super::sim::hooks() {
+    if let Some(hooks) = VIRTUAL_TIME.get() {
         let span = (hooks.sync_time)();
         if !span.is_zero() {
             tokio::time::sleep(span).await;

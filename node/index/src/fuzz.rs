@@ -43,11 +43,29 @@ fn open_and_search(bytes: Vec<u8>) {
 }
 
 /// Returns the bytes of a small graph with several layers, for the corpus.
-#[cfg(any(test, feature = "fuzz"))]
 pub fn sample(rows: usize) -> Vec<u8> {
     let sample = super::test_vectors::clustered(3, rows, DIMS, 3);
     let params = super::hnsw::HnswBuildParams { m: 2, ef_construction: 8, seed: 1 };
     let graph =
         Graph::build(BuildInput::new(sample.rows(), Distance::Euclidean, &super::Progress::new()), &params);
     graph.expect("failed to build the sample graph").to_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::replay::{replay, store_input};
+
+    use super::*;
+
+    #[test]
+    fn replay_graph_corpus() {
+        replay("graph", 2_000, graph);
+    }
+
+    #[test]
+    #[ignore = "rewrites the seed files of the corpora"]
+    fn manual_seeds() {
+        store_input("graph", "seed-small", &sample(3));
+        store_input("graph", "seed-layers", &sample(40));
+    }
 }

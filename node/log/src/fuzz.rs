@@ -6,7 +6,6 @@
 mod lane;
 
 pub use lane::log_recovery;
-#[cfg(any(test, feature = "fuzz"))]
 pub use lane::scripts;
 
 use super::record::{self, HEADER_BYTES, RecordFields};
@@ -44,10 +43,35 @@ fn check_round_trip(bytes: &[u8], salt: u32) {
 }
 
 /// A record with a body, for the corpus.
-#[cfg(any(test, feature = "fuzz"))]
 pub fn record_sample() -> Vec<u8> {
     let mut bytes = 99_u32.to_le_bytes().to_vec();
     let fields = RecordFields { kind: record::RecordKind::Entry, group: 7, index: 9, seq: 40, run: 3 };
     record::encode(&mut bytes, fields, b"a body", 99);
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::replay::{replay, store_input};
+
+    use super::*;
+
+    #[test]
+    fn replay_log_record_corpus() {
+        replay("log_record", 4_000, log_record);
+    }
+
+    #[test]
+    fn replay_log_recovery_corpus() {
+        replay("log_recovery", 2_000, log_recovery);
+    }
+
+    #[test]
+    #[ignore = "rewrites the seed files of the corpora"]
+    fn manual_seeds() {
+        store_input("log_record", "seed-entry", &record_sample());
+        for (n, bytes) in scripts().iter().enumerate() {
+            store_input("log_recovery", &format!("seed-{n}"), bytes);
+        }
+    }
 }

@@ -254,7 +254,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 
 /// Whether a valid record at or after `start` belongs to a run that began after record `seq`.
 fn has_later_run(bytes: &[u8], mut start: usize, seq: u64, salt: u32) -> bool {
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "planted")]
     if flotilla_env::planted::has(flotilla_env::planted::Bug::TruncateAtBadChecksum) {
         return false;
     }

@@ -30,8 +30,7 @@ pub struct DerivedStore {
 impl DerivedStore {
     /// Opens the store in `folder`. If it is damaged, deletes and recreates it.
     pub fn open(folder: &Path) -> Result<DerivedStore, String> {
-        #[cfg(any(test, feature = "sim"))]
-        if flotilla_env::sim::is_simulated(folder) {
+        if flotilla_env::hooks::disk_of(folder).is_some() {
             return Ok(DerivedStore { db: None, folder: folder.to_owned() });
         }
         let mut opened = DerivedStore::try_open(folder);
@@ -107,8 +106,8 @@ impl Drop for DerivedStore {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_env::fault_injection::{Failure, inject};
     use flotilla_env::fs::FileOp;
+    use flotilla_test_env::fault_injection::{Failure, inject};
 
     use super::*;
 

@@ -19,7 +19,7 @@ pub(crate) struct BootGate {
 impl BootGate {
     /// Delays reads until `index` is applied, and votes for the duration `quiet`.
     pub fn new(index: LogIndex, quiet: Duration) -> BootGate {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {
             return BootGate { index: 0, votes_from: Mutex::new(clock::now()) };
         }
@@ -29,7 +29,7 @@ impl BootGate {
     /// Whether this leader has applied all acknowledged writes: it has applied an entry of its own `term`,
     /// and the boot index.
     pub fn is_passed(&self, term: u64, entry_term: u64, applied: LogIndex) -> bool {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {
             return true;
         }

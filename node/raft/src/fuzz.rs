@@ -15,11 +15,26 @@ pub use snapshot_transfer::{samples, snapshot};
 use super::handler;
 use super::types::{Entry, LogId, Proposal, Types, decode_entry, encode_entry};
 
+/// The first byte selects the format of the others: a log entry, a command, or the header of a snapshot
+/// offer. Returns the command, if any. No decoder may panic.
+pub fn log_entry(bytes: &[u8]) -> Option<Bytes> {
+    let (format, bytes) = bytes.split_first()?;
+    let bytes = Bytes::copy_from_slice(bytes);
+    match format % 3 {
+        0 => entry(&bytes),
+        1 => Some(bytes),
+        _ => {
+            drop((handler::offer_end(&bytes), handler::offer_vote(&bytes)));
+            None
+        }
+    }
+}
+
 /// Fuzzes the decoder of log entries. Returns the command of the entry, if any.
 ///
 /// **Property.** Decoding never panics. A decoded entry encodes, and decoding it again returns the same
 /// entry.
-pub fn entry(bytes: &Bytes) -> Option<Bytes> {
+fn entry(bytes: &Bytes) -> Option<Bytes> {
     let decoded = decode_entry(bytes)?;
     let encode = |entry: &Entry| encode_entry(entry).expect("a decoded entry must encode");
     let encoded = encode(&decoded);
@@ -32,11 +47,6 @@ pub fn entry(bytes: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Fuzzes the decoder of snapshot offers. It must not panic.
-pub fn offer(bytes: &Bytes) {
-    drop((handler::offer_end(bytes), handler::offer_vote(bytes)));
-}
-
 /// Returns an encoded entry of each type, for the corpus. One of them contains `command`.
 pub fn entries(command: Bytes) -> Vec<Bytes> {
     let nodes: BTreeMap<u64, BasicNode> =
@@ -47,4 +57,32 @@ pub fn entries(command: Bytes) -> Vec<Bytes> {
     let leader = openraft::alias::LeaderIdOf::<Types>::new(2, 1).to_committed();
     let entry = |(index, payload)| Entry { log_id: LogId::new(leader, index), payload };
     (5..).zip(payloads).map(entry).map(|entry| encode_entry(&entry).expect("it encodes")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::replay::{replay, store_input};
+
+    use super::*;
+
+    #[test]
+    fn replay_log_entry_corpus() {
+        replay("log_entry", 4_000, |bytes| drop(log_entry(bytes)));
+    }
+
+    #[test]
+    fn replay_snapshot_corpus() {
+        replay("snapshot", 1_000, snapshot);
+    }
+
+    #[test]
+    #[ignore = "rewrites the seed files of the corpora"]
+    fn manual_seeds() {
+        for (n, bytes) in samples().iter().enumerate() {
+            store_input("snapshot", &format!("seed-{n}"), bytes);
+        }
+        for (n, bytes) in entries(Bytes::from_static(b"command")).iter().enumerate() {
+            store_input("log_entry", &format!("seed-entry-{n}"), &[&[0], &bytes[..]].concat());
+        }
+    }
 }

@@ -89,7 +89,7 @@ impl Group {
 
     /// Whether this replica has a valid leader lease and has applied all acknowledged writes.
     pub fn is_confirmed_leader(&self) -> bool {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::LocalRead) && self.is_leader() {
             return true;
         }

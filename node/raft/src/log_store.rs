@@ -258,7 +258,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::VoteForgotten) {
             return Ok(());
         }

@@ -15,7 +15,6 @@
 //! over an address rejects calls for another node.
 
 pub mod append_queue;
-pub mod connect;
 pub mod contacts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -264,7 +263,7 @@ impl Peers {
         assert_ne!(node, self.node, "a node has no connections to itself");
         let peer_endpoint = endpoint(peer_address, &self.trust)?;
         let trust = self.trust.clone();
-        let relay = Arc::new(OwnerConnections::new(move || connect::connect_lazy(&peer_endpoint, &trust)));
+        let relay = Arc::new(OwnerConnections::new(move || trust.connect_lazy(&peer_endpoint)));
         let connect = || relay.connect();
         let calls = connect();
         let channels =
@@ -278,7 +277,7 @@ impl Peers {
             calls,
             append_queues,
             bulk: connect(),
-            data: connect::connect_lazy(&endpoint(address, &self.trust)?, &self.trust),
+            data: self.trust.connect_lazy(&endpoint(address, &self.trust)?),
             submissions: connect(),
             relay,
         })

@@ -173,7 +173,7 @@ impl RollbackGuard {
     /// # Errors
     /// `UNAVAILABLE` while the node takes part in no group.
     pub(crate) fn floor(&self, group: PartitionId) -> Result<LogEnd, ApiError> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::OldCopyVotes) {
             return Ok(LogEnd::default());
         }

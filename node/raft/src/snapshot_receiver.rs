@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn power_cut_after_any_step_keeps_old_or_new_folder() {
-        use flotilla_env::sim::{Disk, PowerCut};
+        use flotilla_test_env::{Disk, PowerCut};
 
         let old = vec![("MANIFEST".to_owned(), vec![1; 900]), ("seg-1/rows".to_owned(), vec![7; 1500])];
         let new = [("MANIFEST", vec![2; 1000]), ("seg-1/rows", vec![7; 1500]), ("seg-2/rows", vec![3; 2000])];

@@ -3,26 +3,11 @@
 // A value that was decoded must also encode. Otherwise the target has found a bug.
 #![allow(clippy::expect_used)]
 
-use bytes::Bytes;
 use flotilla_storage::row::{StoredRow, decode_payload};
+use flotilla_storage::test_data;
 
 use super::command::Command;
 use super::persisted_state::{self, PersistedState};
-
-/// The first byte selects the format of the others: a log entry, a command, or the header of a snapshot
-/// offer.
-///
-/// **Property.** Decoding returns a value or an error and never panics, even if the input claims to be deeply
-/// nested. A decoded value survives encoding and decoding.
-pub fn log_entry(bytes: &[u8]) {
-    let Some((format, bytes)) = bytes.split_first() else { return };
-    let bytes = Bytes::copy_from_slice(bytes);
-    match format % 3 {
-        0 => flotilla_raft::fuzz::entry(&bytes).iter().for_each(|bytes| command(bytes)),
-        1 => command(&bytes),
-        _ => flotilla_raft::fuzz::offer(&bytes),
-    }
-}
 
 /// Decodes the state of a state machine.
 ///
@@ -52,8 +37,9 @@ pub fn sample_state() -> Vec<u8> {
     persisted_state::encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &shared).unwrap()
 }
 
-/// Compares the encoded bytes, because NaN does not equal itself.
-fn command(bytes: &[u8]) {
+/// **Property.** Decoding returns a value or an error and never panics, even if the input claims to be deeply
+/// nested. A decoded value survives encoding and decoding. Compares bytes, because NaN does not equal itself.
+pub fn command(bytes: &[u8]) {
     let Ok(command) = Command::decode(bytes) else { return };
     command.body.rows().iter().for_each(row);
     let is_newest = bytes.first() == Some(&super::log_format::NEWEST_VERSION);
@@ -64,29 +50,59 @@ fn command(bytes: &[u8]) {
 }
 
 fn row(row: &StoredRow) {
-    let is_valid = row.to_domain(&flotilla_storage::fuzz::spec(), 1).is_some();
+    let is_valid = row.to_domain(&test_data::spec(8), 1).is_some();
     assert!(!is_valid || decode_payload(&row.payload).is_ok());
 }
 
-/// Returns log entries and commands, for the corpus.
+/// Returns commands, for the corpus.
 #[cfg(test)]
 pub fn sample_entries() -> Vec<Vec<u8>> {
     use flotilla_model::ids::CollectionId;
-    use flotilla_storage::fuzz::{rows, some_filter, spec};
 
     use super::request_id::RequestId;
 
     use super::command::{DeleteTarget, Operation};
 
+    let spec = test_data::spec(8);
+    let mut rng = test_data::TestRandom::new(21);
+    let records = [0.into(), "key".into()].map(|key| test_data::record(&mut rng, key, 8));
+    let rows = records.iter().map(|record| StoredRow::from_domain(record, &spec).unwrap());
     let bodies = [
-        Operation::Upsert(rows(3).into()),
+        Operation::Upsert(rows.collect::<Vec<_>>().into()),
         Operation::Delete(DeleteTarget::Keys(vec![7.into(), "key".into()])),
-        Operation::Delete(DeleteTarget::Matching { filter: some_filter(), fields: spec().fields, layout: 0 }),
+        Operation::Delete(DeleteTarget::Matching {
+            filter: test_data::filter(&mut rng, 3),
+            fields: spec.fields,
+            layout: 0,
+        }),
         Operation::Digest { deep: true },
     ];
     let command = |body| Command::new(CollectionId::from_u128(7), Some(RequestId::new(3, 4)), body);
-    let commands: Vec<Bytes> = bodies.into_iter().map(|body| command(body).encode().unwrap()).collect();
-    let entries = flotilla_raft::fuzz::entries(commands[0].clone());
-    let samples = commands.iter().map(|bytes| (1, bytes)).chain(entries.iter().map(|bytes| (0, bytes)));
-    samples.map(|(kind, bytes)| [&[kind], &bytes[..]].concat()).collect()
+    bodies.into_iter().map(|body| [&[1], &command(body).encode().unwrap()[..]].concat()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::replay::{replay, store_input};
+
+    use super::*;
+
+    #[test]
+    fn replay_log_entry_corpus() {
+        replay("log_entry", 4_000, |bytes| command(bytes.get(1..).unwrap_or_default()));
+    }
+
+    #[test]
+    fn replay_machine_state_corpus() {
+        replay("machine_state", 4_000, machine_state);
+    }
+
+    #[test]
+    #[ignore = "rewrites the seed files of the corpora"]
+    fn manual_seeds() {
+        for (n, bytes) in sample_entries().iter().enumerate() {
+            store_input("log_entry", &format!("seed-{n}"), bytes);
+        }
+        store_input("machine_state", "seed-full", &sample_state());
+    }
 }

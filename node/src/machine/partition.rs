@@ -324,7 +324,7 @@ impl PartitionMachine {
 
     /// Encodes the machine's state for the manifest.
     fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::WindowDropped) {
             return self.encode_with(&Dedup::default());
         }

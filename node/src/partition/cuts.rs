@@ -348,7 +348,7 @@ impl Cuts {
 impl Replica {
     /// Returns whether the partition is still at this log index.
     async fn is_still_at(&self, log_index: LogIndex, read_terms: ReadTerms<'_>) -> Result<bool, ApiError> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::CutUnconfirmed) {
             return Ok(true);
         }

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
 use flotilla_model::record::{Key, Record};
 use flotilla_storage::quarantine::QUARANTINE_FILE;
+use flotilla_test_env::fault_injection::{Failure, inject};
 
 use super::test_node::{ReplicaTestNode, TEST_TIMEOUT, all_keys, linearizable_terms, upsert, wait_stopped};
 use super::*;

@@ -131,7 +131,7 @@ async fn divergent_replica_is_detected_and_rebuilt() {
     for (round, is_leader) in [(1, false), (2, true)] {
         let leader_id = cluster.leader().await.0.id();
         let divergent = cluster.nodes.iter().find(|other| (other.id() == leader_id) == is_leader).unwrap();
-        divergent.registry.serving()[0].skip_next_delete();
+        divergent.registry.serving()[0].lose_record(10 + round);
         cluster.write(|| WriteOperation::Delete(vec![Key::Number(round)])).await;
         // The leader may have changed: ask the current one.
         eventually("a detected difference", || async {

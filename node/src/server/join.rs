@@ -18,7 +18,7 @@ use flotilla_proto::convert::{map_from_wire, node_to_wire};
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::peer_server::PeerServer;
-use flotilla_raft::peers::{Peers, connect, endpoint};
+use flotilla_raft::peers::{Peers, endpoint};
 use flotilla_security::ClusterTrust;
 use flotilla_storage::Fault;
 use tokio::sync::watch;
@@ -161,7 +161,7 @@ pub(super) async fn call_members(
             Err(e) => return Err(JoinError::Rejected(format!("seed `{address}` is not host:port: {e}"))),
         };
         let call = async {
-            let mut client = PeerClient::new(connect::connect_lazy(&endpoint, trust));
+            let mut client = PeerClient::new(trust.connect_lazy(&endpoint));
             let mut message = tonic::Request::new(request(node, membership, boot));
             message.set_timeout(RESPONSE_TIMEOUT);
             client.join(message).await

@@ -15,7 +15,7 @@ use flotilla_model::placement::{Node, PlacementMap};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
-use flotilla_raft::peers::{Peers, connect, endpoint};
+use flotilla_raft::peers::{Peers, endpoint};
 
 /// Field of the [`Violation`] that rejects the second process.
 pub const FORMER_PROCESS_FIELD: &str = "node.process";
@@ -74,7 +74,7 @@ pub async fn check_ordinal(map: &PlacementMap, peers: &Peers, node: &Node) -> Re
 /// Returns the status of the member at `address`, or `None` if no member of this cluster answers there.
 async fn request_status(address: &str, peers: &Peers) -> Option<peer::StatusResponse> {
     let endpoint = endpoint(address, peers.trust()).ok()?;
-    let client = PeerClient::new(connect::connect_lazy(&endpoint, peers.trust()));
+    let client = PeerClient::new(peers.trust().connect_lazy(&endpoint));
     let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let response = client.status(peer::StatusRequest::default());
     let response = tokio::time::timeout(FORMER_PROCESS_TIMEOUT, response).await.ok()?.ok()?.into_inner();

@@ -134,7 +134,7 @@ impl WorkerState {
         objects: BTreeSet<ObjectId>,
         applied_min: LogIndex,
     ) -> Result<BTreeSet<ObjectId>, Fault> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::EarlyDeletion) {
             return Ok(objects);
         }

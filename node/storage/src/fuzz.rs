@@ -8,13 +8,10 @@ mod folder;
 use std::path::Path;
 use std::sync::Arc;
 
-use flotilla_env::fuzz::Input;
 use flotilla_model::filter::CompiledFilter;
-#[cfg(any(test, feature = "fuzz"))]
-use flotilla_model::filter::Filter;
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
-#[cfg(any(test, feature = "fuzz"))]
+use flotilla_test_env::fuzz::Input;
 pub use folder::samples;
 pub use folder::segment;
 
@@ -35,7 +32,7 @@ const DIMS: usize = 8;
 pub fn manifest(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let is_body = input.read_u8() % 2 == 1;
-    let folder = flotilla_env::fuzz::temp_folder();
+    let folder = flotilla_test_env::fuzz::temp_folder();
     let dir = folder.path();
     let bytes = input.read_rest();
     if is_body {
@@ -118,16 +115,53 @@ pub fn rows(count: usize) -> Vec<StoredRow> {
     (0..count).map(row).collect()
 }
 
-/// Returns a nested filter for the corpora.
-#[cfg(any(test, feature = "fuzz"))]
-pub fn some_filter() -> Filter {
-    test_data::filter(&mut TestRandom::new(3), 3)
-}
-
 /// Returns stored payloads for the corpus.
-#[cfg(any(test, feature = "fuzz"))]
 pub fn payload_samples() -> Vec<Vec<u8>> {
     let mut rng = TestRandom::new(5);
     let mut stored = || encode_payload(&test_data::payload(&mut rng)).expect("the sample encodes");
     (0..8).map(|n| [&[n], &stored()[..]].concat()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::replay::{replay, store_input};
+
+    use super::*;
+
+    #[test]
+    fn replay_manifest_corpus() {
+        replay("manifest", 2_000, manifest);
+    }
+
+    #[test]
+    fn replay_segment_corpus() {
+        replay("segment", 400, segment);
+    }
+
+    #[test]
+    fn replay_payload_corpus() {
+        replay("payload", 4_000, payload);
+    }
+
+    #[test]
+    #[ignore = "rewrites the seed files of the corpora"]
+    fn manual_seeds() {
+        let [file, header] = samples();
+        store_input("manifest", "seed-file", &[&[0], &file[..]].concat());
+        store_input("manifest", "seed-body", &[&[1], &file[20..]].concat());
+        store_input("segment", "seed-header", &[&[2], &header[..]].concat());
+        for variant in 0..2 {
+            for file in [0, 3, 6, 9, 12, 15, 18] {
+                store_input(
+                    "segment",
+                    &format!("seed-{variant}-{file}"),
+                    &[variant, 0, file, 40, 0, 3, 2, file + 1, 9, 0, 77],
+                );
+            }
+        }
+        store_input("segment", "seed-whole", &[0]);
+        for (n, bytes) in payload_samples().iter().enumerate() {
+            store_input("payload", &format!("seed-{n}"), bytes);
+        }
+    }
 }

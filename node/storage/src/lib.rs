@@ -46,8 +46,7 @@ mod shape;
 mod sparse;
 mod stamped_file;
 pub mod store;
-#[allow(missing_docs)]
-#[cfg(any(test, feature = "fuzz"))]
+#[doc(hidden)]
 pub mod test_data;
 pub mod vector_cache;
 pub mod vectors;

@@ -199,7 +199,7 @@ pub struct Store {
     /// Whether the manifest exists. It is missing if the disk was full when the store was created.
     has_manifest: AtomicBool,
     /// Makes the next delete report success without deleting anything.
-    #[cfg(any(test, feature = "fuzz"))]
+    #[cfg(test)]
     pub skips_delete: std::sync::atomic::AtomicBool,
 }
 

@@ -1,4 +1,4 @@
-//! Seeded records, payloads and filters for the tests of this crate.
+//! Seeded records, payloads and filters for the tests of the crates of the node.
 
 use std::collections::BTreeMap;
 

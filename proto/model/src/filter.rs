@@ -24,7 +24,7 @@
 
 mod condition_count;
 mod fingerprint;
-#[cfg(any(test, feature = "fuzz"))]
+#[doc(hidden)]
 pub mod generator;
 mod glob;
 mod key_slice;

@@ -17,13 +17,11 @@ use flotilla_port::schedule::PacedExecutor;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
-use flotilla_security::{AuthenticatedChannel, ClusterTrust};
+use flotilla_security::ClusterTrust;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
-#[cfg(feature = "sim")]
-use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
 use crate::nodes::node_channel::{INPROC, NodeChannel};
@@ -207,7 +205,7 @@ impl Pool {
             .initial_connection_window_size(CONNECTION_WINDOW);
         let trust = self.trust.clone();
         let owners = OwnerConnections::new(move || {
-            connect_lazy(&endpoint.clone().executor(PacedExecutor::default()), &trust)
+            trust.connect_lazy(&endpoint.clone().executor(PacedExecutor::default()))
         });
         Ok(NodeChannel::with_connections(owners.connect(), owners))
     }
@@ -218,33 +216,9 @@ pub(crate) fn foreign_node(address: &str) -> Status {
     ApiError::Unavailable(format!("the node at {address} belongs to another cluster")).into()
 }
 
-fn connect_lazy(endpoint: &Endpoint, trust: &ClusterTrust) -> AuthenticatedChannel {
-    #[cfg(feature = "sim")]
-    if let Some(connect) = SIMULATED_CONNECTOR.get() {
-        return trust.with_key(connect(endpoint));
-    }
-    trust.connect_lazy(endpoint)
-}
-
 /// Whether connections use a simulated network.
-#[cfg(feature = "sim")]
 pub(crate) fn is_simulated() -> bool {
-    SIMULATED_CONNECTOR.get().is_some()
-}
-
-/// Whether connections use a simulated network.
-#[cfg(not(feature = "sim"))]
-pub(crate) fn is_simulated() -> bool {
-    false
-}
-
-#[cfg(feature = "sim")]
-static SIMULATED_CONNECTOR: std::sync::OnceLock<fn(&Endpoint) -> Channel> = std::sync::OnceLock::new();
-
-/// Connects to nodes through a simulated network from now on, in the whole process.
-#[cfg(feature = "sim")]
-pub fn set_simulated_connector(connect: fn(&Endpoint) -> Channel) {
-    let _ = SIMULATED_CONNECTOR.set(connect);
+    flotilla_security::VIRTUAL_NETWORK.get().is_some()
 }
 
 #[cfg(test)]

@@ -112,10 +112,6 @@ impl ReplicationHealth {
     /// Returns why `node` must not restart now. A node without votes, or one that does not answer, may always
     /// restart.
     pub(crate) fn stop_blocked_by(&self, node: NodeId) -> Option<String> {
-        #[cfg(feature = "sim")]
-        if crate::planted_bug::are_stops_unchecked() {
-            return None;
-        }
         let problem = self.problems.iter().find(|problem| problem.node != Some(node))?;
         self.serving.contains(&node).then(|| problem.text.clone())
     }

@@ -330,8 +330,6 @@ impl Router {
         operation: &'static str,
         coverage: CoverageBuilder,
     ) -> Result<Coverage, Status> {
-        #[cfg(feature = "sim")]
-        let coverage = crate::planted_bug::reported_coverage(coverage);
         let is_partial = coverage.is_partial();
         let coverage = coverage.finish()?;
         if is_partial {

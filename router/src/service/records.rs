@@ -219,10 +219,6 @@ fn scoped_messages<'a, A: Action, M: Decode<A> + 'a>(
         }
         router.count_message(scope, arrival).await?;
         let (mut message, filter_memory) = accept(message, scope.restriction())?;
-        #[cfg(feature = "sim")]
-        if crate::planted_bug::are_aliases_unbound() {
-            return Ok(Some((message, (messages, Arrival::Admitted, filter_memory))));
-        }
         router.bind(scope, &mut message, router.admission.within(None)).await?;
         if names_collection {
             router.create_if_missing(scope, &message, router.admission.within(None)).await?;

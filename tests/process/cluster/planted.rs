@@ -1,7 +1,7 @@
 //! Test of the tests: the checkers must detect a cluster that acknowledges writes too early.
 //!
 //! The variable `FLOTILLA_TEST_BUG=ack-before-commit` makes a leader answer an upsert as soon as it has
-//! proposed it. Only builds with the feature `sim` read this variable. The test kills leaders until an
+//! proposed it. Only builds with the feature `planted` read this variable. The test kills leaders until an
 //! acknowledged write is missing.
 
 use flotilla_tests::checker;

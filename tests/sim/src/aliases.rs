@@ -14,6 +14,7 @@ use flotilla_proto::v1::payload_change::{Kind, Merge};
 use flotilla_tests::api::{self, Api};
 use tonic::Status;
 
+use crate::bugs;
 use crate::workload::{POLL_INTERVAL, RunState};
 
 /// The collections, by their number.
@@ -90,6 +91,12 @@ async fn upsert_stream(router: &Api, tag: i64) -> Result<(), Status> {
             api::record(api::key(format!("{tag}/{batch}")), Vec::new(), vec![("stream", api::int(tag))]);
         v1::UpsertRequest { collection: ALIAS.to_owned(), records: vec![record], ..Default::default() }
     });
+    if bugs::has(bugs::ALIAS_UNBOUND) {
+        for batch in batches {
+            router.upsert_stream(vec![batch]).await?;
+        }
+        return Ok(());
+    }
     router.upsert_stream(batches.collect()).await.map(drop)
 }
 

@@ -13,8 +13,8 @@ use flotilla_backup::{
     Connection, CreateOptions, MarkerChain, Repository, RepositoryOptions, RestoreOptions, RestorePoint,
     Timeline, TransferProgress,
 };
-use flotilla_node::env::sim::Disk;
 use flotilla_proto::v1;
+use flotilla_test_env::Disk;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::checker::cuts::{RestoredCut, TimeSpan};
 use flotilla_tests::history::{NEVER, Recorder};

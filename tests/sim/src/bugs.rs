@@ -1,116 +1,146 @@
 //! Planted bugs that the simulator must find.
+//!
+//! Most are inside the node, and need the feature `planted`. The others are in the simulated disk, or change
+//! the calls to a router as a bug inside it would, so that the router needs no second build.
 
-use flotilla_node::planted::{self, BUGS, Bug};
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
-use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS, OBJECT_SEEDS, SELF_RUNNING_SEEDS};
-use crate::sweep;
+use flotilla_test_env::Disk;
 
-/// Maximum number of seeds per bug.
-const SEEDS_MAX: u64 = 200;
-const COVERAGE_BUG: &str = "coverage-hides-missing";
-const ALIAS_BUG: &str = "alias-unbound";
-const STOP_BUG: &str = "stop-unchecked";
+use crate::focus::Focus;
+use crate::plan::{ALIAS_SEEDS, SELF_RUNNING_SEEDS};
+use crate::sweep::{self, RunOutput};
 
-/// A planted bug of the node or of the router.
+/// Each bug must be found by [`FINDING_SEEDS_MIN`] of this number of seeds.
+const SEEDS: u64 = 100;
+const FINDING_SEEDS_MIN: usize = 3;
+
+/// The log never syncs its writes.
+const NO_SYNC: &str = "no-sync";
+/// A manifest is committed before the files that it names are durable.
+const MANIFEST_FIRST: &str = "manifest-first";
+/// Responses do not list missing partitions.
+pub const COVERAGE_HIDES_MISSING: &str = "coverage-hides-missing";
+/// Each message of a stream resolves its alias again.
+pub const ALIAS_UNBOUND: &str = "alias-unbound";
+/// Every node may restart, also if a partition then loses its quorum.
+pub const STOP_UNCHECKED: &str = "stop-unchecked";
+
+/// Each bug with the first seed of the workload that is meant to find it.
+const OUTER_BUGS: [(&str, u64); 5] = [
+    (NO_SYNC, 1),
+    (MANIFEST_FIRST, 1),
+    (COVERAGE_HIDES_MISSING, 1),
+    (ALIAS_UNBOUND, ALIAS_SEEDS.start),
+    (STOP_UNCHECKED, SELF_RUNNING_SEEDS.start),
+];
+/// See `flotilla_env::planted`.
+const NODE_BUGS: [(&str, u64); 12] = [
+    ("ack-before-commit", 1),
+    ("vote-forgotten", 1),
+    ("delete-skipped", 1),
+    ("local-read", 1),
+    ("tombstones-dropped", 1),
+    ("boot-gate-off", Focus::Restarts.first_seed()),
+    ("window-dropped", Focus::Restarts.first_seed()),
+    ("truncate-at-bad-checksum", Focus::DamagedLog.first_seed()),
+    ("epoch-unchecked", Focus::Growth.first_seed()),
+    ("cut-unconfirmed", Focus::SlowCuts.first_seed()),
+    ("early-deletion", Focus::LaggingObjects.first_seed()),
+    ("old-copy-votes", SELF_RUNNING_SEEDS.start),
+];
+
+static ACTIVE: OnceLock<&str> = OnceLock::new();
+
 #[derive(Clone, Copy, Debug)]
-pub enum PlantedBug {
-    Node(Bug, &'static str),
-    /// A bug in the router: responses do not list missing partitions.
-    Coverage,
-    /// A bug in the router: each message of a stream resolves its alias again.
-    Alias,
-    /// A bug in the router: it permits the restart of every node.
-    Stop,
+pub struct PlantedBug {
+    pub name: &'static str,
+    first_seed: u64,
 }
 
 impl PlantedBug {
+    /// Returns the bugs that this build contains.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
-        BUGS.iter().map(|(bug, name)| PlantedBug::Node(*bug, name)).chain([
-            PlantedBug::Coverage,
-            PlantedBug::Alias,
-            PlantedBug::Stop,
-        ])
+        let bugs = NODE_BUGS.into_iter().filter(|_| cfg!(feature = "planted")).chain(OUTER_BUGS);
+        bugs.map(|(name, first_seed)| PlantedBug { name, first_seed })
     }
 
-    /// Returns the start of the search: a seed that runs the code with the bug. For rare bugs, it is the seed
-    /// that has found them last, to save time.
-    fn first_seed(self) -> u64 {
-        match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 34,
-            PlantedBug::Node(Bug::EarlyDeletion, _) => OBJECT_SEEDS.start + 12,
-            PlantedBug::Alias => ALIAS_SEEDS.start,
-            PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
-            PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
-            PlantedBug::Node(Bug::BootGateOff, _) => 127,
-            PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
-            PlantedBug::Node(Bug::EpochUnchecked, _) => 163,
-            PlantedBug::Node(Bug::WindowDropped, _) => 58,
-            PlantedBug::Node(Bug::NoSync | Bug::ManifestFirst, _) => 3,
-            PlantedBug::Node(Bug::LocalRead, _) => 4,
-            PlantedBug::Coverage => 5,
-            PlantedBug::Node(..) => 1,
-        }
+    /// Returns up to `count_max` seeds that fail with this bug, each with the start of its error. A failed
+    /// recovery does not count, because it does not point to the bug.
+    fn finding_seeds(self, count_max: usize, jobs: usize) -> Vec<(u64, String)> {
+        let mut found = Vec::new();
+        let runs = sweep::seed_arguments(self.first_seed, SEEDS, Some(self.name));
+        sweep::run_each(&runs, jobs, |index, RunOutput { is_good, error, .. }| {
+            let line = error.lines().next().unwrap_or_default().trim_start_matches("FAILED: ");
+            if !is_good && !line.starts_with("not healed") {
+                found.push((self.first_seed + index as u64, line.chars().take(100).collect()));
+            }
+            found.len() < count_max
+        });
+        found
     }
 
-    pub fn name(self) -> &'static str {
-        match self {
-            PlantedBug::Node(_, name) => name,
-            PlantedBug::Coverage => COVERAGE_BUG,
-            PlantedBug::Alias => ALIAS_BUG,
-            PlantedBug::Stop => STOP_BUG,
-        }
+    /// Prints how many seeds find this bug. Returns whether they are enough.
+    pub fn print_rate(self, jobs: usize) -> bool {
+        let count = self.finding_seeds(usize::MAX, jobs).len();
+        println!("{}: found by {count} of {SEEDS} seeds from {}", self.name, self.first_seed);
+        count >= FINDING_SEEDS_MIN
     }
 }
 
-/// Returns the bug with this name.
-///
-/// # Errors
-/// Returns an error with all names if the bug does not exist.
+/// Returns the bug with this name, or an error with all names.
 pub fn parse_bug(name: &str) -> Result<PlantedBug, String> {
-    let names: Vec<&str> = PlantedBug::all().map(PlantedBug::name).collect();
+    let names: Vec<&str> = PlantedBug::all().map(|bug| bug.name).collect();
     PlantedBug::all()
-        .find(|bug| bug.name() == name)
+        .find(|bug| bug.name == name)
         .ok_or_else(|| format!("unknown bug, expected one of {}", names.join(", ")))
 }
 
 /// Activates a bug in this process.
 pub fn activate(bug: Option<PlantedBug>) {
-    match bug {
-        Some(PlantedBug::Node(bug, _)) => planted::plant(Some(bug)),
-        Some(PlantedBug::Coverage) => {
-            planted::plant(None);
-            flotilla_router::planted_bug::hide_missing();
-        }
-        Some(PlantedBug::Alias) => {
-            planted::plant(None);
-            flotilla_router::planted_bug::unbind_aliases();
-        }
-        Some(PlantedBug::Stop) => {
-            planted::plant(None);
-            flotilla_router::planted_bug::skip_stop_checks();
-        }
-        None => planted::plant(None),
+    let name = bug.map_or("", |bug| bug.name);
+    ACTIVE.get_or_init(|| name);
+    #[cfg(feature = "planted")]
+    flotilla_node::env::planted::plant(name);
+}
+
+/// Whether this bug is active.
+pub fn has(name: &str) -> bool {
+    ACTIVE.get() == Some(&name)
+}
+
+/// Passes the active bug to a disk, if it concerns syncs.
+pub fn plant_in_disk(disk: &Disk) {
+    if has(NO_SYNC) {
+        disk.skip_syncs(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    } else if has(MANIFEST_FIRST) {
+        disk.skip_syncs(|path| path.iter().any(|part| part.to_string_lossy().starts_with("seg-")));
     }
 }
 
-/// Searches for a seed that finds this bug, and prints it. Returns whether a seed was found.
-pub fn find(bug: PlantedBug, jobs: usize) -> bool {
-    let found = sweep::first_failing(bug.first_seed(), SEEDS_MAX, jobs, bug);
-    println!("{found:?}");
-    found.is_some()
-}
-
-/// Activates each bug and prints a table with a seed that finds it. Returns whether all were found. With
-/// parallel jobs, the seed is not always the first one.
+/// Prints a table with a seed that finds each bug. Returns whether all were found, by seeds that pass without
+/// a bug. With parallel jobs, the seed is not always the first one.
 pub fn print_table(jobs: usize) -> bool {
     println!("| bug | found by seed | as |\n|---|---|---|");
-    let mut all = true;
+    let mut are_all_found = true;
+    let mut seeds = BTreeSet::new();
     for bug in PlantedBug::all() {
-        let found = sweep::first_failing(bug.first_seed(), SEEDS_MAX, jobs, bug);
-        all &= found.is_some();
-        let (seed, error) =
-            found.map_or(("none".to_owned(), String::new()), |(seed, error)| (seed.to_string(), error));
-        println!("| `{}` | {seed} | {error} |", bug.name());
+        if let Some((seed, error)) = bug.finding_seeds(1, jobs).pop() {
+            println!("| `{}` | {seed} | {error} |", bug.name);
+            seeds.insert(seed);
+        } else {
+            println!("| `{}` | none | |", bug.name);
+            are_all_found = false;
+        }
     }
-    all
+    let runs: Vec<_> = seeds.into_iter().flat_map(|seed| sweep::seed_arguments(seed, 1, None)).collect();
+    sweep::run_each(&runs, jobs, |_, output| {
+        if !output.is_good {
+            println!("without a bug: {}", output.error);
+            are_all_found = false;
+        }
+        true
+    });
+    are_all_found
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_node::env::sim::{self, Disk};
+use flotilla_node::env::hooks::{VIRTUAL_TIME, VirtualTime};
+use flotilla_test_env::Disk;
 use flotilla_tests::checker;
 use flotilla_tests::history::{History, Recorder};
 use turmoil::{Builder, Sim};
@@ -15,7 +16,7 @@ use crate::host::{Member, NodeRegistry};
 use crate::object_store::SimulatedStore;
 use crate::plan::Plan;
 use crate::workload::RunState;
-use crate::{conditions, host, invariants, net, system_calls, workload};
+use crate::{bugs, conditions, host, invariants, net, system_calls, workload};
 
 /// Timeout of the start of a cluster without faults.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,13 +48,12 @@ impl SimulatedCluster {
     pub fn new(plan: &Plan) -> SimulatedCluster {
         tracing::info!(?plan, "the run starts");
         invariants::record_panics();
-        sim::install_hooks(sim::SimulatorHooks {
+        VIRTUAL_TIME.get_or_init(|| VirtualTime {
             clock_skew_ms: conditions::clock_skew_ms,
             computation_time: conditions::computation_time,
             sync_time: conditions::sync_duration,
         });
-        flotilla_node::peers::connect::simulate(net::connect);
-        flotilla_router::nodes::pool::set_simulated_connector(net::connect);
+        flotilla_security::VIRTUAL_NETWORK.get_or_init(|| net::connect);
         let mut sim = Builder::new()
             .rng_seed(plan.seed)
             .simulation_duration(Duration::from_secs(3_600))
@@ -75,6 +75,7 @@ impl SimulatedCluster {
                     .with_windows_rules(plan.seed % 3 == 2)
             })
             .collect();
+        disks.iter().for_each(|disk| bugs::plant_in_disk(disk));
         let registry = Arc::new(NodeRegistry::default());
         let state = Arc::new(RunState::default());
         let recorder = Arc::new(Recorder::default());

@@ -21,11 +21,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::PlacementMap;
-use flotilla_node::env::sim::{Disk, PowerCut};
 use flotilla_node::meta::plan::slot_moves;
 use flotilla_node::server::Node;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
+use flotilla_test_env::{Disk, PowerCut};
 use flotilla_tests::checker;
 use flotilla_tests::history::Recorder;
 use turmoil::Sim;
@@ -78,7 +78,7 @@ impl ScenarioRun {
         let scenario = scenario.as_ref().map_or("", |value| value.get_name());
         let mut args = format!("--crash-points {scenario} --seed {}", self.seed);
         if let Some(bug) = self.bug {
-            args += &format!(" --bug {}", bug.name());
+            args += &format!(" --bug {}", bug.name);
         }
         args += &point.map_or_else(|| " --at 0".to_owned(), |point| format!(" {point}"));
         args.split_whitespace().map(str::to_owned).collect()

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_node::env::sim::{Disk, DiskImage, FaultRates, PowerCut};
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
+use flotilla_test_env::{Disk, DiskImage, FaultRates, PowerCut};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use turmoil::Sim;

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_node::env::objects::{ObjectFile, ObjectId, stub_path};
-use flotilla_node::env::sim::Disk;
 use flotilla_node::raft::DurableProgress;
+use flotilla_test_env::Disk;
 
 use crate::host::NodeRegistry;
 

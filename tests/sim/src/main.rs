@@ -12,6 +12,7 @@ mod cluster;
 mod conditions;
 mod crash_points;
 mod fault_injector;
+mod focus;
 mod host;
 mod invariants;
 mod net;
@@ -55,12 +56,18 @@ struct Arguments {
     /// Activates each planted bug and prints the seed that finds it
     #[arg(long, conflicts_with_all = ["seed", "seeds", "bug"])]
     bugs: bool,
-    /// With --bug: exits with success as soon as one of 200 seeds finds the bug
+    /// With --bug: prints how many of 100 seeds find it, and fails if they are fewer than 3
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
-    find: bool,
+    rate: bool,
+    /// Prints the names of the planted bugs
+    #[arg(long, exclusive = true)]
+    list_bugs: bool,
+    /// With --seeds: fails unless each kind of fault and of call occurs, at least once per 100 seeds
+    #[arg(long, requires = "seeds")]
+    cover: bool,
     /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own
     /// process
-    #[arg(long, value_enum, conflicts_with_all = ["seeds", "bugs", "find"])]
+    #[arg(long, value_enum, conflicts_with_all = ["seeds", "bugs", "rate"])]
     crash_points: Option<Scenario>,
     /// Only cuts this node, for example `node2`
     #[arg(long, requires = "crash_points")]
@@ -109,12 +116,21 @@ fn main() -> ExitCode {
         return crash_points(&arguments, ScenarioRun { scenario, seed, bug: arguments.bug }, jobs);
     }
     let Some(seed) = arguments.seed else {
-        let is_success = if arguments.bugs {
+        let is_success = if arguments.list_bugs {
+            PlantedBug::all().for_each(|bug| println!("{}", bug.name));
+            true
+        } else if arguments.bugs {
             bugs::print_table(jobs)
-        } else if let (true, Some(bug)) = (arguments.find, arguments.bug) {
-            bugs::find(bug, jobs)
+        } else if let (true, Some(bug)) = (arguments.rate, arguments.bug) {
+            bug.print_rate(jobs)
         } else {
-            sweep::sweep(arguments.from, arguments.seeds.unwrap_or(100), jobs, arguments.bug)
+            sweep::sweep(
+                arguments.from,
+                arguments.seeds.unwrap_or(100),
+                jobs,
+                arguments.bug.map(|bug| bug.name),
+                arguments.cover,
+            )
         };
         return if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use flotilla_node::env::sim::Disk;
+use flotilla_test_env::Disk;
 use futures::Stream;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;

@@ -13,6 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::focus::Focus;
 use crate::self_running::plan::{
     BALANCE_AFTER, HEAL_AFTER, NODES_MAX, OperationKind, SCALE_AFTER, SelfRunningPlan,
 };
@@ -169,7 +170,7 @@ pub struct Fault {
 pub struct NodeSettings {
     heartbeat_ms: u64,
     entries_kept: u64,
-    hibernate_after_ms: u64,
+    pub hibernate_after_ms: u64,
     lanes: usize,
     log_segment_bytes: u64,
     seal_rows: usize,
@@ -302,6 +303,9 @@ impl Plan {
     pub fn from_seed(seed: u64) -> Plan {
         let mut rng = SmallRng::seed_from_u64(seed);
         let rng = &mut rng;
+        if let Some(focus) = Focus::of(seed) {
+            return focus.plan(seed, rng);
+        }
         if SELF_RUNNING_SEEDS.contains(&seed) {
             return Plan::of_self_running_cluster(seed, rng);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_node::env::sim::Disk;
+use flotilla_test_env::Disk;
 use flotilla_tests::checker;
 use flotilla_tests::history::Recorder;
 use turmoil::Sim;

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::PlacementMap;
-use flotilla_node::env::sim::Disk;
 use flotilla_node::server::Node;
+use flotilla_test_env::Disk;
 use parking_lot::Mutex;
 use turmoil::Sim;
 

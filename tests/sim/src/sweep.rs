@@ -8,15 +8,9 @@ use std::time::Instant;
 
 use flotilla_tests::load::VERBS;
 
-use crate::bugs::PlantedBug;
 use crate::plan::{KINDS, SELF_RUNNING_SEEDS};
 use crate::self_running::DecisionKind;
 use crate::self_running::plan::OperationKind;
-
-/// Smaller sweeps can lack a kind of fault by chance.
-const COVERING_SEEDS_MIN: u64 = 120;
-/// The same for self-running clusters. Each of their seeds begins with another operation.
-const COVERING_SELF_RUNNING_SEEDS_MIN: u64 = 16;
 
 type NamedCounts = Vec<(String, u64)>;
 
@@ -114,8 +108,9 @@ pub fn run_each(runs: &[Vec<String>], jobs: usize, each: impl FnMut(usize, RunOu
     });
 }
 
-fn seed_arguments(from: u64, count: u64, bug: Option<PlantedBug>) -> Vec<Vec<String>> {
-    let planted = bug.map(|bug| ["--bug".to_owned(), bug.name().to_owned()]);
+/// Returns the arguments of one run per seed.
+pub fn seed_arguments(from: u64, count: u64, bug: Option<&str>) -> Vec<Vec<String>> {
+    let planted = bug.map(|bug| ["--bug".to_owned(), bug.to_owned()]);
     let arguments = |seed: u64| {
         ["--seed".to_owned(), seed.to_string()].into_iter().chain(planted.clone().into_iter().flatten())
     };
@@ -161,9 +156,9 @@ fn required_kinds(from: u64) -> Vec<String> {
 }
 
 /// Runs seeds and prints the failed ones, the injected faults and the acknowledged calls per verb. Returns
-/// whether all seeds succeeded and, unless they are few, each fault and verb occurred at least once per 100
+/// whether all seeds succeeded and, with `must_cover`, each fault and verb occurred at least once per 100
 /// seeds.
-pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> bool {
+pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<&str>, must_cover: bool) -> bool {
     let start = Instant::now();
     let mut failed = Vec::new();
     let mut simulated = 0.0;
@@ -183,9 +178,7 @@ pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> boo
         }
         true
     });
-    let seeds_min =
-        if SELF_RUNNING_SEEDS.contains(&from) { COVERING_SELF_RUNNING_SEEDS_MIN } else { COVERING_SEEDS_MIN };
-    let covering = if count >= seeds_min { count } else { 0 };
+    let covering = if must_cover { count } else { 0 };
     let is_covered = verb_counts.print("calls", covering) & fault_counts.print("faults", covering);
     failed.sort_unstable();
     println!(
@@ -196,21 +189,4 @@ pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> boo
         start.elapsed().as_secs_f64()
     );
     failed.is_empty() && is_covered
-}
-
-/// Returns a seed that finds the bug, and the first line of its error. Prefers errors other than a failed
-/// recovery, which may have another cause.
-pub fn first_failing(from: u64, count: u64, jobs: usize, bug: PlantedBug) -> Option<(u64, String)> {
-    let mut found = None;
-    let mut not_healed = None;
-    run_each(&seed_arguments(from, count, Some(bug)), jobs, |index, output| {
-        if !output.is_good {
-            let line = output.error.lines().next().unwrap_or_default().trim_start_matches("FAILED: ");
-            let result = (from + index as u64, line.chars().take(100).collect());
-            let slot = if line.starts_with("not healed") { &mut not_healed } else { &mut found };
-            slot.get_or_insert(result);
-        }
-        found.is_none()
-    });
-    found.or(not_healed)
 }

@@ -20,7 +20,7 @@ use crate::backups::{self, BackupHistory, BackupOperator};
 use crate::branches::{self, BranchChecks};
 use crate::host::DATA;
 use crate::plan::Plan;
-use crate::{aliases, net};
+use crate::{aliases, bugs, net};
 
 /// The collection that all clients use.
 pub const COLLECTION: &str = "sim";
@@ -114,6 +114,7 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
         deadline: CALL_TIMEOUT,
         clock_error_max: plan.clock_error_max(),
         groups: plan.has_groups.then(|| GROUPS.to_owned()),
+        hides_missing_partitions: bugs::has(bugs::COVERAGE_HIDES_MISSING),
         ..WorkloadOptions::on_collection(COLLECTION)
     };
     let owners = owners(&state, &routers[0], &work).await;

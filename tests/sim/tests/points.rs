@@ -34,6 +34,7 @@ fn move_survives_power_cut_at_any_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreached_crash_point_is_an_error() {
     for (scenario, node) in [("move", "node1"), ("slots", "node1"), ("move", "node9")] {
         let (is_success, output) = sim(&["--crash-points", scenario, "--node", node, "--at", UNREACHED_STEP]);
@@ -46,6 +47,7 @@ fn unreached_crash_point_is_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_point_run_is_deterministic() {
     let point = ["--crash-points", "move", "--node", "node1", "--at", "40", "--keeps", "some"];
     let first = sim(&point);

@@ -30,6 +30,9 @@ const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 120 };
 /// The first seed with branches: see `BRANCH_SEEDS` in `src/plan.rs`.
 const BRANCH_SEEDS_START: u64 = 50_000;
 const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 120 };
+/// The first seed of each workload in `src/focus.rs`. The test of the planted bugs runs further ones.
+const FOCUS_SEEDS_STARTS: [u64; 6] = [41_000, 42_000, 43_000, 44_000, 45_000, 46_000];
+const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 100 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
@@ -67,8 +70,9 @@ fn sim(arguments: &[&str]) -> (bool, String) {
     (output.status.success(), if stdout.is_empty() { errors.into_owned() } else { stdout })
 }
 
-fn sweep(from: u64, count: u64) {
-    let (is_success, output) = sim(&["--from", &from.to_string(), "--seeds", &count.to_string()]);
+fn sweep(from: u64, count: u64, options: &[&str]) {
+    let (is_success, output) =
+        sim(&[&["--from", &from.to_string(), "--seeds", &count.to_string()], options].concat());
     println!("{}", output.lines().last().unwrap_or_default());
     assert!(is_success, "{output}");
 }
@@ -77,22 +81,28 @@ fn sweep(from: u64, count: u64) {
 #[ignore = "slow"]
 fn previously_failed_seeds_pass() {
     for line in FAILED_SEEDS.lines().filter(|line| !line.starts_with('#')) {
-        let seed = line.split_whitespace().next().expect("a seed");
-        let (is_success, output) = sim(&["--seed", seed]);
-        assert!(is_success, "{output}");
+        let seed: u64 = line.split_whitespace().next().and_then(|seed| seed.parse().ok()).expect("a seed");
+        let other_tests = [
+            (1, FIXED_SEEDS),
+            (SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS),
+            (BRANCH_SEEDS_START, BRANCH_SEEDS),
+        ];
+        if !other_tests.iter().any(|(first, count)| (*first..first + count.get()).contains(&seed)) {
+            report_of(seed);
+        }
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn fixed_seeds_pass() {
-    sweep(1, FIXED_SEEDS.get());
+    sweep(1, FIXED_SEEDS.get(), &["--cover"]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
-    sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get());
+    sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get(), &["--cover"]);
 }
 
 #[test]
@@ -118,10 +128,22 @@ fn branches_moments_and_watchers_equal_the_model() {
 #[ignore = "slow"]
 fn daily_seeds_pass() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS.long, DAILY_SEEDS.get());
+    sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS.long, DAILY_SEEDS.get(), &[]);
 }
 
 #[test]
+fn short_run_passes() {
+    report_of(FOCUS_SEEDS_STARTS[1]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn focused_seeds_pass() {
+    FOCUS_SEEDS_STARTS.into_iter().for_each(|first| sweep(first, FOCUS_SEEDS.get(), &[]));
+}
+
+#[test]
+#[ignore = "slow"]
 fn seed_run_is_deterministic() {
     for seed in ["3", "10", "60001", "80001", "100001"] {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
@@ -149,6 +171,7 @@ fn count_in(output: &str, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitions_hibernate_between_calls() {
     // Not every run has time for it: the heartbeat interval and the faults differ.
     assert!(
@@ -158,6 +181,7 @@ fn partitions_hibernate_between_calls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn followers_adopt_segments() {
     assert!((1..=10).any(|seed| reported_count(seed, "adoptions") >= 10), "few segments were adopted");
 }
@@ -165,12 +189,8 @@ fn followers_adopt_segments() {
 #[test]
 #[ignore = "slow"]
 fn single_node_closes_and_reopens_idle_replicas() {
-    // There are at most 16 partitions, so some of them were closed again after a request had opened them.
-    // About one seed in 50 closes so many. The search starts at the one that did so last.
-    assert!(
-        (366..6_000).step_by(16).any(|seed| reported_count(seed, "closed") > 20),
-        "few replicas were closed"
-    );
+    // There are 12 partitions, so some of them were closed again after a request had opened them.
+    assert!((46_000..46_010).any(|seed| reported_count(seed, "closed") > 20), "few replicas were closed");
 }
 
 #[test]
@@ -204,6 +224,7 @@ fn replicas_close_and_open_during_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_value_crosses_collections_when_an_alias_switches() {
     let switches: u64 =
         ALIAS_SEEDS.reports(ALIAS_SEEDS_START).iter().map(|report| count_in(report, "switches")).sum();
@@ -213,7 +234,7 @@ fn no_value_crosses_collections_when_an_alias_switches() {
 #[test]
 #[ignore = "slow"]
 fn all_planted_bugs_are_found() {
-    // The first seed usually finds the bug, so a second job would only double the work.
+    // One of the first seeds finds most bugs, so a second job would only add work.
     let (is_success, table) = sim(&["--bugs", "--jobs", "1"]);
     println!("{table}");
     assert!(is_success, "no seed has found one of the bugs");

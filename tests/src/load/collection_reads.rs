@@ -61,7 +61,7 @@ impl Client {
                 ..Default::default()
             };
             let page = self.api().scan(page).await?;
-            let coverage = require_complete(page.coverage)?;
+            let coverage = self.require_complete(page.coverage)?;
             // Later session reads must not be older than any page.
             self.raise_tokens(&positions(&coverage));
             indexes.extend(coverage.into_iter().filter(|index| !indexes.contains(index)).collect::<Vec<_>>());
@@ -161,7 +161,7 @@ impl Client {
         let invoked = self.recorder.now();
         let response = self.api().search(request).await;
         let result = match response
-            .and_then(|response| Ok((require_complete(response.coverage.clone())?, response)))
+            .and_then(|response| Ok((self.require_complete(response.coverage.clone())?, response)))
         {
             Ok((coverage, response)) => {
                 if is_fused {
@@ -195,7 +195,7 @@ impl Client {
         let invoked = self.recorder.now();
         let response = self.api().search(request).await;
         let result = match response
-            .and_then(|response| Ok((require_complete(response.coverage.clone())?, response)))
+            .and_then(|response| Ok((self.require_complete(response.coverage.clone())?, response)))
         {
             Ok((coverage, response)) => {
                 self.check_scores(&vector, &response.hits);
@@ -237,14 +237,15 @@ impl Client {
         let request = v1::CountRequest { collection, read, ..Default::default() };
         let invoked = self.recorder.now();
         let response = self.api().count(request).await;
-        let result =
-            match response.and_then(|response| Ok((require_complete(response.coverage)?, response.count))) {
-                Ok((coverage, count)) => {
-                    self.record_set_answer(invoked, SetResult::Count(count));
-                    Ok(CallAnswer { coverage, touched: vec![] })
-                }
-                Err(status) => Err((status, vec![])),
-            };
+        let result = match response
+            .and_then(|response| Ok((self.require_complete(response.coverage)?, response.count)))
+        {
+            Ok((coverage, count)) => {
+                self.record_set_answer(invoked, SetResult::Count(count));
+                Ok(CallAnswer { coverage, touched: vec![] })
+            }
+            Err(status) => Err((status, vec![])),
+        };
         self.record_call("count", invoked, Some(Freshness::Linearizable), vec![], result);
     }
 
@@ -271,7 +272,7 @@ impl Client {
         let invoked = self.recorder.now();
         let response = self.api().aggregate(request).await;
         let result = match response
-            .and_then(|response| Ok((require_complete(response.coverage.clone())?, response)))
+            .and_then(|response| Ok((self.require_complete(response.coverage.clone())?, response)))
         {
             Ok((coverage, response)) => {
                 Ok(CallAnswer { coverage, touched: self.check_groups(invoked, &response) })
@@ -319,6 +320,16 @@ impl Client {
         (1..=self.work.keys).map(read).collect()
     }
 
+    /// Returns the log positions of a complete answer. Partial answers count as errors.
+    fn require_complete(&self, coverage: Option<v1::Coverage>) -> Result<Vec<v1::PartitionIndex>, Status> {
+        match coverage.as_ref().and_then(|coverage| coverage.missing.first()) {
+            Some(missing) if !self.work.hides_missing_partitions => {
+                Err(Status::unavailable(format!("partial answer without partition {}", missing.partition)))
+            }
+            _ => Ok(coverage_indexes(coverage)),
+        }
+    }
+
     /// Allows partial answers in half of the calls. Answers to the other calls must cover all partitions.
     fn random_partial_option(&mut self) -> Option<v1::ReadOptions> {
         let partial = v1::ReadOptions { partial: v1::PartialResults::Allow.into(), ..Default::default() };
@@ -353,15 +364,5 @@ fn integer(value: Option<&v1::Value>) -> Option<u64> {
     match value?.kind {
         Some(v1::value::Kind::Integer(number)) => u64::try_from(number).ok(),
         _ => None,
-    }
-}
-
-/// Returns the log positions of a complete answer. Partial answers count as errors.
-fn require_complete(coverage: Option<v1::Coverage>) -> Result<Vec<v1::PartitionIndex>, Status> {
-    match coverage.as_ref().and_then(|coverage| coverage.missing.first()) {
-        Some(missing) => {
-            Err(Status::unavailable(format!("partial answer without partition {}", missing.partition)))
-        }
-        None => Ok(coverage_indexes(coverage)),
     }
 }

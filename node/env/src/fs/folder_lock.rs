@@ -64,7 +64,6 @@ impl Drop for FolderLock {
             Inner::Real(_) => {
                 LOCKED.lock().remove(&self.dir);
             }
-            #[cfg(any(test, feature = "sim"))]
             Inner::Simulated(file) => file.unlock(),
         }
     }

@@ -93,7 +93,7 @@ fn read_dir_is_sorted_and_hard_links_share_content() {
 
 #[test]
 fn new_files_are_synced_in_steps() {
-    use crate::fault_injection::{Failure, inject};
+    use crate::test_env::fault_injection::{Failure, inject};
 
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");

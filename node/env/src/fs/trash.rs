@@ -185,7 +185,7 @@ mod tests {
 
     use super::*;
     use crate::SegmentFile;
-    use crate::sim::{Disk, PowerCut};
+    use crate::test_env::{Disk, PowerCut};
 
     const FILES: [&str; 3] = ["MANIFEST", "seg-1/keys", "seg-1/rows"];
 

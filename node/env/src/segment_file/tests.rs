@@ -1,7 +1,7 @@
 use parking_lot::Mutex;
 
 use super::*;
-use crate::sim::Disk;
+use crate::test_env::Disk;
 
 /// Serializes the tests that keep descriptors, because their number is global.
 pub(super) static DESCRIPTORS: Mutex<()> = Mutex::new(());

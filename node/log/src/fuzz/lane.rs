@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use flotilla_env::fuzz::Input;
+use flotilla_test_env::fuzz::Input;
 
 use super::super::GroupId;
 use super::super::group::EntrySource;
@@ -147,7 +147,7 @@ fn recover_damaged_lane(input: &mut Input<'_>) {
     while !input.is_empty() {
         damage(&mut files, input);
     }
-    let folder = flotilla_env::fuzz::temp_folder();
+    let folder = flotilla_test_env::fuzz::temp_folder();
     for (number, bytes) in &files {
         std::fs::write(segment::path(folder.path(), *number), bytes).expect("the folder is writable");
     }
@@ -269,7 +269,7 @@ fn recover_crafted_records(input: &mut Input<'_>) {
     let file_len = (SEGMENT_HEADER_BYTES + records.len()) as u64;
     let header = SegmentHeader { lane: 0, number: 1, oldest: 1, salt, first_seq, file_len };
     let files = BTreeMap::from([(1, [header.encode(), records].concat())]);
-    let folder = flotilla_env::fuzz::temp_folder();
+    let folder = flotilla_test_env::fuzz::temp_folder();
     std::fs::write(segment::path(folder.path(), 1), &files[&1]).expect("the folder is writable");
     let recovered = recovery::replay(folder.path(), 0).expect("recovery must not fail");
     check_second_recovery(folder.path(), &recovered, &files);
@@ -292,7 +292,6 @@ fn check_second_recovery(folder: &Path, recovered: &RecoveredLane, files: &BTree
 }
 
 /// Inputs for the corpus: lanes with all record types, undamaged and damaged, and one with crafted records.
-#[cfg(any(test, feature = "fuzz"))]
 pub fn scripts() -> Vec<Vec<u8>> {
     let mut steps: Vec<u8> = Vec::new();
     for n in 0..24_u8 {

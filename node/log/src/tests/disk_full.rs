@@ -1,7 +1,7 @@
 //! Tests with a full disk: the lane waits, keeps all accepted writes, and continues.
 
-use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
+use flotilla_test_env::fault_injection::{Failure, inject};
 
 use super::*;
 use crate::Error;

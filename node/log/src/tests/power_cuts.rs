@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use flotilla_env::sim::{Disk, PowerCut};
+use flotilla_test_env::{Disk, PowerCut};
 
 use super::*;
 use crate::LogEntry;

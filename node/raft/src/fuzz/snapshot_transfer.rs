@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use flotilla_env::fuzz::{self, Input};
 use flotilla_proto::peer::{SnapshotFile, SnapshotPiece};
+use flotilla_test_env::fuzz::{self, Input};
 
 use super::super::snapshot_receiver::{self, SnapshotReceiver};
 use super::super::snapshot_sender::list;

@@ -44,7 +44,7 @@ impl PartitionMachine {
     /// Returns the keys that cannot be written here, because the partition gave them away or does not own
     /// them yet.
     fn closed(&self) -> &KeySet {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::EpochUnchecked) {
             return &KeySet::Empty;
         }

@@ -65,7 +65,7 @@ impl PartitionMachine {
 
     /// Deletes records. Their keys must be writable here.
     pub(super) fn delete_keys(&mut self, index: LogIndex, keys: &[Key]) -> Result<u64, Fault> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::DeleteSkipped) && index.is_multiple_of(4) {
             return Ok(keys.len() as u64);
         }

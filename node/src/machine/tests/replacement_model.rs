@@ -1,7 +1,6 @@
 //! Compares replacements and versions with a plain model. The store stages segments, merges, lacks disk space
 //! and loses power at random times, none of which may change a result.
 
-use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_index::Progress;
 use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::key_set::KeySet;
@@ -12,6 +11,7 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::{Distance, IndexKind, Strategy, VectorSpec};
 use flotilla_storage::Fault;
 use flotilla_storage::row::StoredVector;
+use flotilla_test_env::{Disk, PowerCut};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
 

@@ -225,7 +225,7 @@ async fn injected_divergence_is_detected() {
     for replica in [&one, &other] {
         upsert(replica, 0..20).await.unwrap();
     }
-    other.store.skips_delete.store(true, std::sync::atomic::Ordering::SeqCst);
+    other.lose_record(8);
     for replica in [&one, &other] {
         let deleted =
             replica.write(None, WriteOperation::Delete(vec![Key::Number(7)]), &all_keys()).await.unwrap();

@@ -1,10 +1,10 @@
 //! A node handles a placement map that may be older than its replicas.
 
 use flotilla_env::fs;
-use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::tenant::{Isolation, Tenancy, TenantClass};
+use flotilla_test_env::{Disk, PowerCut};
 
 use crate::partition::test_node::{ReplicaTestNode, TEST_TIMEOUT, linearizable_terms, placement, upsert};
 use crate::worker;

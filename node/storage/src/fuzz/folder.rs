@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use flotilla_env::fuzz::Input;
 use flotilla_index::{Progress, Stats};
 use flotilla_model::filter::CompiledFilter;
+use flotilla_test_env::fuzz::Input;
 
 use super::{DIMS, open, rows, spec};
 use crate::manifest::Manifest;
@@ -36,7 +36,7 @@ pub fn segment(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let change = input.read_u8() % 3;
     let sample = intact_sample();
-    let folder = flotilla_env::fuzz::temp_folder();
+    let folder = flotilla_test_env::fuzz::temp_folder();
     let dir = folder.path();
     let mut files = sample.files.clone();
     if change < 2 {
@@ -163,7 +163,7 @@ fn read_everything(view: &View) -> Result<String, Fault> {
 fn intact_sample() -> &'static IntactSample {
     static SAMPLE: OnceLock<IntactSample> = OnceLock::new();
     SAMPLE.get_or_init(|| {
-        let folder = flotilla_env::fuzz::temp_folder();
+        let folder = flotilla_test_env::fuzz::temp_folder();
         let dir = folder.path();
         let store = open(dir).expect("an empty store");
         store.upsert(1, rows(ROWS)).expect("rows in memory");
@@ -196,7 +196,6 @@ fn read_files(dir: &Path, subfolder: &str, files: &mut BTreeMap<String, Vec<u8>>
 }
 
 /// Returns the manifest and the body of the segment's header, for the corpora.
-#[cfg(any(test, feature = "fuzz"))]
 pub fn samples() -> [Vec<u8>; 2] {
     let sample = intact_sample();
     let header = sample.files.iter().find(|(name, _)| name.ends_with(HEADER)).expect("a segment");

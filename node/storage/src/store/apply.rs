@@ -235,7 +235,7 @@ impl Store {
         let deleted = keys.iter().filter_map(|key| state.find(key).transpose());
         let deleted: Vec<LiveRow> = deleted.collect::<Result<_, _>>()?;
         let found = deleted.len() as u64;
-        #[cfg(any(test, feature = "fuzz"))]
+        #[cfg(test)]
         if self.skips_delete.swap(false, std::sync::atomic::Ordering::SeqCst) {
             return Ok(found);
         }

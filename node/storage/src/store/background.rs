@@ -509,7 +509,7 @@ impl Store {
 
 /// Copies the deletion marks of the source rows to the new segment.
 fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "planted")]
     if flotilla_env::planted::has(flotilla_env::planted::Bug::TombstonesDropped) {
         return;
     }

@@ -134,7 +134,7 @@ impl Store {
             state: Mutex::new(state),
             graph_builds: Default::default(),
             has_manifest: AtomicBool::new(has_manifest),
-            #[cfg(any(test, feature = "fuzz"))]
+            #[cfg(test)]
             skips_delete: Default::default(),
         };
         Ok((store, RestoredState { applied, machine: manifest.machine }))

@@ -22,6 +22,9 @@ use crate::client_auth::credentials;
 use crate::tls::{CertificateRole, Connection, TlsClient, permanent_reason};
 use crate::{AuthenticatedChannel, ConnectionProbe, FileError, Reloaded, Secret};
 
+/// If set, this function opens all connections between members. Only the simulator sets it.
+pub static VIRTUAL_NETWORK: std::sync::OnceLock<fn(&Endpoint) -> Channel> = std::sync::OnceLock::new();
+
 /// Minimum size of a cluster key, in bytes.
 const KEY_BYTES_MIN: usize = 16;
 
@@ -69,6 +72,9 @@ impl ClusterTrust {
 
     /// Returns a channel to a member. It connects at the first call.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> AuthenticatedChannel {
+        if let Some(connect) = VIRTUAL_NETWORK.get() {
+            return self.with_key(connect(endpoint));
+        }
         self.with_key(match &self.dialer {
             Some(dialer) => endpoint.connect_with_connector_lazy(dialer.clone()),
             None => endpoint.connect_lazy(),

@@ -35,7 +35,7 @@ use std::path::PathBuf;
 
 pub use authenticated_channel::{AuthenticatedChannel, RELAY_HEADER};
 pub use client_auth::ClientAuthenticator;
-pub use cluster_trust::ClusterTrust;
+pub use cluster_trust::{ClusterTrust, VIRTUAL_NETWORK};
 pub use connection_probe::ConnectionProbe;
 pub use metrics::SecurityMetrics;
 pub use reload::Reloaded;

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::task::Waker;
 
 use opentelemetry::trace::{SpanKind, TracerProvider as _};
-use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
+use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tonic::codegen::http::{HeaderMap, HeaderValue, Uri};
 use tracing_subscriber::layer::SubscriberExt as _;
 
@@ -110,15 +110,25 @@ fn hops_without_a_trace_do_not_allocate() {
     assert!(leaves.headers().is_empty());
 }
 
+#[derive(Clone, Debug, Default)]
+struct ExportedSpans(std::sync::Arc<parking_lot::Mutex<Vec<SpanData>>>);
+
+impl SpanExporter for ExportedSpans {
+    async fn export(&self, batch: Vec<SpanData>) -> opentelemetry_sdk::error::OTelSdkResult {
+        self.0.lock().extend(batch);
+        Ok(())
+    }
+}
+
 /// Runs `work` and returns its spans.
 async fn spans(work: impl Future<Output = ()>) -> Vec<SpanData> {
     use tracing::instrument::WithSubscriber as _;
     let _guard = CALLSITES.lock().await;
-    let exporter = InMemorySpanExporter::default();
+    let exporter = ExportedSpans::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
     work.with_subscriber(tracing_subscriber::registry().with(layer)).await;
-    exporter.get_finished_spans().unwrap()
+    exporter.0.lock().clone()
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
-use flotilla_node::env::sim::{DiskImage, PowerCut};
+use flotilla_test_env::{DiskImage, PowerCut};
 
 use super::plan::{Operation, OperationKind};
 use super::{Hosts, Members};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
-use flotilla_node::env::sim::{DiskImage, PowerCut};
+use flotilla_test_env::{DiskImage, PowerCut};
 
 use super::old_copy::{OldCopy, OldCopyProgress};
 use super::plan::{HEAL_AFTER, Operation, OperationKind};

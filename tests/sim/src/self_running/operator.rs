@@ -9,7 +9,7 @@ use flotilla_operator::{Step, decide, observe_database, remove_member};
 use parking_lot::Mutex;
 
 use super::stateful_set::StatefulSet;
-use crate::workload;
+use crate::{bugs, workload};
 
 pub(super) const HOST: &str = "operator";
 /// Approximate duration of a call to the database.
@@ -25,6 +25,11 @@ pub(super) async fn run(router: usize, set: Arc<Mutex<StatefulSet>>) -> turmoil:
     loop {
         let (mut observation, spec, request) = set.lock().begin_round();
         observation.database = observe_database(&client, request).await;
+        if bugs::has(bugs::STOP_UNCHECKED)
+            && let Some(database) = &mut observation.database
+        {
+            database.members.iter_mut().for_each(|member| member.stop_blocked_by.clear());
+        }
         let decision = decide(&observation, &spec);
         tracing::debug!(?observation, "the operator has observed");
         set.lock().submit(&decision);

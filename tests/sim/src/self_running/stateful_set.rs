@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_node::env::sim::DiskImage;
 use flotilla_operator::{Claim, ClusterSize, Decision, Observation, Reason, ShardPod, ShardSet, Spec, Step};
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
+use flotilla_test_env::DiskImage;
 
 use super::plan::NODES_MAX;
 use super::quorum::QuorumOracle;

@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
 use flotilla_index::Clusters;
 use flotilla_model::schema;
 use flotilla_model::schema::{Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
+use flotilla_test_env::fault_injection::{Failure, inject};
 
 use super::*;
 use crate::store::reclaim::ReclaimGoal;

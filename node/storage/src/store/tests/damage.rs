@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
+use flotilla_test_env::fault_injection::{Failure, inject};
 
 use super::*;
 

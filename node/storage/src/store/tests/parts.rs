@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_model::schema;
 use flotilla_model::schema::{Hnsw, IndexKind, VectorSpec};
+use flotilla_test_env::{Disk, PowerCut};
 
 use super::*;
 use crate::sealed::HEADER;

@@ -5,8 +5,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_model::schema::{IndexKind, Quantization};
+use flotilla_test_env::{Disk, PowerCut};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of the removal of dead data, also on a full disk.
 
-use flotilla_env::sim::Disk;
 use flotilla_model::record::Value;
+use flotilla_test_env::Disk;
 
 use super::*;
 use crate::store::apply::FROZEN_MAX;

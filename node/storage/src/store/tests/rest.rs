@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flotilla_env::sim::Disk;
 use flotilla_model::schema::FieldType;
+use flotilla_test_env::Disk;
 
 use super::*;
 

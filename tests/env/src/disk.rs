@@ -11,7 +11,7 @@
 //! ATC 2020.
 
 mod content;
-pub(crate) mod file;
+mod file;
 mod tree;
 mod windows_rules;
 
@@ -20,6 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_env::hooks::{FIND_DISK, OpenMode, VirtualDisk, VirtualFile};
 use flotilla_platform::FileInfo;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::SmallRng;
@@ -27,7 +28,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use self::content::FileContent;
 use self::tree::Tree;
-use crate::fault_injection::Failure;
+use super::fault_injection::Failure;
 
 static DISKS: RwLock<Vec<Arc<Disk>>> = RwLock::new(Vec::new());
 
@@ -102,6 +103,7 @@ struct DiskState {
     /// The number of open handles of each file.
     handles: BTreeMap<u64, usize>,
     has_windows_rules: bool,
+    skips_sync: Option<fn(&Path) -> bool>,
     /// Number of the process that uses the disk. Handles of earlier processes return errors.
     process: u64,
     capacity: u64,
@@ -116,8 +118,8 @@ struct DiskState {
 }
 
 /// Returns the simulated disk that contains this path.
-pub(crate) fn of(path: &Path) -> Option<Arc<Disk>> {
-    DISKS.read().iter().find(|disk| path.starts_with(&disk.root)).cloned()
+fn find(path: &Path) -> Option<Arc<dyn VirtualDisk>> {
+    Some(DISKS.read().iter().find(|disk| path.starts_with(&disk.root))?.clone())
 }
 
 impl Disk {
@@ -129,6 +131,7 @@ impl Disk {
             locked: BTreeSet::new(),
             handles: BTreeMap::new(),
             has_windows_rules: false,
+            skips_sync: None,
             process: 0,
             capacity: u64::MAX,
             rates: FaultRates::default(),
@@ -139,6 +142,7 @@ impl Disk {
             stopped_at: None,
         };
         let disk = Arc::new(Disk { root: root.into(), state: Mutex::new(state) });
+        FIND_DISK.get_or_init(|| find);
         DISKS.write().push(disk.clone());
         disk
     }
@@ -149,8 +153,9 @@ impl Disk {
         self
     }
 
-    pub(crate) fn has_windows_rules(&self) -> bool {
-        self.state.lock().has_windows_rules
+    /// Plants a bug: syncs of the files that `matches` accepts succeed without an effect.
+    pub fn skip_syncs(&self, matches: fn(&Path) -> bool) {
+        self.state.lock().skips_sync = Some(matches);
     }
 
     /// Removes the disk with its content.
@@ -272,67 +277,77 @@ impl Disk {
     fn relative_path<'a>(&self, path: &'a Path) -> &'a Path {
         path.strip_prefix(&self.root).unwrap_or(path)
     }
+}
 
-    pub(crate) fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
+impl VirtualDisk for Disk {
+    fn open(self: Arc<Disk>, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VirtualFile>> {
+        Ok(Box::new(self.open_file(path, mode)?))
+    }
+
+    fn protects_open_files(&self) -> bool {
+        self.state.lock().has_windows_rules
+    }
+
+    fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
         self.state.lock().tree.list(self.relative_path(path))
     }
 
-    pub(crate) fn exists(&self, path: &Path) -> bool {
+    fn exists(&self, path: &Path) -> bool {
         self.state.lock().tree.find(self.relative_path(path)).is_ok()
     }
 
-    pub(crate) fn is_dir(&self, path: &Path) -> io::Result<bool> {
+    fn is_dir(&self, path: &Path) -> io::Result<bool> {
         self.state.lock().tree.find(self.relative_path(path)).map(|inode| inode.is_dir)
     }
 
     /// Does not count the links, which is slow.
-    pub(crate) fn info(&self, path: &Path) -> io::Result<FileInfo> {
+    fn info(&self, path: &Path) -> io::Result<FileInfo> {
         let state = self.state.lock();
         let inode = state.tree.find(self.relative_path(path))?;
         let allocated_bytes = state.files.get(&inode.number).map_or(0, FileContent::len);
         Ok(FileInfo { id: (0, inode.number), links: 1, allocated_bytes, is_dir: inode.is_dir, created: None })
     }
 
-    pub(crate) fn link_count(&self, path: &Path) -> io::Result<u64> {
+    fn link_count(&self, path: &Path) -> io::Result<u64> {
         self.state.lock().tree.link_count(self.relative_path(path))
     }
 
-    pub(crate) fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.check_new_path(self.relative_path(path))?;
         state.tree.create_dir_all(self.relative_path(path))
     }
 
-    pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.check_rename(self.relative_path(from), self.relative_path(to))?;
         state.tree.rename(self.relative_path(from), self.relative_path(to))
     }
 
-    pub(crate) fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.check_new_path(self.relative_path(to))?;
         state.tree.link(self.relative_path(from), self.relative_path(to))
     }
 
-    pub(crate) fn remove_file(&self, path: &Path) -> io::Result<()> {
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.check_unused(self.relative_path(path))?;
         state.tree.remove(self.relative_path(path), false)
     }
 
-    pub(crate) fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.check_unused(self.relative_path(path))?;
         state.tree.remove(self.relative_path(path), true)
     }
 
-    pub(crate) fn sync_dir(&self, path: &Path) -> io::Result<()> {
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.count_change()?;
         state.inject_write_error()?;
@@ -346,12 +361,12 @@ impl Disk {
         }
     }
 
-    pub(crate) fn free_bytes(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         let state = self.state.lock();
         state.capacity.saturating_sub(state.used()).min(1 << 40)
     }
 
-    pub(crate) fn total_bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.state.lock().capacity.min(1 << 40)
     }
 }

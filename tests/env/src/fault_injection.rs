@@ -2,18 +2,17 @@
 //!
 //! [`inject`] makes one type of call fail for all paths that contain a given text. Tests pass their own
 //! folder, so parallel tests are not affected. The fault ends after a number of calls or when it is dropped.
-//! A failed call has no side effects. The product does not contain this module; it requires the feature
-//! `faults`.
+//! A failed call has no side effects.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_env::fs::FileOp;
+use flotilla_env::hooks::BEFORE_FILE_CALL;
 use flotilla_platform::names::with_slashes;
 use parking_lot::RwLock;
-
-use super::file_op::FileOp;
 
 static ACTIVE_FAULTS: RwLock<Vec<Arc<FaultState>>> = RwLock::new(Vec::new());
 
@@ -72,12 +71,13 @@ pub fn inject(path: impl Into<String>, op: FileOp, failure: Failure, times: Opti
         left,
         failed: AtomicU64::new(0),
     });
+    BEFORE_FILE_CALL.get_or_init(|| check);
     ACTIVE_FAULTS.write().push(fault.clone());
     InjectedFault(fault)
 }
 
 /// Returns the error of a matching fault.
-pub(super) fn check(op: FileOp, path: &Path) -> io::Result<()> {
+fn check(op: FileOp, path: &Path) -> io::Result<()> {
     let active_faults = ACTIVE_FAULTS.read();
     if active_faults.is_empty() {
         return Ok(());
@@ -94,8 +94,9 @@ pub(super) fn check(op: FileOp, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_env::fs;
+
     use super::*;
-    use crate::fs;
 
     #[test]
     fn injected_fault_matches_path_type_and_count() {

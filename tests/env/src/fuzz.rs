@@ -1,5 +1,4 @@
-//! Input and folders for the fuzz targets of other crates. Compiled only for tests and with the feature
-//! `fuzz`.
+//! Input and folders for the fuzz targets of other crates.
 
 // A target cannot run without a folder, so it panics.
 #![allow(clippy::expect_used)]

@@ -1,5 +1,6 @@
+use flotilla_env::fs;
+
 use super::*;
-use crate::fs;
 
 fn disk(name: &str) -> (Arc<Disk>, PathBuf) {
     let root = PathBuf::from(format!("/simulated/{name}"));

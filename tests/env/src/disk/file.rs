@@ -1,29 +1,18 @@
 //! An open file of a simulated disk.
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use flotilla_env::hooks::{OpenMode, VirtualFile};
 use flotilla_platform::file::FileExt;
 use rand::Rng as _;
 
 use super::content::FileContent;
-use super::{Disk, DiskState, random_event};
-use crate::fault_injection::Failure;
-use crate::open_mode::OpenMode;
-use crate::planted::{self, Bug};
-
-/// Whether an active bug skips the sync of this file.
-fn skips_sync(path: impl FnOnce() -> PathBuf) -> bool {
-    if planted::has(Bug::NoSync) {
-        return path().extension().is_some_and(|extension| extension == "wal");
-    }
-    planted::has(Bug::ManifestFirst)
-        && path().components().any(|part| part.as_os_str().to_string_lossy().starts_with("seg-"))
-}
+use super::{Disk, DiskState, Failure, random_event};
 
 #[derive(Debug)]
-pub(crate) struct SimulatedFile {
+pub(super) struct SimulatedFile {
     disk: Arc<Disk>,
     number: u64,
     process: u64,
@@ -32,7 +21,7 @@ pub(crate) struct SimulatedFile {
 }
 
 impl Disk {
-    pub(crate) fn open(self: &Arc<Disk>, path: &Path, mode: OpenMode) -> io::Result<SimulatedFile> {
+    pub(super) fn open_file(self: &Arc<Disk>, path: &Path, mode: OpenMode) -> io::Result<SimulatedFile> {
         let mut state = self.state.lock();
         let path = self.relative_path(path);
         let number = match state.tree.find(path) {
@@ -69,18 +58,20 @@ impl SimulatedFile {
         }
         work(&mut state, self.number)
     }
+}
 
-    pub(crate) fn len(&self) -> io::Result<u64> {
+impl VirtualFile for SimulatedFile {
+    fn len(&self) -> io::Result<u64> {
         self.with_file(|state, number| Ok(state.files.get(&number).map_or(0, FileContent::len)))
     }
 
-    pub(crate) fn bytes(&self) -> io::Result<Vec<u8>> {
+    fn content(&self) -> io::Result<Vec<u8>> {
         self.with_file(|state, number| {
             Ok(state.files.get(&number).map_or_else(Vec::new, |f| f.visible.clone()))
         })
     }
 
-    pub(crate) fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> io::Result<()> {
         self.with_file(|state, number| {
             state.count_change()?;
             state.check_rule("to resize a file that is open for appending", || {
@@ -93,13 +84,13 @@ impl SimulatedFile {
         })
     }
 
-    pub(crate) fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> io::Result<()> {
         self.with_file(|state, number| {
             state.count_change()?;
             state.check_rule("to sync a file that is open for reading", || self.mode == OpenMode::Read)?;
             let failed = state.inject_write_error();
             let stop_at = state.count_sync();
-            let is_skipped = skips_sync(|| state.tree.path_of(number));
+            let is_skipped = state.skips_sync.is_some_and(|matches| matches(&state.tree.path_of(number)));
             let Some(file) = state.files.get_mut(&number) else { return Ok(()) };
             match &failed {
                 // The sync has no effect, so the blocks stay unsynced until the power fails.
@@ -115,16 +106,15 @@ impl SimulatedFile {
         })
     }
 
-    pub(crate) fn sync_all(&self) -> io::Result<()> {
+    fn sync_all(&self) -> io::Result<()> {
         self.sync_data()
     }
 
-    /// Locks the file exclusively. Returns false if it is already locked.
-    pub(crate) fn lock(&self) -> bool {
+    fn lock(&self) -> bool {
         self.disk.state.lock().locked.insert(self.number)
     }
 
-    pub(crate) fn unlock(&self) {
+    fn unlock(&self) {
         // If the process has ended, its locks are already released.
         let _ = self.with_file(|state, number| Ok(state.locked.remove(&number)));
     }

@@ -1,0 +1,92 @@
+//! Short runs that aim at one narrow window of time, which random storms hit in fewer than 3 of 100 seeds.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rand::Rng as _;
+use rand::rngs::SmallRng;
+
+use crate::plan::{Fault, FaultKind, Plan};
+
+const FIRST_SEED: u64 = 41_000;
+const SEEDS_PER_FOCUS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Focus {
+    /// Nodes return before the others elect a new leader, while clients retry their calls.
+    Restarts,
+    /// Bits flip in the middle of a log.
+    DamagedLog,
+    /// Writes wait for slow disks while their slots are handed over.
+    Growth,
+    /// The cut of a backup reaches the nodes at different times.
+    SlowCuts,
+    /// A replica falls behind while its leader replaces the objects that it uses.
+    LaggingObjects,
+    /// A single node closes its empty replicas between two calls, and opens them again.
+    IdleReplicas,
+}
+
+impl Focus {
+    const ALL: [Focus; 6] = [
+        Focus::Restarts,
+        Focus::DamagedLog,
+        Focus::Growth,
+        Focus::SlowCuts,
+        Focus::LaggingObjects,
+        Focus::IdleReplicas,
+    ];
+
+    pub const fn first_seed(self) -> u64 {
+        FIRST_SEED + self as u64 * SEEDS_PER_FOCUS
+    }
+
+    pub fn of(seed: u64) -> Option<Focus> {
+        Focus::ALL.get((seed.checked_sub(FIRST_SEED)? / SEEDS_PER_FOCUS) as usize).copied()
+    }
+
+    pub fn plan(self, seed: u64, rng: &mut SmallRng) -> Plan {
+        let mut plan = Plan { storm: Duration::from_millis(1_500), ..Plan::without_faults(seed, 3) };
+        let mut add = |count: usize, kind, at_ms: Range<u64>, duration_ms: Range<u64>| {
+            plan.faults.extend((0..count).map(|_| Fault {
+                kind,
+                at: Duration::from_millis(rng.random_range(at_ms.clone())),
+                duration: Duration::from_millis(rng.random_range(duration_ms.clone())),
+                selector: rng.random_range(0..usize::MAX),
+            }));
+        };
+        match self {
+            Focus::Restarts => {
+                add(8, FaultKind::PowerCut, 200..1_400, 1..30);
+                add(3, FaultKind::SlowDisk, 200..1_400, 50..300);
+                plan.clients = 8;
+                plan.pause = Duration::from_millis(15);
+            }
+            Focus::DamagedLog => add(3, FaultKind::BitRot, 400..1_200, 50..200),
+            Focus::Growth => {
+                add(1, FaultKind::AddPartitions, 100..200, 1..2);
+                plan.clients = 8;
+                plan.pause = Duration::from_millis(5);
+                plan.latency = Duration::from_millis(10);
+            }
+            Focus::IdleReplicas => {
+                add(1, FaultKind::TornPowerCut, 1_000..9_000, 50..500);
+                let storm = Duration::from_secs(10);
+                plan = Plan { nodes: 1, partitions: 12, keys: 8, clients: 2, has_rests: true, storm, ..plan };
+                plan.node_settings.hibernate_after_ms = 50;
+            }
+            Focus::SlowCuts => {
+                plan.has_backups = true;
+                plan.clients = 1;
+                plan.latency = Duration::from_millis(10);
+            }
+            Focus::LaggingObjects => {
+                add(1, FaultKind::Pause, 800..1_400, 3_000..4_000);
+                plan.storm = Duration::from_secs(4);
+                plan.node_settings.objects = Some(false);
+            }
+        }
+        plan.faults.sort_by_key(|fault| fault.at);
+        plan
+    }
+}
