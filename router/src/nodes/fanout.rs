@@ -32,7 +32,6 @@ mod retry_decision;
 mod retry_state;
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,9 +41,9 @@ use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard;
 use flotilla_proto::v1::{Consistency, ReadPreference};
-use futures::StreamExt as _;
 use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, TryFutureExt as _};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -187,6 +186,31 @@ impl<'a> PartitionCall<'a> {
     }
 }
 
+/// One call to one node. Its response goes to a [`ResponseSlot`].
+pub(crate) type Attempt<'a> = BoxFuture<'a, Result<(), Status>>;
+type StartAttempt<'a> = dyn Fn(NodeClient, CallContext) -> Attempt<'a> + Sync + 'a;
+
+/// Receives the response of the successful attempt. So the code for retries does not depend on the type of
+/// the response, and is compiled once instead of once per caller.
+struct ResponseSlot<T>(Mutex<Option<T>>);
+
+impl<T: Send> ResponseSlot<T> {
+    fn new() -> ResponseSlot<T> {
+        ResponseSlot(Mutex::new(None))
+    }
+
+    fn fill<'a>(
+        &'a self,
+        call: impl Future<Output = Result<Response<T>, Status>> + Send + 'a,
+    ) -> Attempt<'a> {
+        Box::pin(call.map_ok(|response| *self.0.lock() = Some(response.into_inner())))
+    }
+
+    fn take(&self) -> Result<T, Status> {
+        self.0.lock().take().ok_or_else(|| Status::internal("no response"))
+    }
+}
+
 /// Calls partitions and the meta group.
 #[derive(Debug)]
 pub struct Fanout {
@@ -231,19 +255,30 @@ impl Fanout {
     }
 
     /// Calls one partition. Uses `send` to call one replica after another until one answers.
-    pub async fn call<T, F>(
+    pub async fn call<T: Send, F>(
         &self,
         call: PartitionCall<'_>,
-        send: impl Fn(NodeClient, CallContext) -> F,
+        send: impl Fn(NodeClient, CallContext) -> F + Sync,
     ) -> Result<PartitionResponse<T>, CallError>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send,
     {
+        let slot = ResponseSlot::new();
+        let node = self.call_replicas(call, &|client, context| slot.fill(send(client, context))).await?;
+        Ok(PartitionResponse { value: slot.take()?, node })
+    }
+
+    /// Returns the node that has answered.
+    async fn call_replicas(
+        &self,
+        call: PartitionCall<'_>,
+        send: &StartAttempt<'_>,
+    ) -> Result<NodeId, CallError> {
         // A single replica needs no order, no timers and no parallel calls.
         let mut failure = None;
         if let Some(node) = call.only_replica() {
-            match self.send(&call, node, &send).await {
-                Ok(value) => return Ok(PartitionResponse { value, node }),
+            match self.send(&call, node, send).await {
+                Ok(()) => return Ok(node),
                 Err(status) => failure = Some((node, status)),
             }
         }
@@ -257,16 +292,16 @@ impl Fanout {
             if let Some(node) = state.next()? {
                 let started = Instant::now();
                 let call = &call;
-                let send = &send;
+
                 attempts.push(async move { (node, started, self.send(call, node, send).await) });
             }
             match next_ended(&mut attempts, state.timer_at()).await {
-                Some((node, started, Ok(value))) => {
+                Some((node, started, Ok(()))) => {
                     state.on_response(node, started.elapsed());
                     if call.replicas.is_leader() {
                         self.cache_leader(call.partition, node);
                     }
-                    return Ok(PartitionResponse { value, node });
+                    return Ok(node);
                 }
                 Some((node, _, Err(status))) => state.on_error(node, status)?,
                 None => state.on_timer(),
@@ -275,15 +310,12 @@ impl Fanout {
     }
 
     /// Makes one attempt. The result does not affect the recorded health of the node.
-    pub(crate) async fn send<T, F>(
+    pub(crate) async fn send(
         &self,
         call: &PartitionCall<'_>,
         node: NodeId,
-        send: &impl Fn(NodeClient, CallContext) -> F,
-    ) -> Result<T, Status>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+        send: &StartAttempt<'_>,
+    ) -> Result<(), Status> {
         let no_address =
             || ApiError::Unavailable(format!("the placement map has no address for node {node}"));
         let address = call.placement.address(node).ok_or_else(no_address)?;
@@ -293,27 +325,25 @@ impl Fanout {
         let timeout = call.deadline.next_hop_timeout();
         // Each attempt of a read has its own copy of the filter and of the vectors.
         let growth = (!matches!(call.replicas, ReplicaSelector::Leader)).then(MemoryGrowth::start);
-        let mut attempt = pin!(send(client, CallContext { target: call.target(), node, timeout }));
+        let mut attempt = send(client, CallContext { target: call.target(), node, timeout });
         let memory = growth.map(MemoryGrowth::reserve).transpose()?.unwrap_or_default();
         if memory.bytes() > 0 {
             schedule::prepare(memory.bytes()).await;
         }
         if !is_direct {
-            return Ok(attempt.await?.into_inner());
+            return attempt.await;
         }
         // A connection that drops its packets reports no error for a long time.
         let relay = loop {
             if let Ok(result) = tokio::time::timeout(RELAY_CHECK_INTERVAL, &mut attempt).await {
-                return Ok(result?.into_inner());
+                return result;
             }
             if let Some(relay) = self.pool.relay(address) {
                 break relay;
             }
         };
         let context = CallContext { target: call.target(), node, timeout: call.deadline.next_hop_timeout() };
-        let relayed = Box::pin(send(NodeClient::new(relay), context));
-        let (result, _) = select(attempt, relayed).await.factor_first();
-        Ok(result?.into_inner())
+        select(attempt, send(NodeClient::new(relay), context)).await.factor_first().0
     }
 
     /// Returns the replicas that may answer, in the order for the case that all are healthy.
@@ -426,7 +456,7 @@ async fn next_ended<F: Future>(
 /// Runs the calls, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the
 /// calls. The first failure ends all of them. With `allows_partial`, the result contains the status of an
 /// unavailable partition instead.
-pub async fn run_all_or_fail<T>(
+pub async fn run_all_or_fail<T: Send>(
     calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
     allows_partial: bool,
 ) -> Result<Vec<Result<T, Status>>, CallError> {
@@ -436,9 +466,14 @@ pub async fn run_all_or_fail<T>(
     };
     let _memory = reserve_calls(calls.len())?;
     let mut results: Vec<Option<Result<T, Status>>> = calls.iter().map(|_| None).collect();
-    let mut running = BoundedCalls::new(calls);
-    while let Some((n, result)) = running.next().await {
-        results[n] = Some(accept(allows_partial, result)?);
+    let mut steps: Vec<BoxFuture<'_, _>> = Vec::with_capacity(calls.len());
+    for (call, slot) in calls.into_iter().zip(&mut results) {
+        steps.push(Box::pin(async move {
+            accept(allows_partial, call.await).map(|result| *slot = Some(result)).err()
+        }));
+    }
+    if let Some(error) = first_error(steps).await {
+        return Err(error);
     }
     Ok(results.into_iter().flatten().collect())
 }
@@ -454,46 +489,39 @@ fn accept<T>(allows_partial: bool, result: Result<T, CallError>) -> Result<Resul
 
 /// Runs all calls to their end, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the
 /// order of the calls.
-pub async fn run_all<R>(calls: Vec<BoxFuture<'_, R>>) -> Vec<R> {
+pub async fn run_all<R: Send>(calls: Vec<BoxFuture<'_, R>>) -> Vec<R> {
+    let calls = match <[_; 1]>::try_from(calls) {
+        Ok([call]) => return vec![call.await],
+        Err(calls) => calls,
+    };
     let mut results: Vec<Option<R>> = calls.iter().map(|_| None).collect();
-    let mut running = BoundedCalls::new(calls);
-    while let Some((n, result)) = running.next().await {
-        results[n] = Some(result);
+    let mut steps: Vec<BoxFuture<'_, _>> = Vec::with_capacity(calls.len());
+    for (call, slot) in calls.into_iter().zip(&mut results) {
+        steps.push(Box::pin(async move {
+            *slot = Some(call.await);
+            None
+        }));
     }
+    first_error(steps).await;
     results.into_iter().flatten().collect()
 }
 
 /// Like [`run_all`], but returns `None` if the request must restart with a newer placement.
-pub(crate) async fn run_all_unless_stale<T>(
+pub(crate) async fn run_all_unless_stale<T: Send>(
     calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
 ) -> Option<Vec<Result<T, Status>>> {
     let results = run_all(calls).await;
     results.into_iter().map(|result| unless_stale(result).transpose()).collect()
 }
 
-/// Calls of which at most [`CONCURRENT_CALLS_MAX`] run at once.
-struct BoundedCalls<'a, R> {
-    rest: std::iter::Enumerate<std::vec::IntoIter<BoxFuture<'a, R>>>,
-    started: FuturesUnordered<BoxFuture<'a, (usize, R)>>,
-}
-
-impl<'a, R: 'a> BoundedCalls<'a, R> {
-    fn new(calls: Vec<BoxFuture<'a, R>>) -> BoundedCalls<'a, R> {
-        BoundedCalls { rest: calls.into_iter().enumerate(), started: FuturesUnordered::new() }
-    }
-
-    /// Returns the next call to end, with its position.
-    async fn next(&mut self) -> Option<(usize, R)> {
-        // A single call is awaited directly, without the overhead of `FuturesUnordered`.
-        if self.started.is_empty() && self.rest.len() == 1 {
-            let (n, call) = self.rest.next()?;
-            return Some((n, call.await));
+/// Runs at most [`CONCURRENT_CALLS_MAX`] calls at once, until one returns an error.
+async fn first_error(calls: Vec<BoxFuture<'_, Option<CallError>>>) -> Option<CallError> {
+    let mut waiting = calls.into_iter();
+    let mut running: FuturesUnordered<_> = waiting.by_ref().take(CONCURRENT_CALLS_MAX).collect();
+    loop {
+        if let Some(error) = running.next().await? {
+            return Some(error);
         }
-        while self.started.len() < CONCURRENT_CALLS_MAX
-            && let Some((n, call)) = self.rest.next()
-        {
-            self.started.push(Box::pin(async move { (n, call.await) }));
-        }
-        self.started.next().await
+        running.extend(waiting.next());
     }
 }

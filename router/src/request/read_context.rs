@@ -89,7 +89,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Runs the calls as [`run_all_or_fail`] does. Partitions may be missing if the options allow it.
-    pub(crate) fn gather<T>(
+    pub(crate) fn gather<T: Send>(
         self,
         calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
     ) -> impl Future<Output = Result<Vec<Result<T, Status>>, CallError>> {

@@ -1,4 +1,6 @@
-//! The [`Router`]: its options, its components, and the steps that every request passes.
+//! The [`Router`]: its components and the steps that every request passes.
+
+mod options;
 
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
@@ -13,20 +15,19 @@ use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::{PortLimits, Ports};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::Coverage;
-use flotilla_security::ClusterTrust;
 use flotilla_trace::MetricsPage;
-use smart_default::SmartDefault;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
+pub use self::options::Options;
 use crate::nodes::cluster_identity::ClusterIdentity;
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::{Deadline, with_unknown_outcome};
 use crate::nodes::fanout::Fanout;
 use crate::nodes::metrics::Metrics;
-use crate::nodes::node_channel::{INPROC, NodeChannel};
+use crate::nodes::node_channel::NodeChannel;
 use crate::nodes::node_monitor::NodeMonitor;
 use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
@@ -41,9 +42,9 @@ use crate::request::model_budget::{Payer, paid_by};
 use crate::request::request_ids::RequestIds;
 use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
 use crate::request::server_files::ServerFiles;
-use crate::request::slow_queries::SlowQueries;
+use crate::request::slow_queries::{ObservedQuery, SlowQueries};
+use crate::request::tenant::Tenants;
 use crate::request::tenant::tenant_metrics::TenantMetrics;
-use crate::request::tenant::{TenantSettings, Tenants};
 use crate::request::unknown_fields::{FieldChecker, RequestFields, UncheckedFields};
 
 /// A decoded request, and the memory of its parsed filters. Keep the memory until the request ends.
@@ -87,49 +88,6 @@ impl Operation {
     }
 }
 
-/// Settings of a [`Router`].
-#[derive(Clone, Debug, SmartDefault)]
-pub struct Options {
-    /// Addresses that the router asks for the placement map until the map contains nodes: `host:port`, or
-    /// `inproc`. Default: `inproc`.
-    #[default(vec![INPROC.to_owned()])]
-    pub nodes: Vec<String>,
-    /// Deadline of a request that does not set one. Default 30 s.
-    #[default(Duration::from_secs(30))]
-    pub deadline_default: Duration,
-    /// Longest deadline that a request may set. Default 10 min.
-    #[default(Duration::from_secs(600))]
-    pub deadline_max: Duration,
-    /// Limits on running and queued requests.
-    pub limits: Limits,
-    /// Limits on connections, and their timeouts.
-    pub bounds: PortLimits,
-    /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: 4 GiB.
-    pub memory_bytes: u64,
-    /// How long the router waits for one replica before it also calls the next one; at most a third of the
-    /// remaining time. Default 1 s.
-    #[default(Duration::from_secs(1))]
-    pub attempt_timeout: Duration,
-    /// Zone of the router. Reads that several replicas may answer prefer those in this zone. Default: none.
-    pub zone: String,
-    /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same
-    /// sequence. Default: a random seed.
-    pub seed: Option<u64>,
-    /// Credentials and TLS settings for calls to nodes. Default: none.
-    pub trust: ClusterTrust,
-    /// Tenant settings. Default: none, callers have no tenants.
-    pub hub: Option<TenantSettings>,
-    /// Time after which a request is logged as slow. Default 0: disabled.
-    pub slow_query: Duration,
-    /// The configuration that backups contain. Default: none.
-    pub server_files: ServerFiles,
-    /// The models for derived vectors and for reranking. Default: none.
-    pub models: Models,
-    /// Maximum rate at which the [fill](crate::records::fill) of one node embeds records. Default 500.
-    #[default(500)]
-    pub fill_records_per_second: u32,
-}
-
 /// The router. [`crate::service::server::serve`] serves it on a port, [`crate::service::server::in_process`]
 /// within this process.
 #[derive(Debug)]
@@ -156,6 +114,13 @@ pub struct Router {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) running: Arc<RunningRequests>,
     _tasks: [AbortOnDrop<()>; 4],
+}
+
+struct AdmittedRequest<'a> {
+    permit: Option<Permit<'a>>,
+    query: ObservedQuery<'a>,
+    /// The collection of a read or a write.
+    collection: Option<String>,
 }
 
 impl Router {
@@ -420,43 +385,71 @@ impl Router {
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
-        let Operation { class, name, is_write } = operation;
+        let Operation { class, is_write, .. } = operation;
         let started = Instant::now();
         let audited_collection = scope.audited_collection(&message);
         let mut response = None;
         let steps = async {
-            scope.authorize(&mut message)?;
-            let collection = match (class, message.target()) {
-                (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
-                _ => None,
-            };
-            let mut query = self.slow_queries.observe(scope.label_request(name, &message), started);
-            let mut _permit = query.check(self.admit(scope, class, deadline).await)?;
-            RequestAccount::set_stage("decode");
-            let (mut request, _memory) = query
-                .check(decode(message, scope.restriction()))
-                .map_err(|status| self.rejection(collection.as_deref().filter(|_| is_write), status))?;
-            query.set_request(&mut request);
-            RequestAccount::set_stage("execute");
-            query.check(self.bind(scope, &mut request, deadline).await)?;
-            query.check(self.create_if_missing(scope, &request, deadline).await)?;
-            if let Some((name, position)) = request.awaited_position() {
-                // Other requests must not wait for a sync that lags.
-                drop(_permit);
-                query.check(Box::pin(self.await_position(name, position, deadline)).await)?;
-                _permit = query.check(self.admission.acquire_as(Arrival::Admitted, class, deadline).await)?;
-            }
+            let mut admitted = self.begin(operation, scope, &mut message, started, deadline).await?;
+            let (mut request, _memory) =
+                admitted.query.check(decode(message, scope.restriction())).map_err(|status| {
+                    self.rejection(admitted.collection.as_deref().filter(|_| is_write), status)
+                })?;
+            self.prepare(&mut admitted, class, scope, &mut request, deadline).await?;
             // Boxed: each future around it would otherwise copy it once or twice.
             let mut result = deadline.enforce(Box::pin(work(self, request, deadline))).await;
-            query.finish(&mut result);
+            admitted.query.finish(&mut result);
             response =
                 Some(result.map_err(|status| if is_write { self.write_error(status) } else { status })?);
-            collection.map_or(Ok(()), |collection| self.finish_on(collection, class, scope, started))
+            admitted.collection.map_or(Ok(()), |collection| self.finish_on(collection, class, scope, started))
         };
         self.record_outcome(operation, scope, started, audited_collection, pin!(steps)).await?;
         response
             .map(|response| scope.localize_response(response))
             .ok_or_else(|| Status::internal("no response"))
+    }
+
+    /// The steps before the decoding. Like [`Router::prepare`], they are compiled once for all methods.
+    async fn begin(
+        &self,
+        operation: Operation,
+        scope: &Scope,
+        message: &mut dyn ScopedRequest,
+        started: Instant,
+        deadline: Deadline,
+    ) -> Result<AdmittedRequest<'_>, Status> {
+        scope.authorize(message)?;
+        let collection = match (operation.class, message.target()) {
+            (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
+            _ => None,
+        };
+        let mut query = self.slow_queries.observe(scope.label_request(operation.name, message), started);
+        let permit = Some(query.check(self.admit(scope, operation.class, deadline).await)?);
+        RequestAccount::set_stage("decode");
+        Ok(AdmittedRequest { permit, query, collection })
+    }
+
+    /// The steps between the decoding and the work.
+    async fn prepare<'a>(
+        &'a self,
+        admitted: &mut AdmittedRequest<'a>,
+        class: Class,
+        scope: &Scope,
+        request: &mut dyn ScopedRequest,
+        deadline: Deadline,
+    ) -> Result<(), Status> {
+        let AdmittedRequest { permit, query, .. } = admitted;
+        query.set_request(request);
+        RequestAccount::set_stage("execute");
+        query.check(self.bind(scope, request, deadline).await)?;
+        query.check(self.create_if_missing(scope, request, deadline).await)?;
+        if let Some((name, position)) = request.awaited_position() {
+            // Other requests must not wait for a sync that lags.
+            *permit = None;
+            query.check(Box::pin(self.await_position(name, position, deadline)).await)?;
+            *permit = Some(query.check(self.admission.acquire_as(Arrival::Admitted, class, deadline).await)?);
+        }
+        Ok(())
     }
 
     /// Returns the error for an invalid message. A write reports a missing collection first.

@@ -1,6 +1,5 @@
 //! Calls to the meta group.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
@@ -10,7 +9,7 @@ use flotilla_proto::shard::meta_client::MetaClient;
 use tonic::{Response, Status};
 
 use super::retry_decision::{RetryDecision, is_not_received, is_unresponsive, status_for_caller};
-use super::{Fanout, ROUND_PAUSE};
+use super::{Attempt, Fanout, ROUND_PAUSE, ResponseSlot};
 use crate::nodes::backoff::Backoff;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::node_channel::NodeChannel;
@@ -27,17 +26,29 @@ pub(crate) enum ResendPolicy {
 impl Fanout {
     /// Calls the leader of the meta group. Tries the node that answered last, then the voters of the meta
     /// group, then all other nodes.
-    pub(crate) async fn meta<T, F, M>(
+    pub(crate) async fn meta<T: Send, F, M>(
         &self,
         deadline: Deadline,
         resend: ResendPolicy,
         message: M,
-        send: impl Fn(MetaClient<NodeChannel>, tonic::Request<M>) -> F,
+        send: impl Fn(MetaClient<NodeChannel>, tonic::Request<M>) -> F + Sync,
     ) -> Result<T, Status>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
-        M: Clone,
+        F: Future<Output = Result<Response<T>, Status>> + Send,
+        M: Clone + Sync,
     {
+        let slot = ResponseSlot::new();
+        let request = || call_timeout::request(message.clone(), deadline.next_hop_timeout());
+        self.call_meta_leader(deadline, resend, &|client| slot.fill(send(client, request()))).await?;
+        slot.take()
+    }
+
+    async fn call_meta_leader<'a>(
+        &self,
+        deadline: Deadline,
+        resend: ResendPolicy,
+        send: &(dyn Fn(MetaClient<NodeChannel>) -> Attempt<'a> + Sync + 'a),
+    ) -> Result<(), Status> {
         // Before the first map, the configured nodes can belong to another cluster.
         if self.placement.map().is_none() {
             self.placement.wait_for_map(deadline).await?;
@@ -48,12 +59,11 @@ impl Fanout {
             let address = addresses.pop().ok_or_else(|| {
                 Status::unavailable("all nodes of the placement map belong to another cluster")
             })?;
-            let client = self.pool.meta(&address)?;
-            let attempt = send(client, call_timeout::request(message.clone(), deadline.next_hop_timeout()));
+            let attempt = send(self.pool.meta(&address)?);
             let status = match self.await_attempt(resend, deadline, attempt).await {
-                Ok(response) => {
+                Ok(()) => {
                     *self.meta_leader.lock() = Some(address);
-                    return Ok(response.into_inner());
+                    return Ok(());
                 }
                 Err(status) => status,
             };
@@ -95,16 +105,15 @@ impl Fanout {
     /// Waits for one attempt. An idempotent call stops waiting early, because the next node may answer
     /// sooner. Any other call stops only after the loss of the quorum: a leader without a quorum accepts
     /// changes, but cannot commit them.
-    async fn await_attempt<T>(
+    async fn await_attempt(
         &self,
         resend: ResendPolicy,
         deadline: Deadline,
-        attempt: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
+        mut attempt: Attempt<'_>,
+    ) -> Result<(), Status> {
         let attempt_timeout = self.attempt_timeout(deadline);
         match resend {
             ResendPolicy::IfNotReceived => {
-                let mut attempt = pin!(attempt);
                 // Shortly before the deadline, the timeout is close to zero.
                 let check_interval = attempt_timeout.max(ROUND_PAUSE.1);
                 loop {

@@ -51,10 +51,10 @@ impl ScanState {
             let replicas = ReplicaSelector::OnlyView(node, log_index);
             let partition_call =
                 PartitionCall { operation: "scan", placement, partition, replicas, deadline };
-            let send = move |shard: NodeClient, call: CallContext| {
+            let send = move |shard: NodeClient, call: CallContext| -> BoxFuture<'_, _> {
                 let message =
                     shard::ScanRequest { limit: 1, view: log_index, keep: true, ..Default::default() };
-                shard.scan(call, message)
+                Box::pin(async move { shard.scan(call, message).await.map(drop) })
             };
             Box::pin(async move { router.fanout.send(&partition_call, node, &send).await })
         });
