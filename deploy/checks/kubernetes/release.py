@@ -164,15 +164,15 @@ class Release:
         self.variables["FLOTILLA_URL"] = self.url
         until(120, "the service answers", lambda: self.run("timeout 10 flotilla collections list") is not None)
 
-    def fill(self, records, partitions=6, program="flotilla"):
+    def fill(self, records, partitions=6):
         """Creates the collection with three replicas of each partition, and imports random vectors."""
-        self.run(f"{program} collections create {COLLECTION} --vector default:{DIMS}:cosine:fast --partitions {partitions} --replicas 3")
+        self.run(f"flotilla collections create {COLLECTION} --vector default:{DIMS}:cosine:fast --partitions {partitions} --replicas 3")
         draw = random.Random(42)
         with open(self.folder / "vectors.fbin", "wb") as file:
             file.write(struct.pack("<II", records, DIMS))
             for _ in range(records):
                 file.write(struct.pack(f"<{DIMS}f", *(draw.random() - 0.5 for _ in range(DIMS))))
-        self.run(f"{program} import --collection {COLLECTION} --vectors vectors.fbin --row-numbers --workers 2")
+        self.run(f"flotilla import --collection {COLLECTION} --vectors vectors.fbin --row-numbers --workers 2")
         self.records = records
 
     def verify(self):

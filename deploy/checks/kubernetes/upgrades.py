@@ -38,8 +38,7 @@ def rolling_upgrades(release):
     release.use_chart(previous_source() / "helm")
     release.install({"image": {"tag": release.kubernetes.image(previous_binary())}})
     release.use_chart(CHART)
-    # The old cluster lacks calls that the new commands need.
-    release.fill(20_000, program=previous_binary())
+    release.fill(20_000)
     seconds = []
     with steady_load(release, WRITE_MS_MAX) as load:
         for number in range(UPGRADES):

@@ -37,7 +37,7 @@ use parking_lot::{Mutex, RwLock};
 use tonic::transport::Endpoint;
 use uuid::Uuid;
 
-use self::append_queue::{AppendClient, AppendQueue};
+use self::append_queue::{AppendClient, AppendQueue, check_version};
 use self::contacts::Contacts;
 use crate::rollback::RollbackGuard;
 
@@ -66,6 +66,9 @@ pub struct Peers {
     version: Arc<ClusterVersion>,
 }
 
+/// The command set of version 0.2.0. This program always writes it, so it works with no older node.
+pub const COMMAND_SET_MIN: u32 = 13;
+
 /// The command sets that the meta group has established on this node. Both only increase.
 #[derive(Debug, Default)]
 pub struct ClusterVersion {
@@ -73,6 +76,13 @@ pub struct ClusterVersion {
     pub locked: AtomicU32,
     /// All nodes have locked this set, so leaders write it.
     pub active: AtomicU32,
+}
+
+impl ClusterVersion {
+    /// Whether all present and future nodes have this command set.
+    pub fn is_active(&self, command_set: u32) -> bool {
+        self.active.load(Ordering::SeqCst) >= command_set
+    }
 }
 
 /// A node with the address that it has announced.
@@ -269,7 +279,14 @@ impl Peers {
         let channels =
             std::iter::once(calls.clone()).chain(std::iter::repeat_with(connect)).take(CONNECTIONS);
         let append_queues = channels
-            .map(|channel| AppendQueue::new(channel, self.recipient(node, META_GROUP), self.guard.clone()))
+            .map(|channel| {
+                AppendQueue::new(
+                    channel,
+                    self.recipient(node, META_GROUP),
+                    self.guard.clone(),
+                    self.version.clone(),
+                )
+            })
             .collect();
         Ok(PeerConnections {
             peer_address: peer_address.to_owned(),
@@ -309,6 +326,16 @@ impl Peers {
             Some(group) => 2 + group.0 as usize % (CONNECTIONS - 2),
         };
         self.with_peer(node, |peer| peer.append_queues[index].client())
+    }
+
+    /// Returns the reason to refuse a node that runs a version before 0.2.0, if one responds within `timeout`.
+    pub async fn find_unsupported_version(&self, timeout: Duration) -> Option<String> {
+        let checks = self.nodes().into_iter().map(async |node| {
+            let check = check_version(self.raft(node).ok()?, self.recipient(node, META_GROUP));
+            let status = tokio::time::timeout(timeout, check).await.ok()?.err()?;
+            (status.code() == tonic::Code::FailedPrecondition).then(|| status.message().to_owned())
+        });
+        futures::future::join_all(checks).await.into_iter().flatten().next()
     }
 
     /// Returns the first of `nodes` that is known to lack the commands of `command_set`.

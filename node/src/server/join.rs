@@ -18,7 +18,7 @@ use flotilla_proto::convert::{map_from_wire, node_to_wire};
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::peer_server::PeerServer;
-use flotilla_raft::peers::{Peers, endpoint};
+use flotilla_raft::peers::{COMMAND_SET_MIN, Peers, endpoint};
 use flotilla_security::ClusterTrust;
 use flotilla_storage::Fault;
 use tokio::sync::watch;
@@ -286,6 +286,17 @@ pub(super) async fn announce(
     let boot = registry.quotas().boot();
     // The loop ends only if the cluster has removed or replaced this node.
     let removal = loop {
+        // The node stays unready, which also halts a rollout.
+        if !peers.version().is_active(COMMAND_SET_MIN)
+            && let Some(reason) = peers.find_unsupported_version(PAUSE * 5).await
+        {
+            if !std::mem::replace(&mut is_rejected, true) {
+                tracing::error!(reason, "this node cannot work with the cluster");
+            }
+            join_rejection.set_rejection(Some(reason));
+            clock::sleep(PAUSE * 5).await;
+            continue;
+        }
         let result = match meta.group().leader() {
             // The leader may have only the former address of this node, so members are also called directly.
             Some(_) => announce_to_leader(&meta, &peers, &member, boot).await,
@@ -441,7 +452,7 @@ async fn announce_to_leader(
         map.map_err(|_| ApiError::Unavailable("the leader of the meta group does not answer".to_owned()))??;
     check_former_process(&map, peers, member, boot).await?;
     if map.nodes.is_empty() {
-        // A new cluster never writes older layouts.
+        // A new cluster starts with the newest command set.
         meta.raise_command_set().await?;
     }
     meta.submit(Change::AddNode(member.clone()), PAUSE * 5).await.map(drop)

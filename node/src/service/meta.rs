@@ -456,6 +456,10 @@ impl meta_server::Meta for MetaService {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let v1::WatchRequest { after_epoch: after, accepts_parts, known_epoch } = request.into_inner();
+        if !accepts_parts {
+            let reason = "the router runs a version before 0.2.0: upgrade the router";
+            return Err(ApiError::FailedPrecondition(reason.to_owned()).into());
+        }
         // After a restart, the map can lack its last changes. A router would report that new collections do
         // not exist.
         self.node.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {

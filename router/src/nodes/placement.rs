@@ -443,6 +443,15 @@ impl Placement {
         let request = v1::WatchRequest { after_epoch: 0, accepts_parts: true, known_epoch };
         let mut maps = deadline.enforce(meta.watch(request)).await?.into_inner();
         let mut next = deadline.enforce(maps.message()).await?;
+        if self.map().is_none() {
+            // Nodes before 0.2.0 would ignore parts of requests. Only they lack this call.
+            let result = deadline.enforce(meta.list_syncs(v1::ListSyncsRequest::default())).await;
+            if result.is_err_and(|status| status.code() == tonic::Code::Unimplemented) {
+                return Err(Status::failed_precondition(
+                    "the node runs a version before 0.2.0: upgrade the node",
+                ));
+            }
+        }
         while let Some(part) = next {
             if let Some(map) = receiver.receive(part).map_err(invalid)? {
                 self.install_received(map);

@@ -13,15 +13,15 @@ use flotilla_tests::wait::eventually;
 use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures};
 use crate::recorded_calls::{Playback, Versions, fixtures};
 
-/// The commit that `.ci/previous` builds.
-const PREVIOUS: &str = "989ac2f9";
+/// The fixture with the calls and their responses. All later versions must return the same.
+const RECORDED: &str = "989ac2f9";
 const SHARD_NODES: usize = 3;
 const OLD_ROUTER: usize = 0;
 const NEW_ROUTER: usize = 1;
 
 #[track_caller]
 fn assert_responses(cluster: &Cluster, router: usize, collection: &str, file: &str) {
-    let fixture = fixtures().join(PREVIOUS);
+    let fixture = fixtures().join(RECORDED);
     let address = cluster.router(router).address();
     Playback { fixture: &fixture, address, keys: None, collection }.assert_responses(file, Versions::Ignored);
 }

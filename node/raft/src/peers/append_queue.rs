@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::{COMMAND_SET_MIN, ClusterVersion};
 use crate::rollback::RollbackGuard;
 
 /// Maximum number of queued appends. If the queue is full, callers wait.
@@ -68,10 +69,15 @@ struct QueuedAppend {
 impl AppendQueue {
     /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append. `guard`
     /// receives the marks in the responses.
-    pub fn new(channel: AuthenticatedChannel, to: peer::To, guard: Arc<RollbackGuard>) -> AppendQueue {
+    pub fn new(
+        channel: AuthenticatedChannel,
+        to: peer::To,
+        guard: Arc<RollbackGuard>,
+        version: Arc<ClusterVersion>,
+    ) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let command_set = SharedCommandSet::default();
-        task::spawn(run(channel, to, receiver, command_set.clone(), guard));
+        task::spawn(run(channel, to, receiver, command_set.clone(), guard, version));
         AppendQueue { queue, command_set }
     }
 
@@ -112,17 +118,47 @@ fn stream_closed() -> Status {
     Status::unavailable("the stream to the node is closed")
 }
 
+/// Fails with `FailedPrecondition` if the recipient runs a version before 0.2.0.
+pub(super) async fn check_version(
+    mut client: RaftClient<AuthenticatedChannel>,
+    to: peer::To,
+) -> Result<(), Status> {
+    let node = to.node;
+    // Each version rejects an empty append, and adds its command set to the response. It sends none after
+    // the end of the stream, so the sender stays open.
+    let (sender, outgoing) = mpsc::channel(1);
+    let _ = sender.try_send(peer::Appends { to: Some(to), appends: vec![peer::Append::default()] });
+    let mut responses = client.append(ReceiverStream::new(outgoing)).await?.into_inner();
+    if responses.message().await?.ok_or_else(stream_closed)?.command_set >= COMMAND_SET_MIN {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "node {node} runs a version before 0.2.0: stop all such nodes, and start them with this version"
+    )))
+}
+
 async fn run(
     channel: AuthenticatedChannel,
     to: peer::To,
     mut queue: mpsc::Receiver<QueuedAppend>,
     command_set: SharedCommandSet,
     guard: Arc<RollbackGuard>,
+    version: Arc<ClusterVersion>,
 ) {
     let client = RaftClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     while let Some(first) = queue.recv().await {
+        // An older node would skip the entries of this program, and then differ from the other replicas.
+        if !version.is_active(COMMAND_SET_MIN)
+            && let Err(status) = check_version(client.clone(), to.clone()).await
+        {
+            let _ = first.response.send(Err(status.clone()));
+            while let Ok(queued) = queue.try_recv() {
+                let _ = queued.response.send(Err(status.clone()));
+            }
+            continue;
+        }
         let mut stream =
             OpenStream { waiting: vec![first], command_set: command_set.clone(), ..OpenStream::default() };
         let status = stream.run_stream(client.clone(), to.clone(), &mut queue, &guard).await;
@@ -336,6 +372,10 @@ mod tests {
     }
 
     async fn queue_to_echo_server() -> (AppendQueue, Echo) {
+        queue_in_cluster(ClusterVersion { active: COMMAND_SET_MIN.into(), ..Default::default() }).await
+    }
+
+    async fn queue_in_cluster(version: ClusterVersion) -> (AppendQueue, Echo) {
         let echo = Echo::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -344,7 +384,7 @@ mod tests {
         let trust = flotilla_security::ClusterTrust::default();
         let channel = trust.connect_lazy(&crate::peers::endpoint(&address, &trust).unwrap());
         let guard = Arc::new(RollbackGuard::new(flotilla_model::ids::NodeId(1)));
-        (AppendQueue::new(channel, peer::To::default(), guard), echo)
+        (AppendQueue::new(channel, peer::To::default(), guard, Arc::new(version)), echo)
     }
 
     fn append(group: u64, head: &'static str, delay_max: Duration) -> Append {
@@ -357,6 +397,15 @@ mod tests {
     }
 
     const LONG: Duration = Duration::from_secs(3_600);
+
+    /// The server reports the command set of version 0.1.0.
+    #[tokio::test]
+    async fn node_of_an_unsupported_version_receives_no_append() {
+        let (queue, echo) = queue_in_cluster(ClusterVersion::default()).await;
+        let status = queue.client().append(append(1, "first", Duration::ZERO)).await.unwrap_err();
+        assert!(status.message().contains("before 0.2.0"), "{status}");
+        assert_eq!(*echo.0.lock(), [1], "only the check of the version");
+    }
 
     #[tokio::test]
     async fn delayed_appends_join_the_next_message() {

@@ -171,7 +171,7 @@ impl Meta for FakeNode {
         &self,
         _: Request<v1::ListSyncsRequest>,
     ) -> Result<Response<v1::ListSyncsResponse>, Status> {
-        Err(Status::unimplemented("the fake node has no syncs"))
+        Ok(Response::new(v1::ListSyncsResponse::default()))
     }
 
     async fn update_sync(
