@@ -59,7 +59,6 @@ use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
-use flotilla_meta::HISTORY_COMMAND_SET;
 use flotilla_model::history::removed_at_ms;
 use flotilla_model::ids::{CollectionId, LogIndex, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
@@ -214,10 +213,7 @@ impl Replica {
         let (store, restored, quarantine) = opened.await.map_err(|_| Fault::Cancelled)??;
         let store = Arc::new(store);
         // The first manifest has no history, so the replay of a dropped vector would end it.
-        if shared.home.peers.version().active.load(std::sync::atomic::Ordering::SeqCst) >= HISTORY_COMMAND_SET
-        {
-            store.allow_history();
-        }
+        store.allow_history();
         let signals = WorkerSignals { quarantine: Arc::new(quarantine), ..WorkerSignals::default() };
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
         let published_state = machine.published_state();
@@ -300,10 +296,6 @@ impl Replica {
 
     /// Applies a newer placement of the collection.
     pub fn apply_placement(&self, placement: &CollectionPlacement) {
-        // The placement can drop a vector of a replica that has had no write of a user yet.
-        if self.version_gate().is_active(HISTORY_COMMAND_SET) {
-            self.store.allow_history();
-        }
         self.ownership.apply(Ownership::of(placement, self.id));
     }
 

@@ -415,7 +415,7 @@ impl WorkerState {
         let conditions = WorkConditions {
             workload,
             memory_bytes,
-            is_closing: self.is_closing() && self.is_upgraded(),
+            is_closing: self.is_closing(),
             remote: self.remote_conditions(),
         };
         let WorkConditions { workload: previous, remote, .. } = self.store.replace_conditions(conditions);

@@ -42,11 +42,9 @@ pub fn sample_state() -> Vec<u8> {
 pub fn command(bytes: &[u8]) {
     let Ok(command) = Command::decode(bytes) else { return };
     command.body.rows().iter().for_each(row);
-    let is_newest = bytes.first() == Some(&super::log_format::NEWEST_VERSION);
-    let encode = |command: Command| if is_newest { command.encode_newest() } else { command.encode() };
-    let encoded = encode(command).expect("a decoded command encodes");
+    let encoded = command.encode().expect("a decoded command encodes");
     let decoded = Command::decode(&encoded).expect("an encoded command decodes");
-    assert_eq!(encode(decoded).ok(), Some(encoded));
+    assert_eq!(decoded.encode().ok(), Some(encoded));
 }
 
 fn row(row: &StoredRow) {

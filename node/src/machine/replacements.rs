@@ -148,10 +148,6 @@ pub struct ReplacementSummary {
     pub staged: Vec<(ReplacementId, Epoch, u64)>,
     /// See [`PartitionReplacements::applied`].
     pub done: Arc<[AppliedReplacement]>,
-    /// Number of the staged records in memory.
-    pub buffered_rows: usize,
-    /// Their total size in bytes.
-    pub buffered_bytes: u64,
 }
 
 impl PartitionReplacements {
@@ -159,14 +155,8 @@ impl PartitionReplacements {
     pub fn summary(&self) -> ReplacementSummary {
         let staged = self.staged.iter().map(|staged| (staged.id, staged.epoch, staged.sequence)).collect();
         let done = self.applied.as_slice().into();
-        let buffered_rows = self.buffered_rows();
-        ReplacementSummary {
-            generation: self.generation,
-            staged,
-            done,
-            buffered_rows,
-            buffered_bytes: self.bytes,
-        }
+
+        ReplacementSummary { generation: self.generation, staged, done }
     }
 
     /// Adds the filters of new replacements, and removes those of ended ones.

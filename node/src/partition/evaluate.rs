@@ -27,7 +27,7 @@ const STEPS_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
 const SMALL_PATCH_BYTES_MAX: usize = 128 << 10;
 
 impl Replica {
-    /// Evaluates and proposes a command in the newest layout, and waits until it is applied.
+    /// Evaluates and proposes a command, and waits until it is applied.
     pub(super) async fn propose_evaluated(&self, command: Command) -> Result<Reply, ApiError> {
         let mut evaluator = Evaluator::new(command, self.store.clone(), self.published_state.clone());
         let mut pause = None;
@@ -59,7 +59,7 @@ impl Replica {
             let _memory = self.shared.patch_memory.reserve(bytes, pause.is_none()).await?;
             let pause = pause.as_ref().map(|(_, pause)| pause);
             let affected = evaluator.command.body.rows().len();
-            match self.propose_entry(evaluator.command.encode_newest(), affected, pause).await? {
+            match self.propose_entry(evaluator.command.encode(), affected, pause).await? {
                 Reply::Rejected(Rejection::NeedsEvaluation) => {}
                 reply => return Ok(reply),
             }

@@ -59,7 +59,7 @@ impl Replica {
                 self.check_serving()?;
                 let body = Operation::Replace(ReplacementStep::Settle { id, generation });
                 let stamp = self.stamp(&body, Some(RequestId::new(id.0, id.1)), ownership);
-                self.step_result(self.propose_stamped(None, body, stamp).await?)?;
+                self.step_result(self.propose_stamped(None, body, Some(stamp)).await?)?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_meta::{HISTORY_COMMAND_SET, STEPS_COMMAND_SET};
+use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_model::history::format_time;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::CollectionPlacement;
@@ -60,18 +60,15 @@ impl Replica {
         self.published_state.timeline.lock()
     }
 
-    /// Returns `None` while a node may run a version without the history.
+    /// Collects the facts for the history that a state machine must not read itself, such as the time.
     pub(super) fn stamp(
         &self,
         operation: &Operation,
         request: Option<RequestId>,
         ownership: &Ownership,
-    ) -> Option<Stamp> {
-        if !self.version_gate().is_active(HISTORY_COMMAND_SET) {
-            return None;
-        }
+    ) -> Stamp {
         let (schema_hash, schema) = ownership.schema.clone().unwrap_or_default();
-        let kind = if self.version_gate().is_active(STEPS_COMMAND_SET) {
+        let kind = if self.shared.home.peers.version().is_active(STEPS_COMMAND_SET) {
             kind_in_role(operation, ownership.role)
         } else {
             kind_of(operation)
@@ -84,7 +81,7 @@ impl Replica {
         if kind.is_some_and(EventKind::is_server_work) {
             self.shared.work_permits.request_moment(self.collection, &self.spec());
         }
-        Some(Stamp {
+        Stamp {
             time_ms: clock::unix_millis().max(ownership.after_ms.saturating_add(1)),
             epoch: ownership.epoch,
             keep_ms: ownership.history.as_millis() as u64,
@@ -98,20 +95,18 @@ impl Replica {
             } else {
                 schema
             },
-        })
+        }
     }
 
     /// Proposes a step, and returns the time of the resulting moment.
     ///
     /// # Errors
-    /// [`ApiError::FailedPrecondition`] if a fence finds a newer write, or if a node runs an older version.
+    /// [`ApiError::FailedPrecondition`] if a fence finds a newer write.
     pub async fn history_step(&self, step: HistoryStep, ownership: &Ownership) -> Result<u64, ApiError> {
         self.check_serving()?;
         self.apply_committed_replacements(ownership).await?;
         let body = Operation::History(step);
-        let stamp = self.stamp(&body, None, ownership).ok_or_else(|| {
-            ApiError::FailedPrecondition("the history requires that all nodes run this version".to_owned())
-        })?;
+        let stamp = self.stamp(&body, None, ownership);
         match self.propose_stamped(None, body, Some(stamp)).await? {
             Reply::Written { affected, .. } => Ok(affected),
             Reply::Rejected(Rejection::Moved) => Err(ApiError::FailedPrecondition(format!(

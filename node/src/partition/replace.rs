@@ -18,9 +18,6 @@ use crate::machine::{Rejection, Reply};
 
 /// Retry delay while the partition has too many open replacements.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Size of the staged records up to which replicas with older versions take part, in bytes. They reject more
-/// than twice as much.
-const OLDER_REPLICA_BYTES_MAX: u64 = 32 << 20;
 
 impl Replica {
     /// Begins to stage records for a replacement; returns the partition's generation and the log index.
@@ -57,27 +54,13 @@ impl Replica {
         let rows = records.rows(&self.store.spec(), ownership)?;
         self.check_tenant_limits()?;
         self.wait_for_capacity(|| rows.iter().map(StoredRow::size).sum()).await?;
-        let rows = match self.version_gate().check_row_versions() {
-            Ok(()) => self.reduce_unchanged(rows).await?,
-            Err(_) if self.fits_older_replicas(&rows) => rows,
-            Err(error) => return Err(error),
-        };
+        let rows = self.reduce_unchanged(rows).await?;
         let mut reply = self.propose_part(id, sequence, rows).await?;
         if reply == Reply::Rejected(Rejection::Replace(ReplaceRejection::Changed)) {
             // Complete rows do not depend on other writes.
             reply = self.propose_part(id, sequence, records.rows(&self.store.spec(), ownership)?).await?;
         }
         self.step_result(reply)
-    }
-
-    /// Whether all staged records stay in memory with these rows. Older versions cannot open staged segments,
-    /// and would reject the later parts of a large set.
-    fn fits_older_replicas(&self, rows: &[StoredRow]) -> bool {
-        let staged = self.published_state.replaces.borrow().clone();
-        let bytes = staged.buffered_bytes + rows.iter().map(|row| row.size() as u64).sum::<u64>();
-        bytes < OLDER_REPLICA_BYTES_MAX
-            && !self.store.is_worth_staging(staged.buffered_rows + rows.len(), bytes)
-            && self.store.status().staged_bytes == 0
     }
 
     /// Reduces the rows that equal their stored records to key and version.

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
-use crate::machine::log_format::{VersionGate, encoded_size};
+use crate::machine::log_format::encoded_size;
 use crate::machine::timeline::Stamp;
 use crate::machine::{RejectedRecord, Rejection, Reply, RequestId, rejection_bytes_max};
 
@@ -127,7 +127,7 @@ impl Replica {
         }
         // Held until the reply. By then the store contains the bytes, or never will.
         let _reservation = self.reserve_quota(&body).await?;
-        let stamp = self.stamp(&body, request, ownership);
+        let stamp = Some(self.stamp(&body, request, ownership));
         let proposed = match body {
             Operation::Patch(PatchTarget::Matching(patch, _), rules) => {
                 Box::pin(self.patch_by_filter(request, patch, rules, stamp)).await
@@ -173,7 +173,9 @@ impl Replica {
     ) -> Result<Reply, ApiError> {
         let spec = self.store.spec();
         // A derived vector can have been added since the write was admitted.
-        self.version_gate().prepare(&mut body, &spec)?;
+        if let Operation::Patch(_, rules) = &mut body {
+            rules.derived.update(&spec);
+        }
         let rows = body.rows().len();
         // These operations ignore the id. It makes their command unique, which `flotilla_raft::History`
         // requires.
@@ -183,15 +185,11 @@ impl Replica {
         let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
         let command =
             Command { vectors, rejection_bytes_max, stamp, ..Command::new(self.collection, request, body) };
-        let entry = if !self.version_gate().allows_newest() {
-            command.encode()
-        } else if command.body.needs_evaluation() {
+        if command.body.needs_evaluation() {
             return Box::pin(self.propose_evaluated(command)).await;
-        } else {
-            let entry = command.encode_newest();
-            drop(command);
-            entry
-        };
+        }
+        let entry = command.encode();
+        drop(command);
         self.propose_entry(entry, rows, None).await
     }
 
@@ -214,10 +212,6 @@ impl Replica {
             return Ok(Reply::Written { affected, inserted: 0, log_index });
         }
         self.group.propose_during(pause, command).instrument(span).await
-    }
-
-    pub(super) fn version_gate(&self) -> VersionGate<'_> {
-        VersionGate { peers: &self.shared.home.peers, group: &self.group }
     }
 
     /// Returns the error for a rejection, or for a reply that does not fit its command.

@@ -72,7 +72,7 @@ impl WorkerState {
 
     fn encode_expiry(&self, body: Operation) -> Result<Bytes, postcard::Error> {
         let command = Command::new(self.collection, None, body);
-        if !self.has_command_set(STEPS_COMMAND_SET) {
+        if !self.group.peers().version().is_active(STEPS_COMMAND_SET) {
             return command.encode();
         }
         let spec = self.store.spec();
@@ -83,7 +83,7 @@ impl WorkerState {
             is_only_partition: spec.partitions == 1,
             ..Stamp::default()
         };
-        Command { stamp: Some(stamp), ..command }.encode_newest()
+        Command { stamp: Some(stamp), ..command }.encode()
     }
 
     /// Proposes deletions until no expired record is left, or a proposal fails.

@@ -13,7 +13,6 @@ use std::time::Duration;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::objects::ObjectId;
 use flotilla_env::random;
-use flotilla_meta::OBJECTS_COMMAND_SET;
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::peer;
 use flotilla_storage::Fault;
@@ -79,16 +78,11 @@ impl Worker {
 impl WorkerState {
     /// Returns the log index of the step.
     pub(super) async fn propose_objects(&self, step: ObjectStep) -> Result<LogIndex, Fault> {
-        if !self.has_command_set(OBJECTS_COMMAND_SET) {
-            return Err(unavailable("not all nodes are upgraded"));
-        }
         // The id makes the command unique, which `flotilla_raft::History` requires.
         let command =
             Command::new(self.collection, Some(RequestId::new(random::u64(), 1)), Operation::Objects(step));
-        let proposal = tokio::time::timeout(
-            CALL_TIMEOUT,
-            self.group.propose(command.encode_newest().map_err(unavailable)?),
-        );
+        let proposal =
+            tokio::time::timeout(CALL_TIMEOUT, self.group.propose(command.encode().map_err(unavailable)?));
         match self.unless_stopped(proposal).await {
             Some(Ok(Ok(Reply::Written { log_index, .. }))) => Ok(log_index),
             _ => Err(Fault::Cancelled),

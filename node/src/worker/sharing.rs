@@ -20,7 +20,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::{clock, random, task};
 use flotilla_index::Progress;
-use flotilla_meta::SHARED_SEGMENTS_COMMAND_SET;
 use flotilla_model::ids::NodeId;
 use flotilla_proto::peer;
 use flotilla_storage::store::{Adoption, AdoptionError};
@@ -44,7 +43,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The part that a replica has in building segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The partition has no other replica, or the cluster is being upgraded.
+    /// The partition has no other replica.
     Alone,
     Leader,
     Follower,
@@ -137,15 +136,6 @@ impl Worker {
 }
 
 impl WorkerState {
-    /// Whether all nodes can apply the steps, and read manifests with inline rows.
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.has_command_set(SHARED_SEGMENTS_COMMAND_SET)
-    }
-
-    pub(super) fn has_command_set(&self, command_set: u32) -> bool {
-        self.group.peers().version().active.load(Ordering::SeqCst) >= command_set
-    }
-
     /// Whether the replica still applies the log that it had at its start, with its outdated steps. A new
     /// leader can have shortened that log.
     pub(super) fn is_replaying(&self) -> bool {
@@ -155,7 +145,7 @@ impl WorkerState {
 
     /// Returns the present role, and wakes the tracks if it has changed.
     pub(super) fn role(&self) -> Role {
-        let role = if !self.is_upgraded() || self.group.replica_nodes() == [self.group.node()] {
+        let role = if self.group.replica_nodes() == [self.group.node()] {
             Role::Alone
         } else if self.group.is_leader() {
             Role::Leader
@@ -268,7 +258,7 @@ impl WorkerState {
     async fn propose_step(&self, step: SegmentStep) {
         // The id makes the command unique, which `flotilla_raft::History` requires.
         let request = Some(RequestId::new(random::u64(), 1));
-        if let Ok(entry) = Command::new(self.collection, request, Operation::Segments(step)).encode_newest() {
+        if let Ok(entry) = Command::new(self.collection, request, Operation::Segments(step)).encode() {
             self.unless_stopped(tokio::time::timeout(CALL_TIMEOUT, self.group.propose(entry))).await;
         }
     }

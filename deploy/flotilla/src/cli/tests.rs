@@ -216,7 +216,6 @@ fn documented_limits_are_correct() {
         OVERSAMPLING_MAX as u64,
         FILTER_DEPTH_MAX as u64,
         FILTER_NODES_MAX as u64,
-        SMALL_FILTER_NODES_MAX as u64,
         FILTER_VALUES_MAX as u64,
         EXCEPT_VALUES_MAX as u64,
         GLOB_BYTES_MAX as u64,

@@ -7,29 +7,20 @@
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::without_long_words;
 
-/// Returns whether a `match` condition contains a word that version 0.1.0 ignored.
-pub(super) fn are_in(filter: &Filter) -> bool {
-    remove_from(&mut filter.clone())
-}
-
-/// Removes the words that version 0.1.0 ignored. Returns whether the filter contained any.
-pub(super) fn remove_from(filter: &mut Filter) -> bool {
+/// Removes the words that version 0.1.0 ignored.
+pub(super) fn remove_from(filter: &mut Filter) {
     match filter {
         Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
-            let mut is_changed = false;
-            for part in parts {
-                is_changed |= remove_from(part);
-            }
-            is_changed
+            parts.iter_mut().for_each(remove_from)
         }
         Filter::Not(part) | Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
             remove_from(part)
         }
         Filter::Match { query, .. } => {
-            let Some(shortened) = without_long_words(query) else { return false };
-            *query = shortened;
-            true
+            if let Some(shortened) = without_long_words(query) {
+                *query = shortened;
+            }
         }
-        _ => false,
+        _ => {}
     }
 }

@@ -1,4 +1,4 @@
-//! Pins the bytes of each layout. Logs of older versions contain them, and older replicas decode them.
+//! Pins the bytes of each layout. Logs of older versions contain them.
 
 use flotilla_model::ids::CollectionId;
 
@@ -61,13 +61,11 @@ fn entry(version: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 #[track_caller]
-fn check(operation: Operation, command_set: u32, entry: Vec<u8>) {
-    assert_eq!(operation.command_set(), command_set);
+fn check(operation: Operation, entry: Vec<u8>) {
     assert!(is_unbounded(&entry) || !operation.needs_evaluation());
     let command = command(operation);
     assert_eq!(Command::decode(&entry).unwrap(), command);
-    assert_eq!(Command::decode(&command.encode_newest().unwrap()).unwrap(), command);
-    assert_eq!(command.encode().unwrap(), entry);
+    assert_eq!(Command::decode(&command.encode().unwrap()).unwrap(), command);
 }
 
 #[test]
@@ -85,34 +83,30 @@ fn newest_version_has_one_layout_for_each_operation() {
         // No evaluation, and no limit for rejected records.
         expected.insert(1, 0);
         expected.push(0);
-        assert_eq!(command(operation).encode_newest().unwrap(), expected);
+        assert_eq!(command(operation).encode().unwrap(), expected);
     }
 }
 
 #[test]
 fn upserts_keep_their_layouts() {
-    check(upsert(None, None), 0, entry(4, &[&[0], ROWS]));
-    check(upsert(conditions(None), None), 0, entry(4, &[&[5], ROWS_IF]));
-    check(upsert(None, Some(99)), 0, entry(4, &[&[10, 99, 0], ROWS]));
-    check(upsert(conditions(None), Some(99)), 0, entry(4, &[&[10, 99, 1], ROWS_IF]));
-    check(upsert(conditions(Some(filter())), None), 1, entry(4, &[&[12], ROWS_IF, FILTER, &[0, 0]]));
-    check(upsert(conditions(Some(filter())), Some(99)), 1, entry(4, &[&[12], ROWS_IF, FILTER, &[0, 1, 99]]));
+    check(upsert(None, None), entry(4, &[&[0], ROWS]));
+    check(upsert(conditions(None), None), entry(4, &[&[5], ROWS_IF]));
+    check(upsert(None, Some(99)), entry(4, &[&[10, 99, 0], ROWS]));
+    check(upsert(conditions(None), Some(99)), entry(4, &[&[10, 99, 1], ROWS_IF]));
+    check(upsert(conditions(Some(filter())), None), entry(4, &[&[12], ROWS_IF, FILTER, &[0, 0]]));
+    check(upsert(conditions(Some(filter())), Some(99)), entry(4, &[&[12], ROWS_IF, FILTER, &[0, 1, 99]]));
 }
 
 #[test]
 fn patches_keep_their_layouts() {
-    check(patch_keys(None, Author::User), 0, entry(4, &[&[6], PATCHES, RULES]));
-    check(
-        patch_keys(Some(filter()), Author::User),
-        1,
-        entry(4, &[&[11], PATCHES, RULES, &[1], FILTER, &[0]]),
-    );
-    check(patch_keys(None, Author::Server), 8, entry(6, &[&[14], PATCHES, RULES, &[0, 0]]));
-    check(patch_matching(None, rules()), 0, entry(4, &[&[7], FILTER, EDIT, RULES, &[8]]));
+    check(patch_keys(None, Author::User), entry(4, &[&[6], PATCHES, RULES]));
+    check(patch_keys(Some(filter()), Author::User), entry(4, &[&[11], PATCHES, RULES, &[1], FILTER, &[0]]));
+    check(patch_keys(None, Author::Server), entry(6, &[&[14], PATCHES, RULES, &[0, 0]]));
+    check(patch_matching(None, rules()), entry(4, &[&[7], FILTER, EDIT, RULES, &[8]]));
     let change = patch_matching(Some(PatchStep::Change(vec![Key::Number(9)])), rules());
-    check(change, 4, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 0, 1, 0, 9]]));
+    check(change, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 0, 1, 0, 9]]));
     let finish = patch_matching(Some(PatchStep::Finish { affected: 2, rejected: 3 }), rules());
-    check(finish, 4, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 1, 2, 3]]));
+    check(finish, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 1, 2, 3]]));
 }
 
 #[test]
@@ -124,19 +118,19 @@ fn derived_vectors_follow_the_command() {
     };
     let mut entry = entry(4, &[&[7], FILTER, EDIT, RULES, &[8]]);
     entry.extend([1, 2, 1, 1, b't', 3, 1, 0, 2, 77]);
-    check(patch_matching(None, PayloadRules { derived, ..rules() }), 7, entry);
+    check(patch_matching(None, PayloadRules { derived, ..rules() }), entry);
 }
 
 #[test]
 fn other_operations_keep_their_layouts() {
-    check(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(9)])), 0, entry(4, &[&[1, 1, 0, 9]]));
-    check(Operation::Digest { deep: true }, 0, entry(4, &[&[2, 1]]));
-    check(delete_matching(filter()), 0, entry(4, &[&[3], FILTER, &[0, 8]]));
-    check(Operation::Move(MoveStep::Freeze { id: 5 }), 0, entry(4, &[&[4, 2, 5]]));
-    check(Operation::Move(MoveStep::RaiseVersions { id: 5, version_max: 6 }), 8, entry(6, &[&[4, 9, 5, 6]]));
-    check(Operation::Expire { until_ms: 5, keys: vec![vec![9]] }, 0, entry(4, &[&[8, 5, 1, 1, 9]]));
+    check(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(9)])), entry(4, &[&[1, 1, 0, 9]]));
+    check(Operation::Digest { deep: true }, entry(4, &[&[2, 1]]));
+    check(delete_matching(filter()), entry(4, &[&[3], FILTER, &[0, 8]]));
+    check(Operation::Move(MoveStep::Freeze { id: 5 }), entry(4, &[&[4, 2, 5]]));
+    check(Operation::Move(MoveStep::RaiseVersions { id: 5, version_max: 6 }), entry(6, &[&[4, 9, 5, 6]]));
+    check(Operation::Expire { until_ms: 5, keys: vec![vec![9]] }, entry(4, &[&[8, 5, 1, 1, 9]]));
     let settle = Operation::Replace(ReplacementStep::Settle { id: (2, 3), generation: 4 });
-    check(settle, 0, entry(4, &[&[9, 2, 2, 3, 4]]));
+    check(settle, entry(4, &[&[9, 2, 2, 3, 4]]));
     let stage = |version| {
         Operation::Replace(ReplacementStep::Stage {
             id: (2, 3),
@@ -144,8 +138,8 @@ fn other_operations_keep_their_layouts() {
             rows: vec![StoredRow::of_key(vec![9], version)],
         })
     };
-    check(stage(0), 0, entry(4, &[&[9, 1, 2, 3, 4], ROWS]));
-    check(stage(5), 8, entry(6, &[&[9, 1, 2, 3, 4], &[1, 10, 0xff], &5_u64.to_le_bytes(), &[9, 0, 1, 0]]));
+    check(stage(0), entry(4, &[&[9, 1, 2, 3, 4], ROWS]));
+    check(stage(5), entry(6, &[&[9, 1, 2, 3, 4], &[1, 10, 0xff], &5_u64.to_le_bytes(), &[9, 0, 1, 0]]));
 }
 
 #[test]
@@ -154,45 +148,12 @@ fn long_words_count_only_in_commands_of_the_newer_version() {
         Filter::All(vec![Filter::Not(Box::new(Filter::Match { field: "t".to_owned(), query, any: false }))])
     };
     let delete = |query| command(delete_matching(words(query)));
-    assert_eq!(delete("a".repeat(39)).encode().unwrap()[0], VERSION, "older replicas can decode it");
     let long = || format!("commit {}", "a".repeat(40));
-    assert_eq!(delete(long()).body.command_set(), 1, "the leader waits until all replicas are upgraded");
-    let mut bytes = delete(long()).encode().unwrap().to_vec();
-    assert_eq!(Command::decode(&bytes).unwrap(), delete(long()));
-    bytes[0] = VERSION;
-    assert_eq!(Command::decode(&bytes).unwrap(), delete(format!("commit {}", " ".repeat(40))));
+    let filter = postcard::to_stdvec(&words(long())).unwrap();
+    let decode = |version| Command::decode(&entry(version, &[&[3], &filter, &[0, 8]])).unwrap();
+    assert_eq!(decode(4), delete(format!("commit {}", " ".repeat(40))));
+    assert_eq!(decode(5), delete(long()));
     // Version 0.1.0 lacks this layout.
-    let patch = || command(patch_keys(Some(words(long())), Author::User));
-    let bytes = patch().encode().unwrap();
-    assert_eq!((bytes[0], Command::decode(&bytes).unwrap()), (VERSION, patch()));
-}
-
-#[test]
-fn empty_vectors_wait_for_upgraded_replicas() {
-    for (values, expected) in [(vec![0.0; 2], 0), (Vec::new(), 7)] {
-        let vectors = vec![StoredVector { ordinal: 0, norm: 1.0, values }];
-        let row = StoredRow { vectors, ..StoredRow::of_key(vec![1], 0) };
-        assert_eq!(Operation::Upsert(vec![row].into()).command_set(), expected);
-    }
-}
-
-#[test]
-fn newer_filters_wait_for_upgraded_replicas() {
-    assert_eq!(filter_command_set(&Filter::Except("a".into(), vec![1.into(); 10_001])), 6);
-    assert_eq!(filter_command_set(&Filter::In("a".into(), vec!["2026-01-31".into(); 1_024])), 6);
-    let wide = vec!["a = 1"; SMALL_FILTER_NODES_MAX].join(" or ");
-    for (text, expected) in [
-        ("a = 1 and b !~ '*x'", [0, 1, 1]),
-        ("a = 1 and b !~* '*x'", [4, 4, 4]),
-        ("not slice(0, 2)", [6, 6, 6]),
-        (&wide, [6, 6, 6]),
-    ] {
-        let filter = flotilla_model::filter::text::parse(text).unwrap();
-        let operations = [
-            delete_matching(filter.clone()),
-            patch_keys(Some(filter.clone()), Author::User),
-            upsert(conditions(Some(filter)), None),
-        ];
-        assert_eq!(operations.each_ref().map(Operation::command_set), expected, "{text}");
-    }
+    let patch = patch_keys(Some(words(long())), Author::User);
+    check(patch, entry(4, &[&[11], PATCHES, RULES, &[1], &filter, &[0]]));
 }

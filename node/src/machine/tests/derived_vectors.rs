@@ -70,7 +70,6 @@ fn patches_keep_only_vectors_of_the_present_text() {
         ),
     ] {
         let case = format!("{operation:?}");
-        assert_eq!(operation.command_set(), 7);
         let dir = tempfile::tempdir().unwrap();
         let mut replica = open(dir.path());
         replica.store.declare_vectors(1, &leader_spec().stored_vectors());
@@ -101,6 +100,5 @@ fn patch_of_a_leader_that_lacks_a_vector_is_rejected() {
     let mut first = patch();
     let Operation::Patch(_, rules) = &mut first else { panic!("{first:?}") };
     rules.derived.update(&CollectionSpec::default());
-    assert_eq!(first.command_set(), 0);
     assert_eq!(replica.apply(2, first), Reply::Rejected(Rejection::Moved));
 }

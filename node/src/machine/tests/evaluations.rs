@@ -26,7 +26,7 @@ impl TestMachine {
     /// Applies and publishes the next entry, like the Raft layer.
     fn commit(&mut self, command: &Command) -> Reply {
         let index = self.store.view().at + 1;
-        let entry = command.encode_newest().unwrap();
+        let entry = command.encode().unwrap();
         let short = self.machine.try_apply(index, &entry, &mut 0);
         let reply = short.unwrap_or_else(|| self.machine.apply(index, &entry)).unwrap();
         self.publish(index);
@@ -203,7 +203,7 @@ fn expensive_writes_are_cheap_to_apply() {
         assert_eq!(replica.commit(&evaluator.command), NEEDS_EVALUATION);
         evaluator.run().unwrap();
         let index = replica.store.view().at + 1;
-        let entry = evaluator.command.encode_newest().unwrap();
+        let entry = evaluator.command.encode().unwrap();
         let reply = meter::within(meter::MILLISECOND, || replica.machine.apply(index, &entry).unwrap());
         assert!(matches!(reply, Some(Reply::Written { .. } | Reply::PerRecord { .. })), "{reply:?}");
         replica.publish(index);
@@ -223,7 +223,7 @@ fn large_delete_has_a_small_entry_and_is_atomic() {
     let mut evaluator = replica.evaluator(None, delete_matching(filter));
     evaluator.run().unwrap();
     assert!(matches!(evaluator.command.evaluation.as_ref().unwrap().matches, MatchSet::Bitmap { .. }));
-    assert!(evaluator.command.encode_newest().unwrap().len() < 1_200);
+    assert!(evaluator.command.encode().unwrap().len() < 1_200);
     // A deleted row shifts the ranks.
     replica.commit_plain(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(first + 10)])));
     assert_eq!((replica.commit(&evaluator.command), replica.store.live()), (NEEDS_EVALUATION, 7_989));
@@ -248,10 +248,7 @@ fn growing_patch_is_measured_before_its_rows_exist() {
         let mut evaluator = replica.evaluator(None, body);
         evaluator.run().unwrap();
         assert_eq!(evaluator.rewritten_bytes() / 1_000_000, megabytes);
-        assert_eq!(
-            replica.machine.is_deferrable(&evaluator.command.encode_newest().unwrap()),
-            megabytes == 2
-        );
+        assert_eq!(replica.machine.is_deferrable(&evaluator.command.encode().unwrap()), megabytes == 2);
         if megabytes == 0 {
             let reply = meter::within(20 * meter::MILLISECOND, || replica.commit(&evaluator.command));
             assert!(matches!(reply, Some(Reply::Rejected(Rejection::LimitExceeded { .. }))), "{reply:?}");
@@ -269,7 +266,7 @@ fn entry_contains_a_large_row_only_if_its_patches_are_expensive() {
         let patches = (0..count).map(|n| patch_row(Patch::new(1).set(&format!("f{n}"), true)));
         let mut evaluator = replica.evaluator(None, patch_keys(patches.collect(), PayloadRules::default()));
         evaluator.run().unwrap();
-        assert_eq!(evaluator.command.encode_newest().unwrap().len() > 100_000, has_row);
+        assert_eq!(evaluator.command.encode().unwrap().len() > 100_000, has_row);
         replica.commit(&evaluator.command);
         let patched = replica.store.view().copy_of(&row.key).unwrap().unwrap();
         assert_eq!(patched.decode().unwrap().len(), count + 1);
@@ -290,7 +287,7 @@ fn many_declared_fields_do_not_multiply_the_work_of_a_patch() {
     let fields = (0..256).map(|n| (format!("l.{n:040}"), FieldType::Integer)).collect();
     let patches = (0..50).map(|key: u64| patch_row(Patch::new(key).set("y", true))).collect();
     let body = patch_keys(patches, PayloadRules { fields, strict: true, ..Default::default() });
-    let entry = replica.evaluator(None, body).command.encode_newest().unwrap();
+    let entry = replica.evaluator(None, body).command.encode().unwrap();
     let reply = meter::within(40 * meter::MILLISECOND, || replica.machine.apply(2, &entry).unwrap());
     assert!(matches!(&reply, Some(Reply::PerRecord { rejected, .. }) if rejected.len() == 50), "{reply:?}");
 }

@@ -131,7 +131,6 @@ fn patch_steps_test_the_filter_and_stop_after_the_last_step() {
     let after_move = patch_step(1, PatchStep::Change(vec![2.into()]));
     assert_eq!(replica.request(4, 1, after_move), Reply::Rejected(Rejection::Moved));
     let finish = patch_step(0, PatchStep::Finish { affected: 1, rejected: 0 });
-    assert_eq!(finish.command_set(), 4);
     assert_eq!(decided_parts(&replica.request(5, 1, finish)), (1, 5, vec![]));
 
     // The steps of a duplicate call.

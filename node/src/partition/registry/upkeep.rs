@@ -21,8 +21,6 @@ use super::{Registry, ReplicaEntry};
 use crate::partition::Replica;
 use crate::resources::PressureStep;
 
-/// Members close no replica during the upgrade to this command set: older routers would miss its leader.
-const CLOSING_COMMAND_SET: u32 = 10;
 /// Maximum time that the start of a node waits for its replicas with data.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time until a replica is idle grows by its initial value with this number of records, because the
@@ -73,9 +71,7 @@ impl Registry {
     fn select_idle(&self) -> Vec<Arc<Replica>> {
         let mode = *self.mode.read();
         let mut replicas = self.serving();
-        let is_upgraded =
-            self.shared.home.peers.version().active.load(Ordering::SeqCst) >= CLOSING_COMMAND_SET;
-        if !(mode.is_alone || mode.has_many && is_upgraded) {
+        if !(mode.is_alone || mode.has_many) {
             replicas.retain(|replica| replica.closing.is_requested.load(Ordering::Relaxed));
         }
         let is_short = self.resources().pressure_step() > PressureStep::Normal;

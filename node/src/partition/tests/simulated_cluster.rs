@@ -114,7 +114,7 @@ impl SimulatedPartition {
         }
         let mut evaluator = Evaluator::new(command, self.running().store.clone(), self.published_state());
         evaluator.run().unwrap();
-        self.commit(evaluator.command.encode_newest().unwrap())
+        self.commit(evaluator.command.encode().unwrap())
     }
 
     fn commit(&mut self, entry: bytes::Bytes) -> Reply {

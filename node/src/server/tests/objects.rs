@@ -58,7 +58,7 @@ async fn abandon_upload(node: &Node) -> (Arc<Replica>, ObjectId) {
     let replica = open_replica(node).await;
     let object = ObjectId { partition: replica.id().0, log_index: 0, random: 1 };
     let command = Command::new(id, None, Operation::Objects(ObjectStep::Announce(vec![object])));
-    let reply = replica.group().propose(command.encode_newest().unwrap()).await.unwrap();
+    let reply = replica.group().propose(command.encode().unwrap()).await.unwrap();
     let Reply::Written { log_index, .. } = reply else { panic!("{reply:?}") };
     wait_for_sweep(&replica).await;
     (replica, ObjectId { log_index, ..object })

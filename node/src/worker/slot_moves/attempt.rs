@@ -78,8 +78,6 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
             ImportCursor::Tail(upto) => upto,
         };
         let sent_index = self.send_touched_keys(sent_index).await?;
-        // A target with an older version rejects this step, and must do so before writes wait for it.
-        self.raise_versions(sent_index).await?;
         let frozen_at = self.mover.source.step(MoveStep::Freeze { id: self.id }).await?;
         self.raise_versions(frozen_at).await?;
         self.mover.report_progress(self.id, "last round", 0.99, 0);
