@@ -206,31 +206,3 @@ async fn search_box_in_two_fields_is_independent_of_partitioning() {
     }
     server.terminate().unwrap();
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn first_text_options_wait_for_a_node_of_unknown_version() {
-    const TIMEOUT: Duration = Duration::from_secs(60);
-    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();
-    let client = cluster.client().await.unwrap();
-    let spec = Some(api::collection("c", 8, Vec::new()));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
-    // After its restart, the leader has no response of the read replica.
-    cluster.kill9(1);
-    cluster.kill9(0);
-    cluster.restart(0).await.unwrap();
-    let request = v1::UpdateCollectionRequest {
-        name: "c".into(),
-        add_fields: [("t".into(), v1::FieldType::Text.into())].into(),
-        analyzers: [("t".into(), v1::TextAnalyzer { code: true, ..Default::default() })].into(),
-        ..Default::default()
-    };
-    let rejected = eventually("the leader rejects the option", TIMEOUT, async || {
-        let status = client.update(request.clone()).await.unwrap_err();
-        status.message().contains("may run a version without text options").then_some(())
-    });
-    rejected.await.unwrap();
-    cluster.restart(1).await.unwrap();
-    let accepted =
-        eventually("the leader accepts it", TIMEOUT, async || client.update(request.clone()).await.ok());
-    accepted.await.unwrap();
-}

@@ -43,7 +43,6 @@ use smart_default::SmartDefault;
 use uuid::Uuid;
 
 use self::bulk_change::BulkChange;
-pub use self::collections::LARGE_MAP_COMMAND_SET;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;

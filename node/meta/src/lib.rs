@@ -47,10 +47,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
-pub use self::command_sets::{
-    COMMAND_SET, HISTORY_COMMAND_SET, OBJECTS_COMMAND_SET, SHARED_SEGMENTS_COMMAND_SET, STEPS_COMMAND_SET,
-};
-use self::command_sets::{TEXT_COMMAND_SET, is_proven_by, without_prefix};
+pub use self::command_sets::{COMMAND_SET, STEPS_COMMAND_SET};
+use self::command_sets::{FORWARDED_PREFIX, without_prefix};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RateLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
@@ -61,9 +59,6 @@ const CHECKPOINT_EVERY: u64 = 1_000;
 const CHECKPOINT_COLLECTIONS_PER_ENTRY: u64 = 16;
 /// How long [`MetaGroup::create`] waits until the leader hears from enough nodes.
 const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a change with text options or annotations waits for the first response of a node, which contains
-/// its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -153,7 +148,7 @@ impl MetaGroup {
     /// the leader can do this.
     pub async fn raise_command_set(&self) -> Result<(), ApiError> {
         let peers = &self.node_context.peers;
-        if peers.version().active.load(Ordering::SeqCst) >= COMMAND_SET {
+        if peers.version().is_active(COMMAND_SET) {
             return Ok(());
         }
         let mut nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
@@ -287,54 +282,8 @@ impl MetaGroup {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
         let id = flotilla_model::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
-        self.choose_text_rules(&mut spec.fields).await;
+        use_current_text_rules(&mut spec.fields);
         self.change_collection(Change::Create { id, spec, alive, owner }).await
-    }
-
-    /// Gives new text fields the current rules, or the legacy rules if a node may run an older version.
-    async fn choose_text_rules(&self, fields: &mut BTreeMap<String, FieldType>) {
-        if fields.values().any(FieldType::is_text) {
-            let is_legacy = self.check_command_set(TEXT_COMMAND_SET).await.is_err();
-            fields.values_mut().for_each(|kind| *kind = kind.with_legacy_rules(is_legacy));
-        }
-    }
-
-    /// Returns an error if a node may lack the commands of `command_set`.
-    async fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
-        // An older node would skip a change with text options, and then remove the partitions of its
-        // collection. A new leader, or a node that has just joined, needs a moment for the first response.
-        let deadline = clock::now() + VERSION_TIMEOUT;
-        while command_set >= TEXT_COMMAND_SET
-            && let Some(node) = self.find_node_of_unknown_version(command_set)
-        {
-            self.check_leader()?;
-            if clock::now() >= deadline {
-                return Err(ApiError::Unavailable(format!(
-                    "node {node} does not respond, and may run a version without text options, annotations or derived vectors: start or remove the node"
-                )));
-            }
-            clock::sleep(RETRY_PAUSE).await;
-        }
-        match self.node_context.peers.find_outdated(self.group().replica_nodes(), command_set) {
-            Some(node) => Err(ApiError::FailedPrecondition(format!(
-                "node {node} runs an older version, which cannot apply this change: upgrade the node"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns a node that has never responded to this one, unless existing collections prove that it has
-    /// `command_set`.
-    fn find_node_of_unknown_version(&self, command_set: u32) -> Option<NodeId> {
-        let peers = &self.node_context.peers;
-        let mut nodes = self.group().replica_nodes().into_iter();
-        let node = nodes.find(|node| *node != peers.node() && peers.command_set(*node).is_none())?;
-        let active = peers.version().active.load(Ordering::SeqCst);
-        let is_upgraded = (command_sets::TENANTS_COMMAND_SET..=active).contains(&command_set)
-            // A lost node must not prevent the revocation of a key.
-            || (command_set <= command_sets::TENANTS_COMMAND_SET && !self.map().entries.is_empty())
-            || self.map().collections.iter().any(|c| is_proven_by(&c.spec, command_set));
-        (!is_upgraded).then_some(node)
     }
 
     /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of
@@ -383,7 +332,7 @@ impl MetaGroup {
         name: String,
         mut change: CollectionChange,
     ) -> Result<CollectionPlacement, ApiError> {
-        self.choose_text_rules(&mut change.add_fields).await;
+        use_current_text_rules(&mut change.add_fields);
         let Some(factor) = change.replication_factor.take() else {
             return self.change_collection(Change::Update { name, change }).await;
         };
@@ -420,12 +369,12 @@ impl MetaGroup {
         catalogue::decode_outcome(&self.propose(command).await?)?
     }
 
-    /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not
-    /// decode: that node would skip it, and the catalogues would diverge.
+    /// Proposes an encoded change and returns the encoded outcome. Rejects a change that this node cannot
+    /// decode: it would skip the change, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
         let command = without_prefix(&command);
-        let change = Change::decode(&command).map_err(ApiError::Unavailable)?;
-        self.check_command_set(change.command_set()).await?;
+        Change::decode(&command).map_err(ApiError::Unavailable)?;
+
         let outcome = match self.group().propose(command).await? {
             Reply::Catalogue(bytes) => Ok(bytes),
             other => Err(ApiError::Internal(format!("unexpected reply of the catalogue: {other:?}"))),
@@ -437,10 +386,8 @@ impl MetaGroup {
     /// Makes a change from any node, and retries for up to `timeout`. If a response is lost, the change is
     /// made twice, so it must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
-        let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        if let Some(guard) = change.guard() {
-            command = [&[guard.prefix][..], &command].concat().into();
-        }
+        let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        let command = Bytes::from([&[FORWARDED_PREFIX][..], &command].concat());
         let deadline = clock::now() + timeout;
         loop {
             let result = match self.group().leader() {
@@ -495,6 +442,11 @@ impl MetaGroup {
     pub async fn stop(&self) {
         self.group().stop().await;
     }
+}
+
+/// A text field without an analyzer has the legacy rules in a message, but no new field gets them.
+fn use_current_text_rules(fields: &mut BTreeMap<String, FieldType>) {
+    fields.values_mut().for_each(|kind| *kind = kind.with_legacy_rules(false));
 }
 
 async fn open_group(

@@ -16,7 +16,7 @@ use flotilla_env::{Fault, fs, task};
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::placement::PlacementMap;
 use flotilla_raft::machine::{Machine, Reply};
-use flotilla_raft::peers::ClusterVersion;
+use flotilla_raft::peers::{COMMAND_SET_MIN, ClusterVersion};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -46,7 +46,7 @@ struct CatalogueState {
     applied: LogIndex,
     mark: Vec<u8>,
     catalogue: Catalogue,
-    /// The format of the file; 0: [`COMPATIBLE_FORMAT`].
+    /// The format of the file; 0 if it does not exist.
     #[serde(skip)]
     format: u32,
 }
@@ -140,7 +140,9 @@ impl MetaMachine {
         published.publish(&state);
         let mut machine =
             MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published };
-        machine.raise_format(locked)?;
+        if locked > 0 {
+            machine.raise_format(locked)?;
+        }
         Ok(machine)
     }
 
@@ -203,7 +205,7 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
 
 fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
     let body = encode(state)?;
-    let format = state.format.max(COMPATIBLE_FORMAT).max(format_of(state.catalogue.command_set));
+    let format = state.format.max(format_of(state.catalogue.command_set.max(COMMAND_SET_MIN)));
     let bytes = [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat();
     fs::write_atomic(file, &bytes).map_err(|e| io_fault(file, &e))
 }
@@ -223,14 +225,12 @@ impl Machine for MetaMachine {
     }
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        let mut to_lock = self.state.catalogue.command_set;
-        match Change::decode(command) {
-            Ok(Change::RaiseCommandSet { command_set, .. }) => to_lock = command_set,
-            Ok(change) => self.raise_format(change.command_set())?,
-            Err(_) => {}
-        }
+        let to_lock = match Change::decode(command) {
+            Ok(Change::RaiseCommandSet { command_set, .. }) => command_set,
+            _ => self.state.catalogue.command_set,
+        };
         // A full disk only delays the lock: the leader repeats its change until this node reports it.
-        if let Err(fault) = self.raise_format(to_lock) {
+        if let Err(fault) = self.raise_format(to_lock.max(COMMAND_SET_MIN)) {
             tracing::warn!(%fault, "could not lock the data folder against older versions: retrying");
         }
         let reply = self.state.catalogue.apply(command).map_err(|e| open_fault("catalogue", e))?;
@@ -345,33 +345,18 @@ mod tests {
     }
 
     #[test]
-    fn change_that_older_versions_cannot_decode_raises_the_format() {
-        use flotilla_model::schema::{CollectionChange, FieldType};
-
+    fn first_change_locks_an_old_folder_against_older_versions() {
         let folder = tempfile::tempdir().unwrap();
-        let stored_format = || u32::from(std::fs::read(folder.path().join(CATALOGUE)).unwrap()[MAGIC.len()]);
+        let file = folder.path().join(CATALOGUE);
+        write_file(&file, &CatalogueState::default()).unwrap();
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes[MAGIC.len()] = COMPATIBLE_FORMAT as u8;
+        std::fs::write(&file, bytes).unwrap();
         let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        assert_eq!(read_file(&file).unwrap().unwrap().format, 8);
         step(&mut machine, 1);
-        machine.checkpoint().unwrap();
-        assert_eq!(stored_format(), COMPATIBLE_FORMAT);
-        step(&mut machine, 2);
-        let change =
-            CollectionChange { add_fields: [("t".to_owned(), FieldType::TEXT)].into(), ..Default::default() };
-        machine.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), 9);
-        machine.derived.flush().unwrap();
-        drop(machine);
-        let mut reopened = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
-        assert_eq!((reopened.boot_mark(), reopened.durable_mark()), (vec![2], vec![1]));
-        reopened.checkpoint().unwrap();
-        assert_eq!(stored_format(), 9);
-        let change =
-            CollectionChange { annotations: [("a".into(), "b".into())].into(), ..Default::default() };
-        reopened.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), 10);
-        let id = "0".repeat(32).parse().unwrap();
-        reopened.apply(4, &Change::CompleteFill(id, "v".into()).encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), 11);
+        let stored = read_file(&file).unwrap().unwrap();
+        assert_eq!((stored.format, stored.applied), (16, 0), "the format of 0.2.0, with the former content");
     }
 
     #[test]
@@ -385,18 +370,18 @@ mod tests {
         let mut machine = open();
         step(&mut machine, 1);
         step(&mut machine, 2);
-        assert_eq!(sets(&machine), [0, 0]);
-        for (nodes, expected) in [(1, [9, 0]), (2, [9, 9])] {
+        assert_eq!(sets(&machine), [13, 0]);
+        for (nodes, expected) in [(1, [14, 0]), (2, [14, 14])] {
             let change =
-                Change::RaiseCommandSet { command_set: 9, locked: (1..=nodes).map(NodeId).collect() };
+                Change::RaiseCommandSet { command_set: 14, locked: (1..=nodes).map(NodeId).collect() };
             machine.apply(2 + nodes, &change.encode().unwrap()).unwrap();
             machine.publish(2 + nodes, vec![0]).unwrap();
             assert_eq!(sets(&machine), expected);
-            assert_eq!(read_file(&machine.file).unwrap().unwrap().format, 12);
+            assert_eq!(read_file(&machine.file).unwrap().unwrap().format, 17);
         }
         machine.checkpoint().unwrap();
         drop(machine);
-        assert_eq!(sets(&open()), [9, 9]);
+        assert_eq!(sets(&open()), [14, 14]);
     }
 
     #[test]

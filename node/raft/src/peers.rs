@@ -338,11 +338,6 @@ impl Peers {
         futures::future::join_all(checks).await.into_iter().flatten().next()
     }
 
-    /// Returns the first of `nodes` that is known to lack the commands of `command_set`.
-    pub fn find_outdated(&self, nodes: impl IntoIterator<Item = NodeId>, command_set: u32) -> Option<NodeId> {
-        nodes.into_iter().find(|node| self.command_set(*node).is_some_and(|known| known < command_set))
-    }
-
     /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append
     /// yet.
     pub fn command_set(&self, node: NodeId) -> Option<u32> {

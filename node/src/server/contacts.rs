@@ -86,15 +86,14 @@ impl ContactCaller {
     /// Calls a node and records the result. Returns whether it has answered.
     async fn check(&self, node: NodeId) -> bool {
         match self.call(node, false).await {
-            // An older version does not have this call.
-            Err(status) if status.code() != Code::Unimplemented => {
+            Err(status) => {
                 self.peers.contacts().record_failure(node);
                 if status.code() == Code::Unavailable && is_from_server(&status) {
                     self.peers.reconnect(node);
                 }
                 false
             }
-            _ => {
+            Ok(_) => {
                 if self.peers.contacts().record_answer(node) {
                     self.meta.group().retry_replication(node).await;
                     for replica in self.registry.serving() {

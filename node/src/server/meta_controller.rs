@@ -10,7 +10,7 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_meta::autoscale::{Autoscaler, ClusterObservation, LoadReport};
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind};
-use flotilla_meta::catalogue::{Change, LARGE_MAP_COMMAND_SET, scaling};
+use flotilla_meta::catalogue::{Change, scaling};
 use flotilla_meta::plan::PlanInput;
 use flotilla_meta::{LeaderReport, growth, replication};
 use flotilla_model::ids::{NodeId, PartitionId};
@@ -368,9 +368,7 @@ impl MetaController {
         let CollectedStatus { mut plan_input, accepted_writes, requests, .. } = status;
         plan_input.requests_per_second = state.request_rates.update(requests, clock::now());
         let map = self.node.meta.map();
-        let is_upgraded =
-            self.node.meta.read_catalogue(|catalogue| catalogue.command_set >= LARGE_MAP_COMMAND_SET);
-        let changed = is_upgraded.then_some(&state.sizes.changed_tenants);
+        let changed = Some(&state.sizes.changed_tenants);
         let stored = &state.sizes.tenant_bytes;
         if state.tenant_quotas.apply_survey(&map, &plan_input.alive, &accepted_writes, stored, changed) {
             // A restarted node accepts no writes of tenants before its first quotas: send them at once.

@@ -2,12 +2,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_meta::catalogue::lost_nodes::EPOCH_GAP;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
-use flotilla_meta::{HISTORY_COMMAND_SET, STEPS_COMMAND_SET};
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
@@ -149,12 +148,7 @@ fn replica_warning(placement: &CollectionPlacement, shard_nodes: usize) -> Optio
 
 impl MetaService {
     async fn change_names(&self, change: Change) -> Result<shard::SetNameResponse, ApiError> {
-        let NodeHandles { registry, meta, peers } = &self.node;
-        if meta.group().is_leader() && peers.version().active.load(Ordering::SeqCst) < HISTORY_COMMAND_SET {
-            return Err(ApiError::Unimplemented(
-                "the history requires that all nodes run this version".to_owned(),
-            ));
-        }
+        let NodeHandles { registry, meta, .. } = &self.node;
         let limit = if meta.group().is_leader() { registry.resources().memory_fraction(1) } else { u64::MAX };
         let _reserved = match &change {
             Change::Branch(restored, origin) if origin.displaced.is_none() => {
@@ -333,7 +327,7 @@ impl meta_server::Meta for MetaService {
     ) -> RpcResult<v1::UpdateAliasesResponse> {
         let timeout = time_left(&request);
         let changes = alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?;
-        let change = if self.node.peers.version().active.load(Ordering::SeqCst) >= STEPS_COMMAND_SET {
+        let change = if self.node.peers.version().is_active(STEPS_COMMAND_SET) {
             Change::UpdateAliasesAt(changes, flotilla_env::clock::unix_millis())
         } else {
             Change::UpdateAliases(changes)

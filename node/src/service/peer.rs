@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla_meta::catalogue::{Change, LARGE_MAP_COMMAND_SET, Outcome};
+use flotilla_meta::catalogue::{Change, Outcome};
 use flotilla_model::Violation;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::{NodeState, PlacementMap};
@@ -75,10 +75,9 @@ impl PeerService {
         match self.node.meta.submit(Change::AddNode(node), JOIN_TIMEOUT).await? {
             Outcome::Node(id) => {
                 // Return a current map, not this node's possibly outdated one. The joining node deletes no
-                // replica before its own map has this epoch. Only older versions may need the collections.
+                // replica before its own map has this epoch.
                 let map = self.node.meta.read_map(JOIN_TIMEOUT).await?;
-                let is_older = request.command_set < LARGE_MAP_COMMAND_SET;
-                let placement = Some(if is_older { map_to_wire(&map) } else { map_to_wire(&map.members()) });
+                let placement = Some(map_to_wire(&map.members()));
                 // This node may have applied the lock only now.
                 self.check_command_set(request.command_set)?;
                 Ok(peer::JoinResponse { id: id.0, cluster, placement })

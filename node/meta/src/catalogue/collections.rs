@@ -20,8 +20,8 @@ use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 
 /// The first command set with more than [`SMALL_MAP_COLLECTIONS_MAX`] collections. Until it is active, all
-/// nodes apply the limits of older versions, so that their catalogues stay equal.
-pub const LARGE_MAP_COMMAND_SET: u32 = 10;
+/// nodes apply the limits of older versions, so that the replay of an older log has the same results.
+const LARGE_MAP_COMMAND_SET: u32 = 10;
 
 /// A limit on a part of the descriptions of all collections, because each process keeps them in memory.
 struct SpecQuota {

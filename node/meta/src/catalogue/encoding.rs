@@ -2,8 +2,7 @@
 //!
 //! postcard stores no field names, so a new field inside a value would make existing logs and files
 //! unreadable. Newer settings therefore follow the value as an extension. A value without such settings has
-//! no extension, and the same bytes as in 0.1.0. Older nodes would ignore an extension, so the leader
-//! proposes one only if all nodes are upgraded.
+//! no extension.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,7 +207,6 @@ mod tests {
         let spec = [1, b'c', 1, 1, b'v', 2, 1, 2, 16, 200, 1, 100, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         let change = create(BTreeMap::new());
         assert_eq!(change.encode().unwrap(), [&head[..], &spec, &[1, 1, 0]].concat());
-        assert_eq!(change.command_set(), 0);
     }
 
     #[test]
@@ -220,20 +218,17 @@ mod tests {
     }
 
     #[test]
-    fn text_options_wait_for_upgraded_nodes_and_survive_encoding() {
+    fn text_options_survive_encoding() {
         let mut catalogue = Catalogue::default();
         catalogue.add_node(Node::new(NodeId(0), Uuid::nil(), "h:1")).unwrap();
         catalogue.apply_change(create(BTreeMap::new())).unwrap();
         let synonyms = TextSettings { synonyms: Some(WordList::new("a, b")), ..Default::default() };
-        for (is_legacy, settings, command_set) in
-            [(true, None, 0), (false, None, 5), (true, Some(synonyms), 5)]
-        {
+        for (is_legacy, settings) in [(true, None), (false, None), (true, Some(synonyms))] {
             let text_settings = FieldSettings::from_iter(settings.map(|settings| ("t".to_owned(), settings)));
             let add_fields = [("t".to_owned(), FieldType::TEXT.with_legacy_rules(is_legacy))].into();
             let change =
                 CollectionChange { add_fields, text_settings: text_settings.clone(), ..Default::default() };
             let change = Change::Update { name: "c".into(), change };
-            assert_eq!(change.command_set(), command_set);
             let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
             let Ok(Ok(Outcome::Placement(placement))) = decode_outcome(&reply) else { panic!("{reply:?}") };
             assert_eq!(placement.spec.text_settings, text_settings);
@@ -242,14 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn annotations_wait_for_upgraded_nodes_and_survive_encoding() {
+    fn annotations_survive_encoding() {
         let mut catalogue = Catalogue::default();
         catalogue.add_node(Node::new(NodeId(0), Uuid::nil(), "h:1")).unwrap();
         catalogue.apply_change(create(BTreeMap::new())).unwrap();
         let annotations = Annotations::from([("vector:model:v".into(), "small".into())]);
         let change = CollectionChange { annotations: annotations.clone(), ..Default::default() };
         let change = Change::Update { name: "c".into(), change };
-        assert_eq!(change.command_set(), 6);
         let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
         let Ok(Ok(Outcome::Placement(placement))) = decode_outcome(&reply) else { panic!("{reply:?}") };
         assert_eq!(placement.spec.annotations, annotations);
@@ -269,7 +263,6 @@ mod tests {
         };
         let created = create([("v".to_owned(), "0.9".parse().unwrap())].into());
         for (change, expected) in [(created, 0.9), (update("0.5"), 0.5), (update("default"), 0.98)] {
-            assert_eq!(change.command_set(), 2, "the leader waits until all nodes are upgraded");
             let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
             let Ok(Ok(Outcome::Placement(placement))) = decode_outcome(&reply) else { panic!("{reply:?}") };
             assert_eq!(placement.spec.target_recall("v", 0), expected);
