@@ -15,7 +15,7 @@ use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKin
 use prost::Message;
 
 use crate::convert::*;
-use crate::{legacy_text, peer, shard, v1};
+use crate::{peer, shard, v1};
 
 /// Number of messages that [`wire`] supports. The first byte selects one.
 const MESSAGES: u8 = 26;
@@ -107,7 +107,7 @@ fn collection() -> CollectionSpec {
 fn text_stats(bytes: &[u8]) {
     message_round_trip::<shard::TextStatsRequest>(bytes);
     let Ok(request) = shard::TextStatsRequest::decode(bytes) else { return };
-    for source in [legacy_text::upgrade_stats_request(&request)].into_iter().chain(request.sources) {
+    for source in request.sources {
         for expansion in expansions_from_wire("expand", source.expand).iter().flatten() {
             assert_eq!(expansion.edits_to(expansion.word()), Some(0));
         }

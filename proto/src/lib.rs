@@ -17,7 +17,6 @@ pub mod convert;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grpc;
-pub mod legacy_text;
 pub mod passed;
 pub mod server_files;
 pub mod syncs;

@@ -7,7 +7,7 @@ use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{expansions_from_wire, words_from_wire};
-use flotilla_proto::{legacy_text, shard};
+use flotilla_proto::shard;
 use flotilla_query::{FieldStats, FieldStatsRequest, TextStatsRequest};
 
 use super::read_request::compiled;
@@ -16,12 +16,11 @@ use crate::partition::{ReadTerms, Replica};
 /// Returns the statistics of each source of the request.
 pub(super) async fn term_stats(
     replica: &Replica,
-    mut request: shard::TextStatsRequest,
+    request: shard::TextStatsRequest,
     read_terms: ReadTerms<'_>,
 ) -> Result<shard::TextStatsResponse, ApiError> {
-    let is_legacy = request.sources.is_empty();
-    if is_legacy {
-        request.sources = vec![legacy_text::upgrade_stats_request(&request)];
+    if request.sources.is_empty() {
+        return Err(Violation::new("sources", "is missing: upgrade a router from before 0.2.0").into());
     }
     check_max("sources", "fields", TEXT_FIELDS_MAX, request.sources.len())?;
     let spec = replica.spec();
@@ -56,11 +55,7 @@ pub(super) async fn term_stats(
     // The router keeps the words of all partitions.
     let terms = sources.iter().flat_map(|source| &source.expansions).flat_map(|terms| &terms.words);
     RequestAccount::reserve_for_response(terms.map(|term| size_of_val(term) + term.word.len()).sum())?;
-    let mut response = shard::TextStatsResponse { log_index, sources, ..Default::default() };
-    if is_legacy {
-        legacy_text::downgrade_stats_response(&request.clauses, &mut response);
-    }
-    Ok(response)
+    Ok(shard::TextStatsResponse { log_index, sources, ..Default::default() })
 }
 
 fn field_from_wire(

@@ -19,7 +19,7 @@ use flotilla_proto::convert::{
     check_search_effort, filter_from_wire, key_from_wire, scan_order_from_wire, term_query_from_wire,
     value_from_wire, vector_from_wire,
 };
-use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
 use flotilla_storage::vectors;
 use prost::Message as _;
@@ -153,8 +153,7 @@ fn search_from_wire(
         grouping,
         ..PartitionSearch::default()
     };
-    let terms = request.terms.or_else(|| Some(legacy_text::upgrade_search(&search.text?, &request.scoring?)));
-    if let Some(terms) = terms {
+    if let Some(terms) = request.terms {
         // The distance of a text match is its negated score, so the minimum score becomes a maximum.
         partition_search.text = Some(term_query_from_wire(terms, spec)?);
         partition_search.max_distance = search.score_threshold.map(|score| -score);

@@ -28,7 +28,6 @@ pub(crate) struct SharedWork<'a> {
 #[derive(Default)]
 pub(crate) struct Attempts {
     failed: usize,
-    has_older_node: bool,
     own_vectors: QueryVectors,
     text_scores: TextScores,
 }
@@ -51,7 +50,6 @@ impl Attempts {
             query_vectors: shared.vectors.unwrap_or(&self.own_vectors),
             text_scores: &self.text_scores,
             is_first: self.failed == 0,
-            has_older_node: self.has_older_node,
         };
         let result = execute(attempt).await;
         if !context.placement.spec.embeddings.is_empty()
@@ -62,12 +60,6 @@ impl Attempts {
         match result {
             Ok(response) => return Ok(Some(response)),
             Err(Interruption::ViewLost) => self.failed += 1,
-            Err(Interruption::OlderNode) if self.has_older_node => {
-                let reason =
-                    "a shard node runs an older version without these text options: complete the upgrade";
-                return Err(ApiError::FailedPrecondition(reason.to_owned()).into());
-            }
-            Err(Interruption::OlderNode) => self.has_older_node = true,
             Err(Interruption::StalePlacement) => return Ok(None),
             Err(Interruption::Failed(status)) => return Err(status),
         }

@@ -1,5 +1,5 @@
-//! Full-text search in several fields, with stop words, synonyms, typing errors, the syntax of a search box,
-//! and older nodes.
+//! Full-text search in several fields, with stop words, synonyms, typing errors, and the syntax of a search
+//! box.
 
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Language;
@@ -163,28 +163,4 @@ async fn statistics_filter_ignores_the_other_records() {
                 .starts_with("statistics_filter: requires")
         );
     }
-}
-
-/// The fake node reads the older form of a request if there is one.
-#[tokio::test]
-async fn query_is_repeated_in_the_form_of_an_older_node() {
-    let rejection = Fault::Refuse(ApiError::Invalid(Violation::new("text.field", "is missing")));
-    let mut harness = new_harness(1, 20).await;
-    for text in [
-        text_query("disk host"),
-        v1::TextQuery { operator: 2, fuzzy_edits: 1, ..text_query("disk full") },
-        v1::TextQuery { phrase: true, prefix_last: true, ..text_query("disk f") },
-    ] {
-        let expected = run(&mut harness, request(text.clone())).await;
-        harness.fake.fault("search", rejection.clone());
-        let response = run(&mut harness, request(text)).await;
-        assert_eq!(keys(&response), keys(&expected));
-        assert!(scores(&response).iter().zip(scores(&expected)).all(|(a, b)| (a - b).abs() < 1e-5));
-    }
-    harness.fake.fault("search", rejection.clone());
-    harness.fake.fault("search", rejection);
-    assert_eq!(
-        harness.search.search(request(typed("disk -full"))).await.unwrap_err().code(),
-        Code::FailedPrecondition
-    );
 }

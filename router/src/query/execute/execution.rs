@@ -36,8 +36,6 @@ pub(crate) struct Attempt<'a> {
     pub(crate) text_scores: &'a TextScores,
     /// Whether no earlier attempt has lost a view.
     pub(crate) is_first: bool,
-    /// See [`Interruption::OlderNode`].
-    pub(crate) has_older_node: bool,
 }
 
 /// A running attempt.
@@ -80,7 +78,7 @@ impl<'a> Execution<'a> {
         Execution {
             query: attempt.query,
             output: attempt.output,
-            views: PinnedViews::new(attempt.context, attempt.has_older_node),
+            views: PinnedViews::new(attempt.context),
             shared: attempt.shared,
             is_first: attempt.is_first,
             text_vectors: BTreeMap::new(),

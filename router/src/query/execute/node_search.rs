@@ -18,7 +18,7 @@ use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::convert::{
     filter_to_wire, key_from_wire, restricted_filter_to_wire, term_query_to_wire, vector_to_wire,
 };
-use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_proto::{shard, v1};
 use futures::future::Either;
 use tonic::Status;
 
@@ -88,8 +88,6 @@ pub(super) struct NodeSearch {
     /// Only these groups; empty: the best ones.
     pub(super) groups: Vec<v1::Value>,
     terms: Option<Arc<TermQuery>>,
-    /// The [older form](legacy_text) of `terms`.
-    scoring: Option<shard::TextScoring>,
     /// Whether the partition counts the statistics of the words or of the sparse vector.
     counts_locally: bool,
     /// The records that it then counts.
@@ -143,12 +141,8 @@ impl NodeSearch {
         } else {
             Box::pin(execution.word_weights(text)).await?
         };
-        let (wire, scoring) =
-            execution.views.has_older_node.then(|| legacy_text::downgrade_search(&terms)).flatten().unzip();
         Ok(NodeSearch {
-            search: v1::SearchRequest { text: wire, ..Default::default() },
             terms: Some(terms),
-            scoring,
             counts_locally,
             statistics_filter: text.statistics_filter.clone(),
             ..NodeSearch::default()
@@ -197,10 +191,6 @@ impl NodeSearch {
         if self.counts_locally {
             search.statistics_filter = self.statistics_filter.as_deref().map(filter_to_wire);
         }
-        if self.counts_locally || self.terms.is_some() {
-            // An older node rejects an empty text with an error that the router recognizes.
-            search.text.get_or_insert_default();
-        }
         shard::SearchRequest {
             terms: self.terms.as_deref().map(term_query_to_wire),
             counts_terms: self.counts_locally && self.terms.is_some(),
@@ -209,7 +199,6 @@ impl NodeSearch {
             search: Some(search),
             without: self.without.clone(),
             groups: self.groups.clone(),
-            scoring: self.scoring.clone(),
             ..Default::default()
         }
     }

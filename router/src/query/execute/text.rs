@@ -20,7 +20,7 @@ use flotilla_model::query::text::FieldCounts;
 use flotilla_model::query::{Text, VectorField};
 use flotilla_model::restriction::Restriction;
 use flotilla_proto::convert::{expansion_to_wire, filter_to_wire, word_to_wire};
-use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_proto::{shard, v1};
 
 use super::views::{Interruption, PinnedViews};
 
@@ -56,8 +56,7 @@ pub(super) async fn count_words(
     }
     let (terms, is_cut) = query.with_counts(counts.clone());
     let is_cut = is_cut || has_cut_list;
-    let Some(filter) = (is_cut && !views.has_older_node).then(|| query.filter_of_complete_words()).flatten()
-    else {
+    let Some(filter) = is_cut.then(|| query.filter_of_complete_words()).flatten() else {
         return Ok((terms, is_cut));
     };
     // `lord of the r` needs only the few words with `r` in the records with `lord`, however rare they are.
@@ -100,11 +99,8 @@ async fn call_partitions(
     sources: Vec<shard::StatsSource>,
     filter: Option<&Filter>,
 ) -> Result<(Vec<FieldCounts>, bool), Interruption> {
-    let mut request =
+    let request =
         shard::TextStatsRequest { sources, filter: filter.map(filter_to_wire), ..Default::default() };
-    if views.has_older_node {
-        legacy_text::downgrade_stats_request(&mut request);
-    }
     let has_row_filter = views.context.options.row_restriction().is_some();
     let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, shard, call| {
@@ -113,7 +109,7 @@ async fn call_partitions(
     let mut sums: Vec<FieldCounts> = request.sources.iter().map(zero_counts).collect();
     let mut is_cut = false;
     for response in responses.await?.into_iter().flatten() {
-        for (sum, mut stats) in sums.iter_mut().zip(legacy_text::upgrade_stats_response(response)) {
+        for (sum, mut stats) in sums.iter_mut().zip(response.sources) {
             if has_row_filter {
                 stats.expansions.iter_mut().for_each(keep_counted_words);
             }

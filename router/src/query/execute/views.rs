@@ -7,7 +7,7 @@ use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_proto::{shard, v1};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Code, Response, Status};
@@ -24,8 +24,6 @@ pub(crate) enum Interruption {
     StalePlacement,
     /// A node no longer has a pinned view: repeat the query.
     ViewLost,
-    /// A node needs the [older form](legacy_text) of a request: repeat the query with it.
-    OlderNode,
     /// Return this status to the caller.
     #[from]
     Failed(Status),
@@ -103,8 +101,6 @@ enum PartitionState {
 /// The views of all partitions. A partition is identified by its position in the collection.
 pub(super) struct PinnedViews<'a> {
     pub(super) context: ReadContext<'a>,
-    /// Whether an earlier attempt ended with [`Interruption::OlderNode`].
-    pub(super) has_older_node: bool,
     partitions: Vec<PartitionState>,
     has_changed: bool,
     /// For the responses of the latest call.
@@ -112,15 +108,9 @@ pub(super) struct PinnedViews<'a> {
 }
 
 impl<'a> PinnedViews<'a> {
-    pub(super) fn new(context: ReadContext<'a>, has_older_node: bool) -> PinnedViews<'a> {
+    pub(super) fn new(context: ReadContext<'a>) -> PinnedViews<'a> {
         let partitions = vec![PartitionState::NotCalled; context.placement.partitions.len()];
-        PinnedViews {
-            context,
-            has_older_node,
-            partitions,
-            has_changed: false,
-            memory: Reservation::default(),
-        }
+        PinnedViews { context, partitions, has_changed: false, memory: Reservation::default() }
     }
 
     pub(super) fn partition_count(&self) -> usize {
@@ -129,7 +119,7 @@ impl<'a> PinnedViews<'a> {
 
     /// Whether a search can count its own statistics, which saves a call.
     pub(super) fn can_count_locally(&self) -> bool {
-        self.partitions.len() == 1 && !self.has_older_node
+        self.partitions.len() == 1
     }
 
     /// Returns the error of a partition that did not answer a call.
@@ -202,7 +192,6 @@ impl<'a> PinnedViews<'a> {
             {
                 Interruption::ViewLost
             }
-            CallError::Failed(status) if legacy_text::is_rejection(&status) => Interruption::OlderNode,
             CallError::Failed(status) => Interruption::Failed(status),
         })?;
         if uses_views || memory.is_some() {

@@ -15,7 +15,7 @@ use flotilla_model::record::{Key, Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, Distance, IndexKind};
 use flotilla_proto::convert::{expansions_from_wire, term_query_from_wire, word_to_wire, words_from_wire};
 use flotilla_proto::convert::{key_to_wire, record_to_wire};
-use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_proto::{shard, v1};
 use prost::Message as _;
 
 use super::HIT_RECORDS_MAX;
@@ -85,7 +85,7 @@ fn is_match(word: &Word, found: &TextWord) -> bool {
     word.text == found[usize::from(word.is_form)]
 }
 
-/// Returns the words of a search with their statistics. Prefers the older form, so that tests can check it.
+/// Returns the words of a search with their statistics.
 pub(super) fn term_query(
     node: &super::FakeNode,
     placement: &CollectionPlacement,
@@ -93,11 +93,7 @@ pub(super) fn term_query(
     request: &shard::SearchRequest,
 ) -> Result<Option<TermQuery>, tonic::Status> {
     let search = request.search.as_ref().unwrap();
-    let older = request
-        .scoring
-        .as_ref()
-        .map(|scoring| legacy_text::upgrade_search(search.text.as_ref().unwrap(), scoring));
-    let Some(wire) = older.or(request.terms.clone()) else { return Ok(None) };
+    let Some(wire) = request.terms.clone() else { return Ok(None) };
     let mut query = term_query_from_wire(wire, &placement.spec).unwrap();
     if request.counts_terms {
         let (records, _) = node.matching(placement, partition, search.statistics_filter.clone())?;
@@ -160,22 +156,15 @@ fn variant_score(query: &TermQuery, clause: &Clause, variant: &Variant, record: 
     (frequency > 0.0).then(|| Saturation::new(query, clause, variant).score(frequency))
 }
 
-/// Returns the word statistics of these records. Prefers the older form.
+/// Returns the word statistics of these records.
 pub(super) fn text_stats(
     spec: &CollectionSpec,
     request: shard::TextStatsRequest,
     records: &[Record],
     log_index: u64,
 ) -> shard::TextStatsResponse {
-    let mut response = shard::TextStatsResponse { log_index, ..Default::default() };
-    if request.field.is_empty() {
-        response.sources =
-            request.sources.into_iter().map(|source| field_stats(spec, source, records)).collect();
-    } else {
-        response.sources = vec![field_stats(spec, legacy_text::upgrade_stats_request(&request), records)];
-        legacy_text::downgrade_stats_response(&request.clauses, &mut response);
-    }
-    response
+    let sources = request.sources.into_iter().map(|source| field_stats(spec, source, records)).collect();
+    shard::TextStatsResponse { log_index, sources, ..Default::default() }
 }
 
 fn field_stats(spec: &CollectionSpec, source: shard::StatsSource, records: &[Record]) -> shard::SourceStats {
