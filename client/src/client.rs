@@ -392,7 +392,6 @@ impl Client {
     }
 
     /// Returns a placement map with the nodes, and with the collections that have these names or aliases.
-    /// Older servers include all collections.
     pub async fn describe_only(&self, collections: Vec<String>) -> Result<PlacementMap> {
         let without_collections = collections.is_empty();
         Ok(self
@@ -404,11 +403,9 @@ impl Client {
     /// Returns the highest replication factor of all collections; 0 if none has set one. Requires the right
     /// to read all of them.
     pub async fn replication_factor_max(&self) -> Result<u32> {
-        let (map, response) =
+        let (_, response) =
             self.request_map(v1::DescribeRequest { without_collections: true, ..Default::default() }).await?;
-        // Older servers return the collections instead.
-        let factors = map.collections.iter().map(|collection| collection.spec.replication_factor);
-        Ok(factors.fold(response.replication_factor_max, u32::max))
+        Ok(response.replication_factor_max)
     }
 
     async fn request_map(

@@ -44,7 +44,7 @@ pub struct CollectionPage {
     pub next_after: String,
     /// The aliases of these collections, each with the name of its collection.
     pub aliases: BTreeMap<String, String>,
-    /// By the name of the collection. Empty unless requested, and from servers of version 0.1.0.
+    /// By the name of the collection. Empty unless requested.
     pub sizes: BTreeMap<String, v1::CollectionSize>,
 }
 
@@ -101,11 +101,7 @@ impl Client {
         loop {
             let page = self.call(message.clone(), rpc!(services::collections, list)).await?;
             for collection in page.collections {
-                let collection = Collection::from_wire(Some(collection))?;
-                // Older servers ignore the prefix.
-                if collection.spec.name.starts_with(&message.prefix) {
-                    all.collections.push(collection);
-                }
+                all.collections.push(Collection::from_wire(Some(collection))?);
             }
             all.sizes.extend(page.sizes);
             all.aliases.extend(page.aliases);

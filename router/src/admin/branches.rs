@@ -527,7 +527,7 @@ pub(crate) async fn promote(
 }
 
 /// Deletes a collection so that an undo can restore it, and returns the moment for that. Returns `None` and
-/// changes nothing if the collection keeps no history, or if a node runs an older version.
+/// changes nothing if the collection keeps no history, or if a leader of 0.2.0 has not activated it yet.
 pub(super) async fn hide(
     router: &Router,
     placement: &PinnedPlacement,

@@ -23,17 +23,7 @@ pub(crate) async fn plan(
     request: v1::PlanRequest,
     deadline: Deadline,
 ) -> Result<v1::PlanResponse, Status> {
-    let expects_scale = is_scale(&request);
-    let response = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await?;
-    if expects_scale && response.scale.is_none() {
-        return Err(Status::unimplemented("scale: this goal requires the upgrade of all shard nodes"));
-    }
-    Ok(response)
-}
-
-/// Older nodes ignore this goal and rebalance instead, so the router checks it.
-fn is_scale(request: &v1::PlanRequest) -> bool {
-    matches!(request.goal, Some(v1::plan_request::Goal::Scale(_)))
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await
 }
 
 /// Queues the moves of a plan.
@@ -42,7 +32,7 @@ pub(crate) async fn apply(
     request: v1::ApplyRequest,
     deadline: Deadline,
 ) -> Result<v1::ApplyResponse, Status> {
-    if request.plan.as_ref().is_some_and(is_scale) {
+    if matches!(request.plan, Some(v1::PlanRequest { goal: Some(v1::plan_request::Goal::Scale(_)) })) {
         return Err(invalid(Violation::new("plan.scale", "is only for Plan: call Scale")));
     }
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;

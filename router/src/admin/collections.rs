@@ -10,10 +10,8 @@ use flotilla_model::history::{is_hidden, split_moment};
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
-use flotilla_model::schema::{
-    Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
-};
 use flotilla_model::schema::{CollectionChange, HISTORY_ANNOTATION};
+use flotilla_model::schema::{FieldType, TextField, TextSettings, check_max, check_name, check_path};
 use flotilla_model::template::is_template;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
@@ -65,58 +63,8 @@ pub(crate) async fn create(
     schedule::prepare(200 * spec.word_list_bytes()).await;
     spec.check().map_err(invalid)?;
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
-    check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;
-    check_embeddings_applied(&spec.embeddings, response.collection.as_ref())?;
-    check_annotations_applied(&spec.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
-}
-
-/// Reports requested text options that the resulting collection lacks: a leader of an older version skips
-/// unknown message fields.
-fn check_text_options_applied(
-    fields: &BTreeMap<String, FieldType>,
-    settings: BTreeMap<String, TextSettings>,
-    result: Option<&v1::Collection>,
-) -> Result<(), Status> {
-    let has_options = fields.values().any(|kind| !kind.with_legacy_rules(true).analyzer().is_legacy())
-        || settings
-            .into_values()
-            .any(|given| TextSettings::default().changed(given) != TextSettings::default());
-    let spec = result.and_then(|collection| collection.spec.as_ref());
-    if has_options && spec.is_some_and(|spec| spec.analyzers.is_empty() && spec.text_settings.is_empty()) {
-        return Err(Status::failed_precondition(
-            "a node of an older version applied the request without its text options: upgrade all nodes, then set them again",
-        ));
-    }
-    Ok(())
-}
-
-/// Reports requested annotations that a leader of an older version has skipped.
-fn check_annotations_applied(requested: &Annotations, result: Option<&v1::Collection>) -> Result<(), Status> {
-    let spec = result.and_then(|collection| collection.spec.as_ref());
-    if requested.values().any(|value| !value.is_empty())
-        && spec.is_some_and(|spec| spec.annotations.is_empty())
-    {
-        return Err(Status::failed_precondition(
-            "a node of an older version applied the request without its annotations: upgrade all nodes, then set them again",
-        ));
-    }
-    Ok(())
-}
-
-/// Reports derived vectors that a leader of an older version has created as plain ones.
-fn check_embeddings_applied(
-    requested: &BTreeMap<String, Embedding>,
-    result: Option<&v1::Collection>,
-) -> Result<(), Status> {
-    let mut vectors = result.iter().flat_map(|collection| &collection.spec).flat_map(|spec| &spec.vectors);
-    match vectors.find(|(name, params)| requested.contains_key(*name) && params.embedding.is_none()) {
-        Some((name, _)) => Err(Status::failed_precondition(format!(
-            "a node of an older version created vector `{name}` without its model: upgrade all nodes, then drop and add the vector"
-        ))),
-        None => Ok(()),
-    }
 }
 
 fn epoch(collection: Option<&v1::Collection>) -> Epoch {
@@ -238,9 +186,6 @@ pub(crate) async fn update(
     })
     .await;
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
-    check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
-    check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
-    check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     if is_recorded {
         moments::record_schema(router, &name, SchemaAuthor::User, deadline).await;

@@ -160,7 +160,6 @@ fn node_error(node: &Node, status: &Status) -> Status {
         Code::NotFound => {
             ApiError::Aborted("the collection was deleted; compact all collections".to_owned()).into()
         }
-        Code::Unimplemented => ApiError::Unimplemented(message("runs an older version")).into(),
         _ => ApiError::Unavailable(message("is unavailable")).into(),
     }
 }

@@ -78,10 +78,8 @@ async fn tenant_usage(
     let tokens_per_minute = router.tenants.model_tokens_per_minute(&member);
     let mut model_tokens_last_minute = 0;
     if let Some(per_minute) = tokens_per_minute {
-        match lease_client.lease(TenantLimit::ModelTokens, per_minute, 0, 0).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => {}
-            lease => model_tokens_last_minute = lease?.last_minute,
-        }
+        model_tokens_last_minute =
+            lease_client.lease(TenantLimit::ModelTokens, per_minute, 0, 0).await?.last_minute;
     }
     let mut usage = v1::TenantUsage {
         class: member.class.name().to_owned(),

@@ -187,7 +187,6 @@ impl ReportCollector {
         let mut client = self.pool.meta(&node.address).map_err(|_| NO_ANSWER)?;
         match deadline.enforce(client.report(request)).await {
             Ok(response) if response.get_ref().node == id.0 => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Err("the node runs an older version"),
             _ => Err(NO_ANSWER),
         }
     }

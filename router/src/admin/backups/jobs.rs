@@ -51,8 +51,6 @@ async fn collect(router: &Router, deadline: Deadline) -> Result<ClusterJobs, Sta
                 }
                 all.response.jobs.extend(jobs.into_iter().map(|job| v1::BackupJob { node, ..job }));
             }
-            // A node of an older version runs no jobs.
-            Err(status) if status.code() == Code::Unimplemented => {}
             Err(_) => all.response.silent_nodes.push(node),
         }
     }

@@ -38,12 +38,6 @@ pub(super) async fn first_records(
         });
         let responses = responses.await?;
         for (&(partition, _), response) in requests.iter().zip(responses) {
-            if response
-                .as_ref()
-                .is_some_and(|response| response.then_by_count as usize != order.then_by.len())
-            {
-                return Err(invalid_response("it cannot sort by several fields; upgrade the node").into());
-            }
             let run =
                 check_page(response.unwrap_or_default(), last, has_positions).map_err(invalid_response)?;
             runs[partition].more = run.more;

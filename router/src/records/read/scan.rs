@@ -303,14 +303,6 @@ impl ScanState {
         for (ordinal, result) in called.into_iter().zip(results) {
             let id = cursors.placement.partitions[ordinal].id;
             match result {
-                Ok(PartitionResponse { value, node })
-                    if value.then_by_count as usize != request.then_by.len() =>
-                {
-                    let reason = format!(
-                        "node {node} runs an older version, which cannot sort by several fields: upgrade the node"
-                    );
-                    return Err(Status::from(ApiError::FailedPrecondition(reason)).into());
-                }
                 Ok(PartitionResponse { value, node }) => {
                     cursors.answered[ordinal] = Some((node, value.log_index));
                     cursors.used_at[ordinal] = Instant::now();

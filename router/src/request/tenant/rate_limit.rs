@@ -41,9 +41,6 @@ pub(crate) struct LeaseClient<'a> {
 
 impl LeaseClient<'_> {
     /// Reports `overdrawn` units of a limit, and requests a lease for `wanted` further ones.
-    ///
-    /// # Errors
-    /// `UNIMPLEMENTED` if the leader has an older version without this limit.
     pub(crate) async fn lease(
         self,
         limit: TenantLimit,
@@ -60,14 +57,7 @@ impl LeaseClient<'_> {
         } else {
             shard::LeaseRequest { tenant, class, wanted, overdrawn, model_tokens: None }
         };
-        let response =
-            deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, rpc!(lease))).await?;
-        if limit == TenantLimit::ModelTokens && !response.counts_model_tokens {
-            return Err(
-                ApiError::Unimplemented("its leader does not count model tokens yet".to_owned()).into()
-            );
-        }
-        Ok(response)
+        deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, rpc!(lease))).await
     }
 }
 
