@@ -40,7 +40,7 @@ pub struct SharedFiles {
 }
 
 /// The values that version 0.1.0 lacks. They follow the state, so that its layout stays the same.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Additions {
     version_offset: u64,
     /// The numbers of unchanged and of kept records of each applied replacement.
@@ -60,16 +60,7 @@ pub fn encode(
     let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
     let additions = Additions { version_offset: moves.version_offset, counts };
     let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
-    match segments {
-        _ if *timeline != Timeline::default() => timeline
-            .encode(postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)?),
-        _ if *objects != StoredObjects::default() => {
-            postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)
-        }
-        Some(segments) => postcard::to_extend(&(additions, segments), bytes),
-        None if additions == Additions::default() => Ok(bytes),
-        None => postcard::to_extend(&additions, bytes),
-    }
+    timeline.encode(postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)?)
 }
 
 /// Encodes the state of a restored partition at `index`, with these voters.
@@ -86,6 +77,7 @@ pub fn restored_state(
 }
 
 impl PersistedState {
+    /// The state of an older version can end before each part that follows its own fields.
     pub fn decode(bytes: &[u8]) -> Result<PersistedState, postcard::Error> {
         let (mut state, rest) = postcard::take_from_bytes::<PersistedState>(bytes)?;
         if !rest.is_empty() {
@@ -131,6 +123,10 @@ mod tests {
         let digest = Digest::default();
         let bytes =
             encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &Default::default()).unwrap();
+        let first_layout =
+            postcard::to_stdvec(&(&b"mark"[..], &dedup, digest, &moves, &touched, &replaces)).unwrap();
+        assert!(bytes.starts_with(&first_layout));
+        assert_eq!(PersistedState::decode(&first_layout).unwrap().dedup, dedup);
         let decoded = PersistedState::decode(&bytes).unwrap();
         assert_eq!(decoded.dedup.find_rejected_records(None, id), Some(&rejected));
         assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (b"mark".to_vec(), dedup, digest));
@@ -148,6 +144,6 @@ mod tests {
             let decoded = PersistedState::decode(&longer).unwrap();
             assert_eq!((&decoded.moves, decoded.shared), (&raised, shared));
         }
-        assert!((0..bytes.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));
+        assert!((0..first_layout.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));
     }
 }

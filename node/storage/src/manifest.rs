@@ -25,14 +25,10 @@ use crate::past::HistoryEntry;
 pub(super) const MANIFEST: &str = "MANIFEST";
 
 /// The format version also applies to the state machine's state in the file.
-pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 3 };
-/// The format of a manifest with staged or committed segments. The body ends with the [`SegmentOrigin`] of
-/// each segment.
-const FORMAT_WITH_ORIGINS: FileFormat = FileFormat { version: 4, ..FORMAT };
-/// The format of a manifest with inline rows, which follow the origins.
-const FORMAT_WITH_ROWS: FileFormat = FileFormat { version: 5, ..FORMAT };
-/// The format of a manifest with a history, which follows the inline rows.
-const FORMAT_WITH_HISTORY: FileFormat = FileFormat { version: 6, ..FORMAT };
+pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 6 };
+/// The oldest readable version. Each later one appends a part to the body: the [`SegmentOrigin`] of each
+/// segment, the inline rows, and the history if there is one.
+const VERSION_MIN: u32 = 3;
 
 /// Rows that are in no sealed segment, each with its write index, in the order of their writes.
 pub(super) type InlineRows = Vec<(LogIndex, StoredRow)>;
@@ -95,17 +91,12 @@ impl Manifest {
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
-        let (format, body) = if let Some(history) = &self.history {
-            (FORMAT_WITH_HISTORY, postcard::to_allocvec(&(self, origins, &self.rows, history)))
-        } else if !self.rows.is_empty() {
-            (FORMAT_WITH_ROWS, postcard::to_allocvec(&(self, origins, &self.rows)))
-        } else if origins.iter().all(|origin| *origin == SegmentOrigin::Background) {
-            (FORMAT, postcard::to_allocvec(self))
-        } else {
-            (FORMAT_WITH_ORIGINS, postcard::to_allocvec(&(self, origins)))
+        let body = match &self.history {
+            Some(history) => postcard::to_allocvec(&(self, origins, &self.rows, history)),
+            None => postcard::to_allocvec(&(self, origins, &self.rows)),
         };
         let body = body.map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
-        format.encode(Path::new(MANIFEST), &body)
+        FORMAT.encode(Path::new(MANIFEST), &body)
     }
 
     fn decode(body: &[u8]) -> Result<Manifest, postcard::Error> {
@@ -125,7 +116,7 @@ impl Manifest {
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
-        let body = FORMAT_WITH_HISTORY.read_since(&dir.join(MANIFEST), FORMAT.version)?;
+        let body = FORMAT.read_since(&dir.join(MANIFEST), VERSION_MIN)?;
         let manifest = Manifest::decode(&body).map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)

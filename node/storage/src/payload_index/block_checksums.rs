@@ -14,18 +14,14 @@ use flotilla_env::{SegmentFile, fs};
 use serde::{Deserialize, Serialize};
 
 use super::super::Fault;
-use super::payload_footer::{PayloadFooter, ROWS};
 use super::{damaged, io_fault};
 use crate::stamped_file::u32_at;
 
 pub(super) const CHECKSUMS_FILE: &str = "checks";
 const MAGIC: [u8; 8] = *b"FLPAYIDX";
-/// Format version of a folder with a word index or with symbol tables.
 const VERSION: u32 = 7;
-/// Format version of all other folders, so that older nodes can still read them.
+/// The oldest readable version. It has no word index and no symbol tables.
 const VERSION_MIN: u32 = 6;
-/// Start of the names of the files of a word index.
-const WORD_FILES_PREFIX: &str = "words.";
 const HEADER: usize = MAGIC.len() + 4 + 4;
 const BLOCK: usize = 64 << 10;
 
@@ -45,23 +41,18 @@ impl BlockChecksums {
     /// Computes and writes the checksums of the files in `dir`, and makes the files and the folder durable.
     pub(super) fn seal(dir: &Path) -> Result<(), Fault> {
         let mut checksums = BlockChecksums::default();
-        let mut version = VERSION_MIN;
         for name in fs::read_dir(dir).map_err(|error| io_fault(dir, &error))? {
             let path = dir.join(&name);
             let file = fs::open_write(&path).map_err(|error| io_fault(&path, &error))?;
             file.sync_all().map_err(|error| io_fault(&path, &error))?;
             let bytes = SegmentFile::open(&path).map_err(|error| io_fault(&path, &error))?;
-            if name.starts_with(WORD_FILES_PREFIX) || name == ROWS && PayloadFooter::has_symbol_tables(&bytes)
-            {
-                version = VERSION;
-            }
             let blocks = bytes.chunks(BLOCK).map(crc32fast::hash).collect();
             checksums.files.insert(name, FileChecksums { len: bytes.len() as u64, blocks });
         }
         let body = postcard::to_stdvec(&checksums)
             .map_err(|error| damaged(dir, format!("its checksums do not encode: {error}")))?;
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(version.to_le_bytes());
+        bytes.extend(VERSION.to_le_bytes());
         bytes.extend(crc32fast::hash(&body).to_le_bytes());
         bytes.extend(body);
         fs::write_atomic(&dir.join(CHECKSUMS_FILE), &bytes).map_err(|error| io_fault(dir, &error))

@@ -1,5 +1,4 @@
-//! The footer of a payload file. It locates the parts of the file, and so also determines the format version
-//! of the folder.
+//! The footer of a payload file. It locates the parts of the file.
 
 /// Name of the payload file.
 pub(crate) const ROWS: &str = "rows";
@@ -18,13 +17,6 @@ pub(super) struct PayloadFooter {
 pub(super) const FOOTER_BYTES: usize = 24;
 
 impl PayloadFooter {
-    /// Whether the payload file with these bytes contains symbol tables.
-    pub fn has_symbol_tables(file: &[u8]) -> bool {
-        let Some((parts, footer)) = file.split_last_chunk::<FOOTER_BYTES>() else { return false };
-        let ends = PayloadFooter::of(footer).and_then(|footer| footer.part_ends(parts.len()));
-        ends.is_some_and(|[.., shapes_end]| shapes_end < parts.len())
-    }
-
     /// Returns the ends of the payloads, the row offsets, the group offsets and the shapes; `None` if they
     /// exceed `footer_start`.
     pub fn part_ends(&self, footer_start: usize) -> Option<[usize; 4]> {

@@ -17,9 +17,8 @@ pub(crate) const HEADER: &str = "SEGMENT";
 
 /// The format version applies to all files in the folder.
 pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 8 };
-/// The format of segments with one part per vector. Version 0.1.0 reads it, and reports the other one as a
-/// newer format.
-const SINGLE_PART_FORMAT: FileFormat = FileFormat { version: 7, ..FORMAT };
+/// The oldest readable version. It has the same layout, but only one part per vector.
+const VERSION_MIN: u32 = 7;
 
 /// Name of a file with values of a vector. Parts are numbered from 0, and each vector has at least one.
 pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> String {
@@ -109,14 +108,12 @@ impl SegmentHeader {
 
     /// Writes the header durably.
     pub fn write(&self, dir: &Path) -> Result<(), Fault> {
-        let has_several_parts = (0..self.shapes.len()).any(|ordinal| self.parts(ordinal).len() > 1);
-        let format = if has_several_parts { FORMAT } else { SINGLE_PART_FORMAT };
-        format.write(&dir.join(HEADER), &self.encode()?)
+        FORMAT.write(&dir.join(HEADER), &self.encode()?)
     }
 
     /// Reads the header and checks its consistency.
     pub fn read(dir: &Path) -> Result<SegmentHeader, Fault> {
-        SegmentHeader::decode(dir, &FORMAT.read_since(&dir.join(HEADER), SINGLE_PART_FORMAT.version)?)
+        SegmentHeader::decode(dir, &FORMAT.read_since(&dir.join(HEADER), VERSION_MIN)?)
     }
 
     /// Like [`SegmentHeader::read`], for the body of the file.

@@ -40,7 +40,7 @@ pub struct HistorySize {
 }
 
 impl Store {
-    /// Lets the store keep a history, if its collection has one. Older versions cannot open it afterwards.
+    /// Lets the store keep a history, if its collection has one.
     pub fn allow_history(&self) {
         self.state.lock().allows_history = true;
     }

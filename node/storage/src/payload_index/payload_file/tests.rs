@@ -144,12 +144,8 @@ fn open_and_compare(dir: &Path, payloads: &[Bytes]) -> PayloadFile {
     file
 }
 
-fn format_version(dir: &Path) -> u8 {
-    std::fs::read(dir.join("checks")).unwrap()[8]
-}
-
 #[test]
-fn only_short_texts_get_symbol_table_and_new_version() {
+fn only_short_texts_get_symbol_table() {
     let cases = [
         (Compression::Lz4, 50, 1_000, true),
         (Compression::Zstd(3), 50, 1_000, true),
@@ -164,17 +160,8 @@ fn only_short_texts_get_symbol_table_and_new_version() {
         write_file(dir.path(), compression, &payloads);
         let file = open_and_compare(dir.path(), &payloads);
         assert_eq!(file.tables.count(), usize::from(has_table), "{compression:?}, {count} of {words} words");
-        assert_eq!(format_version(dir.path()), if has_table { 7 } else { 6 });
         assert!(!has_table || file.total_bytes() < payloads.concat().len() / 2);
     }
-}
-
-#[test]
-fn word_index_requires_new_version() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("words.0"), b"x").unwrap();
-    write_file(dir.path(), Compression::Lz4, &[]);
-    assert_eq!(format_version(dir.path()), 7);
 }
 
 #[test]

@@ -7,8 +7,6 @@ use flotilla_model::schema::{Hnsw, IndexKind, VectorSpec};
 use flotilla_test_env::{Disk, PowerCut};
 
 use super::*;
-use crate::sealed::HEADER;
-use crate::stamped_file::FileFormat;
 
 const WIDE_DIMS: usize = 512;
 const SEGMENT_ROWS: u64 = 48;
@@ -200,23 +198,6 @@ fn limited_check_continues_and_finds_damaged_index_first() {
     assert!(
         matches!(store.verify_next(0, Some(bytes_max)), Err(Fault::Damaged { file, .. }) if file == last)
     );
-}
-
-#[test]
-fn only_segments_with_several_parts_have_the_newer_format() {
-    let format_of_first_release = FileFormat { magic: *b"FLOTSEGM", version: 7 };
-    let dir = tempfile::tempdir().unwrap();
-    let store = open_wide(&dir.path().join("one"), IndexKind::Flat);
-    let record = Record::new(1).vector("v", vector_of(1));
-    store.upsert(1, vec![StoredRow::from_domain(&record, &store.spec()).unwrap()]).unwrap();
-    seal(&store, 1);
-    format_of_first_release
-        .read_since(&part_paths(&store)[0].with_file_name(HEADER), format_of_first_release.version)
-        .unwrap();
-    let store = merged(&dir.path().join("several"), IndexKind::Flat);
-    let result = format_of_first_release
-        .read_since(&part_paths(&store)[0].with_file_name(HEADER), format_of_first_release.version);
-    assert!(matches!(result, Err(Fault::OtherFormat { .. })));
 }
 
 /// Returns the resident size of the maps of files in `dir`, in KiB.
