@@ -65,6 +65,7 @@ const CLIENTS_PER_PART_MAX: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct ClientResults {
     last_index: LogIndex,
+    /// The highest serial that was evicted from `done`.
     forgotten: u64,
     /// The replies by serial.
     done: BTreeMap<u64, StoredReply>,
@@ -100,6 +101,7 @@ impl DedupWindow {
     /// Returns the reply to `request` if it was already applied or is too old; `None` if it is new. Rejects
     /// another write with the same id.
     pub fn reply_to(&self, request: RequestId) -> Option<Reply> {
+        // An evicted client looks like a new one. This is the limit of the guarantee.
         let client = self.clients.get(&request.client)?;
         match client.done.get(&request.serial) {
             Some(reply) if reply.is_of_other_write(request) => {
@@ -109,6 +111,8 @@ impl DedupWindow {
             Some(&StoredReply { count: WriteCount { affected, inserted }, log_index, .. }) => {
                 Some(Reply::Written { affected, inserted, log_index })
             }
+            // Requests arrive in any order, so this one may be new. But it may also be an evicted one, and
+            // a second application could overwrite a later write.
             None if request.serial <= client.forgotten => Some(Reply::Rejected(Rejection::TooOld {
                 serial: request.serial,
                 forgotten: client.forgotten,
@@ -119,6 +123,7 @@ impl DedupWindow {
 
     /// Stores the result of `request`, which was applied at `index`.
     pub fn record(&mut self, request: RequestId, index: LogIndex, count: WriteCount) {
+        debug_assert!(self.reply_to(request).is_none(), "a window applies {request:?} only once");
         let reply = StoredReply { count, log_index: index, content_hash: request.content_hash };
         let done = BTreeMap::from([(request.serial, reply)]);
         self.add(request.client, ClientResults { last_index: index, forgotten: 0, done });
@@ -126,8 +131,10 @@ impl DedupWindow {
 
     /// Stores the rejected records of a request that [`DedupWindow::record`] has stored.
     fn record_rejections(&mut self, request: RequestId, index: LogIndex, rejected: Option<RejectedRecords>) {
+        // A full window evicts a request with the lowest serial at once. Its list would never be removed.
         let client = self.clients.get(&request.client);
         let is_known = client.is_some_and(|client| client.done.contains_key(&request.serial));
+        // A missing list means that no record was rejected, so the mark of an evicted list must be stored.
         if is_known && rejected.as_ref().is_none_or(|rejected| !rejected.is_empty()) {
             self.lists.insert(request, index, rejected);
         }
@@ -138,8 +145,11 @@ impl DedupWindow {
     fn merge_counts(&mut self, piece: &ReceivedPiece) {
         for (id, client) in &piece.window.clients {
             let Some(own) = self.clients.get_mut(id) else { continue };
+            // The previous owner still reports the imported replies. They would count twice.
             for (serial, more) in client.done.iter().filter(|(_, reply)| reply.log_index > piece.imported_at)
             {
+                // A request by filter has a reply in each window. A new reply here would make the partition
+                // skip the own keys of a request that has only reached the piece so far.
                 if let Some(reply) = own.done.get_mut(serial) {
                     reply.count += more.count;
                 }
@@ -149,10 +159,12 @@ impl DedupWindow {
 
     fn add(&mut self, id: u64, more: ClientResults) {
         let client = self.clients.entry(id).or_default();
+        // `last_index` is a part of the key, so the entry is removed before it changes.
         self.by_index.remove(&(client.last_index, id));
         client.last_index = client.last_index.max(more.last_index);
         client.forgotten = client.forgotten.max(more.forgotten);
         client.done.extend(more.done);
+        // Eviction by serial instead of by age lets one number cover all evicted requests.
         while client.done.len() > REQUESTS_PER_CLIENT_MAX
             && let Some((serial, _)) = client.done.pop_first()
         {
@@ -160,12 +172,19 @@ impl DedupWindow {
             self.lists.forget(id, serial);
         }
         self.by_index.insert((client.last_index, id));
+        // The order of the hash map differs between replicas. That of `by_index` depends only on the log.
         if self.clients.len() > CLIENTS_MAX
             && let Some((_, inactive)) = self.by_index.pop_first()
         {
             self.clients.remove(&inactive);
             self.lists.forget_client(inactive);
         }
+        debug_assert_eq!(
+            self.by_index.len(),
+            self.clients.len(),
+            "each client has one place in the eviction order"
+        );
+        debug_assert!(self.clients.len() <= CLIENTS_MAX, "one eviction makes room for one client");
     }
 }
 
@@ -217,6 +236,10 @@ impl Dedup {
     }
 
     fn window(&self, window: WindowId) -> &DedupWindow {
+        debug_assert!(
+            window.is_none_or(|index| index < self.pieces.len()),
+            "pieces do not change during a write"
+        );
         window.and_then(|index| self.pieces.get(index)).map_or(&self.own, |piece| &piece.window)
     }
 
@@ -237,6 +260,10 @@ impl Dedup {
     }
 
     fn window_mut(&mut self, window: WindowId) -> &mut DedupWindow {
+        debug_assert!(
+            window.is_none_or(|index| index < self.pieces.len()),
+            "pieces do not change during a write"
+        );
         match window.and_then(|index| self.pieces.get_mut(index)) {
             Some(piece) => &mut piece.window,
             None => &mut self.own,
@@ -277,7 +304,10 @@ impl Dedup {
         for (area, window) in self.windows_of(area) {
             let mut clients: Vec<(u64, ClientResults)> =
                 window.clients.iter().map(|(id, client)| (*id, client.clone())).collect();
+            // Another leader can continue the transfer, and must produce the same parts.
             clients.sort_unstable_by_key(|(id, _)| *id);
+            // Even an empty window needs a piece. Otherwise the target would check these keys against its
+            // own window, and skip them in a request that it has applied only to its other keys.
             transferred.push(TransferredReplies { area: area.clone(), clients: Vec::new() });
             let chunks = clients.chunks(CLIENTS_PER_PART_MAX);
             transferred
@@ -291,6 +321,7 @@ impl Dedup {
         let TransferredReplies { area, clients } = transferred;
         let existing = self.pieces.iter().position(|piece| piece.id == id && piece.area == area);
         let piece_index = existing.unwrap_or_else(|| {
+            // Each key belongs to one window, and the source has the newest replies for this area.
             self.remove_area(&area);
             self.pieces.push(ReceivedPiece { id, area, window: DedupWindow::default(), imported_at: 0 });
             if self.pieces.len() > PIECES_MAX {
@@ -299,11 +330,13 @@ impl Dedup {
             }
             self.pieces.len() - 1
         });
+        assert!(self.pieces.len() <= PIECES_MAX, "one eviction makes room for one piece");
         self.pieces[piece_index].imported_at = index;
         let window = &mut self.pieces[piece_index].window;
         for (id, mut client) in clients {
             // The log indexes of the source partition have no meaning here.
             client.last_index = client.last_index.min(index);
+            // The rows were imported before the replies, so a read that waits for `index` sees the write.
             client.done.values_mut().for_each(|reply| reply.log_index = index);
             window.add(id, client);
         }
@@ -340,6 +373,7 @@ impl Dedup {
     pub(super) fn remove_area(&mut self, area: &KeySet) {
         for piece in &mut self.pieces {
             piece.area = piece.area.difference(area);
+            // A reply has one count for the whole piece, so it stays there until the last key has left.
             if piece.area.is_empty() {
                 self.own.merge_counts(piece);
             }

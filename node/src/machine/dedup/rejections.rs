@@ -85,6 +85,7 @@ impl RejectionLists {
     pub fn insert(&mut self, request: RequestId, index: LogIndex, rejected: Option<RejectedRecords>) {
         let client = request.client;
         let serial = request.serial;
+        // A repeated import replaces the list, which must not count twice.
         self.forget(client, serial);
         if let Some(list) = &rejected {
             self.bytes += list.bytes();
@@ -98,7 +99,9 @@ impl RejectionLists {
         while self.bytes > bytes_max
             && let Some((_, oldest)) = self.by_index.pop_first()
         {
+            // The entry stays as a mark: without it, a retry would report that no record was rejected.
             let list = self.lists.get_mut(&oldest).and_then(|(_, list)| list.take());
+            debug_assert!(list.is_some(), "the eviction order contains only stored lists");
             self.bytes -= list.map_or(0, |list| list.bytes()).min(self.bytes);
         }
     }
@@ -106,6 +109,7 @@ impl RejectionLists {
     pub fn forget(&mut self, client: u64, serial: u64) {
         if let Some((index, Some(list))) = self.lists.remove(&(client, serial)) {
             self.by_index.remove(&(index, (client, serial)));
+            debug_assert!(list.bytes() <= self.bytes, "the total size includes each stored list");
             self.bytes -= list.bytes().min(self.bytes);
         }
     }

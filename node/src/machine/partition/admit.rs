@@ -69,6 +69,7 @@ impl PartitionMachine {
             }
         }
 
+        // After a slot move, one command can be a retry for some windows and new for the others.
         let mut admitted = AdmittedItems::new();
         for (window, items) in groups {
             match request.and_then(|request| dedup.find_reply(window, request)) {
@@ -85,6 +86,8 @@ impl PartitionMachine {
                 _ => admitted.new_items.push((window, items)),
             }
         }
+        // Repeated items change nothing, so they get their reply even while their keys move. One closed new
+        // key rejects the whole command, before any window has stored its id.
         let closed = self.closed();
         let mut new_items = admitted.new_items.iter().flat_map(|(_, items)| items);
         if !closed.is_empty() && new_items.any(|item| closed.contains(&key(item))) {
