@@ -216,7 +216,9 @@ impl Timeline {
 
     /// Adds a write to [`Timeline::inserts`]. Must precede its [`Timeline::record`].
     pub fn record_insert(&mut self, index: LogIndex) {
+        debug_assert!(index > self.last_write, "an insert is recorded before its write");
         match self.inserts.values_mut().next_back() {
+            // No other write of a user lies between the run and this one, so the run continues.
             Some(last) if *last == self.last_write => *last = index,
             _ => _ = self.inserts.insert(index, index),
         }
@@ -233,6 +235,7 @@ impl Timeline {
             forked_at: index,
             ..Default::default()
         };
+        // Only the first partition stores the moments of the collection.
         if stamp.schema_hash != 0 {
             timeline.add_event(index, stamp, EventKind::Branch, false);
             timeline.add_moment(stamp.time_ms, vec![(index, KeySet::Empty); partitions], stamp);
@@ -262,12 +265,14 @@ impl Timeline {
 
     /// Records a write at `index` that has changed this number of records.
     pub fn record(&mut self, index: LogIndex, stamp: &Stamp, records: u64) {
+        // A retry, or a filter without matches, must not become a step of an undo.
         let Some(kind) = stamp
             .kind
             .filter(|kind| records > 0 || matches!(kind, EventKind::UpdateSchema | EventKind::EndOfFill))
         else {
             return;
         };
+        debug_assert!(index > self.last_change(), "changes are recorded once, in the order of the log");
         let mut stamp = stamp.clone();
         match self.moments.back() {
             // The worker that proposes an expiry has no placement.
@@ -284,10 +289,13 @@ impl Timeline {
             _ => self.settings = (stamp.epoch, stamp.keep_ms),
         }
         let stamp = &stamp;
+        // The clock of a new leader can be behind, but times must follow the order of the log.
         let mut time_ms = stamp.time_ms.max(self.last_write_ms);
         if stamp.keep_ms > 0 {
             let is_destructive = self.is_destructive(kind, time_ms);
+            // A large call has several commands. Only the first one begins a step, so an undo reverts all.
             let is_continued = is_destructive && self.moment_before(stamp.call).is_some();
+            // A joined write replaces the last moment. A new destructive call must keep it for its undo.
             let is_joined = (is_continued || !is_destructive) && time_ms < self.open_until_ms;
             // An erasure can have ended the last moment.
             let needs_moment = is_destructive && !is_continued && kind != EventKind::UpdateSchema;
@@ -302,6 +310,7 @@ impl Timeline {
             event.records += records;
             event.last_ms = time_ms;
             if stamp.is_only_partition {
+                // The span counts from its first write. Otherwise steady writes would never end a moment.
                 let open_until_ms = if is_joined { self.open_until_ms } else { time_ms + SPAN_MS };
                 if is_joined {
                     self.moments.pop_back();
@@ -310,11 +319,13 @@ impl Timeline {
                 self.open_until_ms = open_until_ms;
             }
         }
+        // A fence compares only `last_write`, so the work of the server prevents no promotion.
         if kind.is_server_work() {
             self.last_server_work = index;
         } else {
             self.last_write = index;
         }
+        debug_assert!(time_ms >= self.last_write_ms, "the times of changes never decrease");
         self.last_write_ms = time_ms;
         self.remove_older_than(time_ms.saturating_sub(stamp.keep_ms), stamp.keep_ms == 0);
     }
@@ -326,6 +337,7 @@ impl Timeline {
         match kind {
             EventKind::Upsert | EventKind::Patch | EventKind::Branch | EventKind::SyncDelete => false,
             EventKind::Fill | EventKind::Expire | EventKind::EndOfFill => false,
+            // A delete continues the step of a recent one, unless another destructive call is in between.
             EventKind::Delete => recent
                 .take(OPEN_EVENTS_MAX)
                 .find(|event| event.kind == kind || event.call != 0)
@@ -374,18 +386,24 @@ impl Timeline {
             });
             self.events.len() - 1
         });
+        debug_assert!(self.events.len() <= ENTRIES_MAX, "one eviction makes room for one event");
         &mut self.events[position]
     }
 
     /// Stores a cut, and ends the last moment. Returns the time that selects the cut, or
     /// an earlier moment if no millisecond is left for it.
     pub fn add_moment(&mut self, time_ms: u64, states: Vec<(LogIndex, KeySet)>, stamp: &Stamp) -> u64 {
+        // The caller may hand out the returned time, so no later write may change the state that it
+        // selects.
         self.open_until_ms = 0;
         let mut moment = Moment { time_ms, states, schema_hash: stamp.schema_hash };
+        // The cuts of several routers arrive in any order. Their log indexes decide, not their clocks.
         let position = self.moments.partition_point(|other| other.position() <= moment.position());
         let previous = position.checked_sub(1).map(|previous| &self.moments[previous]);
         let previous_ms = previous.map_or(0, |previous| previous.time_ms);
         moment.time_ms = moment.time_ms.max(previous_ms + 1);
+        // Stored moments keep their times, because callers may have them. So a cut is dropped if it adds no
+        // state, or if its time is not before that of the next one.
         if previous.is_some_and(|previous| previous.states == moment.states)
             || self.moments.get(position).is_some_and(|next| next.time_ms <= moment.time_ms)
         {
@@ -397,9 +415,17 @@ impl Timeline {
         let time_ms = moment.time_ms;
         let moments_max = ENTRIES_MAX.min(STATES_MAX / moment.states.len().max(1));
         self.moments.insert(position, moment);
+        debug_assert!(
+            self.moments
+                .range(position.saturating_sub(1)..)
+                .take(3)
+                .is_sorted_by(|a, b| a.time_ms < b.time_ms),
+            "a later state has a later time"
+        );
         while self.moments.len() > moments_max {
             // Without a moment, the times up to the next one round down to the previous one.
             let gap = |n: &usize| self.moments[n + 1].time_ms - self.moments[n - 1].time_ms;
+            // The oldest moment keeps the length of the history. The newest eighth keeps undos exact.
             self.moments.remove((1..self.moments.len() / 8 * 7).min_by_key(gap).unwrap_or(0));
         }
         time_ms
@@ -407,6 +433,7 @@ impl Timeline {
 
     fn remove_older_than(&mut self, time_ms: u64, removes_all: bool) {
         let moments = self.moments.len();
+        // `start_at` looks two spans back, so the events stay that much longer than the moments.
         while self.events.front().is_some_and(|event| removes_all || event.last_ms + 2 * SPAN_MS < time_ms)
             && (removes_all || self.events.len() > 1)
         {
@@ -418,6 +445,7 @@ impl Timeline {
         {
             self.moments.pop_front();
         }
+        // The search for unused schemas reads all moments, so most writes must skip it.
         if self.schemas.len() > 1 && (self.moments.len() < moments || self.schema_bytes() > SCHEMA_BYTES_MAX)
             || removes_all
         {
@@ -426,6 +454,8 @@ impl Timeline {
                 if self.schemas.len() <= 1 || self.schema_bytes() <= SCHEMA_BYTES_MAX {
                     break;
                 }
+                // A moment is unreadable without its schema, so the history gets shorter instead.
+                assert!(!self.moments.is_empty(), "each remaining schema belongs to a moment");
                 let oldest = self.moments.front().map(|moment| moment.schema_hash);
                 while self.moments.pop_front_if(|moment| Some(moment.schema_hash) == oldest).is_some() {}
             }
@@ -443,6 +473,7 @@ impl Timeline {
         if self.last_write_ms <= time_ms {
             return self.last_change();
         }
+        // A dropped event only lowers the result, which keeps more rows than necessary.
         self.events.iter().rfind(|event| event.time_ms <= time_ms).map_or(0, |event| event.before)
     }
 
@@ -452,6 +483,7 @@ impl Timeline {
         &'a self,
         starts: &'a [LogIndex],
     ) -> impl DoubleEndedIterator<Item = (&'a Moment, &'a Bytes)> {
+        // The history has no gaps: a time in a gap would round down to a much older state.
         let first =
             self.moments.iter().rposition(|moment| !moment.is_readable(starts)).map_or(0, |last| last + 1);
         self.moments

@@ -39,6 +39,7 @@ impl PartitionMachine {
                     let affected = timeline.add_moment(time_ms, states, stamp);
                     return Ok(Reply::Written { affected, inserted: 0, log_index: index });
                 }
+                // The test and the fence are one command, so no write can happen between them.
                 (Some(HistoryStep::Fence(since)), _) if timeline.last_write > since => {
                     return Err(Rejection::Moved.into());
                 }
