@@ -2,15 +2,12 @@
 //! search.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_tests::api;
-use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::process::{command, run};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
-use flotilla_tests::wait::eventually;
 
 /// Sentences, each with a word that it contains, in another case or encoding if the script has any.
 const SENTENCES: [(&str, &str, &str); 13] = [

@@ -374,7 +374,6 @@ impl MetaGroup {
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
         let command = without_prefix(&command);
         Change::decode(&command).map_err(ApiError::Unavailable)?;
-
         let outcome = match self.group().propose(command).await? {
             Reply::Catalogue(bytes) => Ok(bytes),
             other => Err(ApiError::Internal(format!("unexpected reply of the catalogue: {other:?}"))),

@@ -328,7 +328,7 @@ impl Peers {
         self.with_peer(node, |peer| peer.append_queues[index].client())
     }
 
-    /// Returns the reason to refuse a node that runs a version before 0.2.0, if one responds within `timeout`.
+    /// Returns the reason to refuse a node from before 0.2.0, if one responds within `timeout`.
     pub async fn find_unsupported_version(&self, timeout: Duration) -> Option<String> {
         let checks = self.nodes().into_iter().map(async |node| {
             let check = check_version(self.raft(node).ok()?, self.recipient(node, META_GROUP));

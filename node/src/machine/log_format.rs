@@ -156,7 +156,6 @@ fn encode_entry(entry: &impl Serialize, derived: Option<&DerivedVectors>) -> Res
     // A buffer that grows would copy the records of a large command again, and `to_extend` copies each
     // byte separately.
     let mut bytes = postcard::to_io(entry, Vec::with_capacity(encoded_size(entry)))?;
-
     if let Some(derived) = derived.filter(|derived| **derived != DerivedVectors::default()) {
         bytes = postcard::to_extend(derived, bytes)?;
     }

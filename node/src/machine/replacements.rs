@@ -155,7 +155,6 @@ impl PartitionReplacements {
     pub fn summary(&self) -> ReplacementSummary {
         let staged = self.staged.iter().map(|staged| (staged.id, staged.epoch, staged.sequence)).collect();
         let done = self.applied.as_slice().into();
-
         ReplacementSummary { generation: self.generation, staged, done }
     }
 

@@ -14,7 +14,6 @@ use flotilla_proto::v1::{self, ReplicaDetail, ReplicaRole, ReplicaState};
 use futures::FutureExt as _;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use tonic::Code;
 
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::run_all;

@@ -1,15 +1,11 @@
 //! Full-text search in several fields, with stop words, synonyms, typing errors, and the syntax of a search
 //! box.
 
-use flotilla_model::Violation;
 use flotilla_model::fulltext::Language;
 use flotilla_model::schema::{TextSettings, WordList};
-use flotilla_proto::api_error::ApiError;
-use tonic::Code;
 
-use super::text_search::{keys, new_harness, search_text, text_query};
+use super::text_search::{keys, search_text};
 use super::*;
-use crate::tests::fake_node::Fault;
 
 const NOTES: [(&str, &str); 5] = [
     ("Disk full", "The upload failed"),

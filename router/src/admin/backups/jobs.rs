@@ -12,7 +12,7 @@ use flotilla_model::placement::NodeKind;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::{shard, v1};
 use futures::FutureExt as _;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::forward;
 use crate::Router;
