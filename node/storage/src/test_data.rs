@@ -62,7 +62,7 @@ pub(super) fn key(rng: &mut TestRandom, keys: usize) -> Key {
     }
 }
 
-pub(super) fn payload(rng: &mut TestRandom) -> Payload {
+pub fn payload(rng: &mut TestRandom) -> Payload {
     let mut payload = Payload::new();
     if !rng.one_in(4) {
         payload.insert("n".into(), Value::Int(rng.below(10) as i64));
@@ -126,12 +126,12 @@ impl Vocabulary for TestRandom {
 }
 
 /// Returns a filter that fits [`spec`].
-pub(super) fn filter(rng: &mut TestRandom, depth: usize) -> Filter {
+pub fn filter(rng: &mut TestRandom, depth: usize) -> Filter {
     generator::filter(rng, depth)
 }
 
 /// Returns a record; some of its vectors may be missing.
-pub(super) fn record(rng: &mut TestRandom, key: Key, dims: usize) -> Record {
+pub fn record(rng: &mut TestRandom, key: Key, dims: usize) -> Record {
     let mut record = Record::new(key);
     record.payload = payload(rng);
     if !rng.one_in(5) {
