@@ -163,6 +163,23 @@ fn client_commands_share_address_names_and_json_output() {
     let count = ["count", "--collection", "sales", "--to", &url];
     assert_eq!(last_json(&run_with("http://127.0.0.1:1", &count))["count"], 2_997);
     assert_eq!(last_json(&run_with("", &count))["count"], 2_997);
+
+    // A read needs a name only if there are several collections.
+    for read in [
+        "count",
+        "scan",
+        "query price=6",
+        "aggregate --sum price",
+        "export",
+        "search --vector [1,0]",
+        "collections describe",
+    ] {
+        run_with(&url, &read.split(' ').collect::<Vec<_>>());
+    }
+    run_with(&url, &["collections", "create", "other"]);
+    assert_eq!(last_json(&run_with(&url, &["count", "sales"]))["count"], 2_997);
+    let ambiguous = run(command(crate::binary(), &["count", "--to", &url])).unwrap();
+    assert!(ambiguous.stderr.contains("several collections, such as `other`, `sales`"), "{ambiguous:?}");
     assert_eq!(on_sales(&["collections", "delete", "--yes"]), json!({"deleted": "sales"}));
     server.terminate().unwrap();
 }

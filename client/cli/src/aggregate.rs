@@ -11,7 +11,7 @@ use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::LIMIT_MAX;
 
-use crate::collection_name::with_moment;
+use crate::collection_name::SourceCollection;
 use crate::read_args::{self, ReadArgs};
 use crate::table::{Align, Table};
 use crate::{field_arg, filter_arg, output};
@@ -42,14 +42,14 @@ const GROUPS_NAME: &str = "groups";
 /// Arguments of `flotilla aggregate`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla aggregate --collection vms --by owner --avg cpu --sum memory_gb
-  flotilla aggregate --collection vms --filter 'power_state = \"on\"' --stats cpu --percentiles memory_gb
-  flotilla aggregate --collection vms --by name:prefix=1 --avg cpu --order value --limit 30
-  flotilla aggregate --collection vms --by cpu:every=16 --by owner --distinct cluster
-  flotilla aggregate --collection vms --by created:month --time-zone Europe/Berlin
-  flotilla aggregate --collection sales --by shop --order sum:price --limit 5         the five shops with the most revenue
-  flotilla aggregate --collection sales --by shop --having 'sum:price > 1000' --having 'count >= 10'
-  flotilla aggregate --collection sales --by shop --sum price --output csv > shops.csv
+  flotilla aggregate vms --by owner --avg cpu --sum memory_gb
+  flotilla aggregate vms --filter 'power_state = \"on\"' --stats cpu --percentiles memory_gb
+  flotilla aggregate vms --by name:prefix=1 --avg cpu --order value --limit 30
+  flotilla aggregate vms --by cpu:every=16 --by owner --distinct cluster
+  flotilla aggregate vms --by created:month --time-zone Europe/Berlin
+  flotilla aggregate sales --by shop --order sum:price --limit 5         the five shops with the most revenue
+  flotilla aggregate sales --by shop --having 'sum:price > 1000' --having 'count >= 10'
+  flotilla aggregate sales --by shop --sum price --output csv > shops.csv
 
 A grouping is FIELD (one group per value, largest first), FIELD:prefix=N (text by its first N characters), FIELD:every=N
 (numbers in steps of N), or FIELD:day, :week, :month, :quarter or :year (fields declared as datetime). A second --by
@@ -60,9 +60,8 @@ creates groups within each group. Metrics are computed for each group or, withou
 pub struct AggregateArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -210,12 +209,12 @@ impl AggregateArgs {
         }
         let aggregations = &self.aggregations;
         aggregations.check()?;
-        let client = self.read.client().await?;
+        let client = self.read.connect(&mut self.collection).await?;
         let started = Instant::now();
-        let result = match client.aggregate(&self.collection, self.request()).await {
+        let result = match client.aggregate(self.collection.get(), self.request()).await {
             Ok(result) => result,
             Err(error) => {
-                return Err(with_similar_field(&client, &self.collection, &aggregations.by, error).await);
+                return Err(with_similar_field(&client, self.collection.get(), &aggregations.by, error).await);
             }
         };
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;
@@ -247,7 +246,7 @@ impl AggregateArgs {
         arguments: &[String],
     ) -> anyhow::Result<Vec<String>> {
         let args: AggregateArgs = crate::tests::parsed(arguments)?;
-        let result = client.aggregate(&args.collection, args.request()).await?;
+        let result = client.aggregate(args.collection.get(), args.request()).await?;
         let table = args.table(&result, 0.0);
         let lines = table.lines().filter(|line| !line.contains(" records match; "));
         Ok(lines.map(|line| line.trim_end().to_owned()).collect())

@@ -5,6 +5,7 @@ use flotilla_client::AliasChange;
 use itertools::Itertools as _;
 use serde_json::json;
 
+use crate::collection_name::CollectionName;
 use crate::output::{self, OutputFormat};
 use crate::target::Target;
 
@@ -32,8 +33,8 @@ enum AliasesCommand {
     Set {
         /// Name of the alias
         alias: String,
-        /// Name of the collection
-        collection: String,
+        #[command(flatten)]
+        collection: CollectionName,
         #[command(flatten)]
         common: AliasOptions,
     },
@@ -68,6 +69,7 @@ impl AliasesArgs {
                 output::print(common.output, text, &json!(aliases))
             }
             AliasesCommand::Set { alias, collection, common } => {
+                let collection = collection.get().to_owned();
                 let text = format!("{alias} -> {collection}");
                 let json = json!({&alias: &collection});
                 let client = common.target.client().await?;

@@ -4,6 +4,7 @@ use clap::Args;
 use flotilla_client::{AnalyzeResponse, Client, FieldType};
 use serde_json::json;
 
+use crate::collection_name::{GROUP_ID, SourceCollection};
 use crate::field_arg;
 use crate::output::{self, OutputFormat};
 use crate::table::ItemTable;
@@ -17,20 +18,20 @@ use crate::target::Target;
   flotilla analyze --type text:french/ignore_accents 'Les résumés' --output json
 
 Two words match if they have the same term. Prefixes and typing errors also use the form, which is the word before stemming.")]
+#[command(mut_group(GROUP_ID, |group| group.requires("field")))]
 pub struct AnalyzeArgs {
     #[command(flatten)]
     target: Target,
     /// Text to split into tokens
     #[arg(value_name = "TEXT")]
     text: String,
-    /// Collection that contains --field
-    #[arg(long, value_name = "NAME", requires = "field")]
-    collection: Option<String>,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Use the rules and the stop words of this text field
-    #[arg(long, value_name = "FIELD", requires = "collection", value_parser = field_arg::parse)]
+    #[arg(long, value_name = "FIELD",  value_parser = field_arg::parse)]
     field: Option<String>,
     /// Instead of a field, use the rules of this type, as in `flotilla collections create`
-    #[arg(long = "type", value_name = "TYPE", default_value = "text", conflicts_with_all = ["collection", "field"], value_parser = field_arg::parse_type)]
+    #[arg(long = "type", value_name = "TYPE", default_value = "text", conflicts_with_all = [GROUP_ID, "field"], value_parser = field_arg::parse_type)]
     field_type: FieldType,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
@@ -39,15 +40,19 @@ pub struct AnalyzeArgs {
 
 impl AnalyzeArgs {
     /// Prints the tokens.
-    pub async fn run(self) -> anyhow::Result<()> {
-        let analysis = self.analyze(&self.target.client().await?).await?;
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let client = self.target.client().await?;
+        if self.field.is_some() {
+            self.collection.resolve(&client).await?;
+        }
+        let analysis = self.analyze(&client).await?;
         output::print(self.output, &table(&analysis), &document(&analysis))
     }
 
     pub(crate) async fn analyze(&self, client: &Client) -> flotilla_client::Result<AnalyzeResponse> {
-        match (&self.collection, &self.field) {
-            (Some(collection), Some(field)) => client.analyze(collection, field, &self.text).await,
-            _ => client.analyze_as(&self.field_type, &self.text).await,
+        match &self.field {
+            Some(field) => client.analyze(self.collection.get(), field, &self.text).await,
+            None => client.analyze_as(&self.field_type, &self.text).await,
         }
     }
 }

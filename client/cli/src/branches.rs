@@ -9,7 +9,7 @@ use flotilla_model::history::{MOMENT_SEPARATOR, is_hidden, split_moment};
 use flotilla_proto::v1::UndoResponse;
 use serde_json::json;
 
-use crate::collection_name::{CollectionName, with_moment};
+use crate::collection_name::{CollectionName, NAME_ID, with_moment};
 use crate::filter_arg;
 use crate::output::{self, OutputFormat};
 use crate::read_args::print_warnings;
@@ -60,11 +60,12 @@ impl BranchArgs {
   flotilla promote docs-try
 
 The branch gets the name and the aliases of its parent, atomically. `flotilla undo` brings the parent back.")]
+#[command(mut_arg(NAME_ID, |name| name.help("Name of the branch")))]
 pub struct PromoteArgs {
     #[command(flatten)]
     target: Target,
-    /// Name of the branch
-    branch: String,
+    #[command(flatten)]
+    branch: CollectionName,
     /// Also if the parent has changed since the branch. These changes are then only in the history
     #[arg(long)]
     force: bool,
@@ -76,9 +77,10 @@ pub struct PromoteArgs {
 impl PromoteArgs {
     /// Replaces the parent.
     pub async fn run(self) -> anyhow::Result<()> {
-        let response = self.target.client().await?.promote(&self.branch, self.force).await?;
-        let text = format!("promoted `{}` to `{}`", self.branch, response.name);
-        output::print(self.output, &text, &json!({"promoted": self.branch, "name": response.name}))?;
+        let branch = self.branch.get();
+        let response = self.target.client().await?.promote(branch, self.force).await?;
+        let text = format!("promoted `{branch}` to `{}`", response.name);
+        output::print(self.output, &text, &json!({"promoted": branch, "name": response.name}))?;
         self.target.print_undo(&response.name, &response.undo);
         Ok(())
     }

@@ -11,7 +11,7 @@ use flotilla_model::history::MOMENT_SEPARATOR;
 use futures::TryStreamExt as _;
 use serde_json::json;
 
-use crate::collection_name::{CollectionName, with_moment};
+use crate::collection_name::{NAME_ID, SourceCollection, with_moment};
 use crate::output::SummaryArgs;
 use crate::target::Target;
 use crate::{filter_arg, json};
@@ -115,9 +115,10 @@ impl DiffArgs {
 
 Prints the changes like `flotilla diff`, until it is interrupted. Lines of the form {\"next\": TOKEN} mark the positions at
 which --next continues without a gap. The changes of a key arrive in order; several in quick succession can arrive as one.")]
+#[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: the only one]")))]
 pub struct WatchArgs {
     #[command(flatten)]
-    name: CollectionName,
+    name: SourceCollection,
     /// First print all present records as added
     #[arg(long, conflicts_with_all = ["since", "next"])]
     snapshot: bool,
@@ -133,8 +134,9 @@ pub struct WatchArgs {
 
 impl WatchArgs {
     /// Prints changes until an error occurs.
-    pub async fn run(self) -> anyhow::Result<()> {
+    pub async fn run(mut self) -> anyhow::Result<()> {
         let client = self.changes.target.client().await?;
+        self.name.resolve(&client).await?;
         let name = self.name.get();
         let from = match self.since {
             Some(moment) => {

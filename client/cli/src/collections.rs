@@ -24,7 +24,7 @@ use self::compact::CompactArgs;
 use self::describe::describe;
 use self::list::list;
 use self::text_settings::TextSettingsArgs;
-use crate::collection_name::CollectionName;
+use crate::collection_name::{CollectionName, SourceCollection};
 use crate::field_arg::{self, parse_declaration};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
 use crate::models::{self, EmbeddingArgs};
@@ -94,7 +94,7 @@ Filters on the new fields work immediately. The cluster also computes a vector w
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        name: CollectionName,
+        name: SourceCollection,
         /// Output format
         #[arg(long, value_enum, default_value = "table")]
         output: OutputFormat,
@@ -273,8 +273,10 @@ impl CollectionsArgs {
             CollectionsCommand::Create(args) => args.create().await,
             CollectionsCommand::Update(args) => args.update().await,
             CollectionsCommand::Compact(args) => args.compact().await,
-            CollectionsCommand::Describe { target, name, output } => {
-                describe(&target.client().await?, name.get(), output).await
+            CollectionsCommand::Describe { target, mut name, output } => {
+                let client = target.client().await?;
+                name.resolve(&client).await?;
+                describe(&client, name.get(), output).await
             }
             CollectionsCommand::Delete { name, yes: false, .. } => {
                 let name = name.get();

@@ -16,9 +16,9 @@ const ERASURE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Arguments of `flotilla delete`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla delete --collection vms --key vm-1 --key vm-2
-  flotilla delete --collection vms --filter 'power_state = \"off\" and not exists owner'         show the number of records
-  flotilla delete --collection vms --filter 'power_state = \"off\" and not exists owner' --yes   delete them
+  flotilla delete vms --key vm-1 --key vm-2
+  flotilla delete vms --filter 'power_state = \"off\" and not exists owner'         show the number of records
+  flotilla delete vms --filter 'power_state = \"off\" and not exists owner' --yes   delete them
 
 Keys without a record are ignored. A filter on a field that neither the schema nor any record has is refused, because the name is
 usually misspelled; --allow-unknown-fields accepts it. Prints one JSON line:
@@ -46,7 +46,7 @@ impl DeleteArgs {
         if self.permanent {
             client = client.with_permanent_deletes(true).with_long_timeout(ERASURE_TIMEOUT);
         }
-        let collection = &self.records.collection;
+        let collection = self.records.collection.get();
         let result = match &self.records.filter {
             Some(filter) => {
                 let count = self.records.count(&client, filter).await?.count;

@@ -31,12 +31,11 @@ use flotilla_model::schema::CollectionSpec;
 use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::json;
 
-use crate::collection_name::with_moment;
+use crate::collection_name::SourceCollection;
 use crate::field_arg::{self, FieldList};
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
-use crate::target;
 use crate::{filter_arg, json};
 
 #[cfg(test)]
@@ -49,11 +48,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Arguments of `flotilla export`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla export --collection vms --file vms.jsonl
-  flotilla export --collection docs --without-vectors --file docs.jsonl
-  flotilla export --collection vms --filter 'power_state = \"on\"' --format csv > on.csv
-  flotilla export --collection vms --file vms.csv --fields name,cpu,owner.team
-  flotilla export --collection vms --file vms.parquet
+  flotilla export vms --file vms.jsonl
+  flotilla export docs --without-vectors --file docs.jsonl
+  flotilla export vms --filter 'power_state = \"on\"' --format csv > on.csv
+  flotilla export vms --file vms.csv --fields name,cpu,owner.team
+  flotilla export vms --file vms.parquet
 
 `flotilla import --collection copy --records vms.jsonl --create` restores the collection from JSON Lines or Parquet: the same
 keys, payloads, vectors and expiry times, fields and index settings.
@@ -69,9 +68,8 @@ the server loses this state, for example because a node fails, the export ends w
 pub struct ExportArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to export; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -156,8 +154,8 @@ impl ExportWriter {
 impl ExportArgs {
     /// Writes the records to `--file` or to standard output.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let client = self.read.client().await?;
-        target::bind_alias(&client, &mut self.collection).await;
+        let client = self.read.connect(&mut self.collection).await?;
+        self.collection.bind_alias(&client).await;
         self.export(&client).await
     }
 
@@ -166,7 +164,7 @@ impl ExportArgs {
         let format = self.format()?;
         ensure!(format == Format::Csv || self.field_lists.is_empty(), "--fields requires CSV");
         ensure!(format != Format::Jsonl || self.key_column.is_none(), "--key-column requires CSV or Parquet");
-        let spec = client.get_collection(&self.collection).await?.0.spec;
+        let spec = client.get_collection(self.collection.get()).await?.0.spec;
         let progress = self.progress(client).await?;
         let mut notes = PrintedNotes::default();
         // The columns are checked before the file is created, since they may be invalid.
@@ -227,7 +225,7 @@ impl ExportArgs {
         if export_output::is_stdout(&self.file) {
             return Ok(None);
         }
-        let result = client.count(&self.collection, self.filter.as_ref()).await?;
+        let result = client.count(self.collection.get(), self.filter.as_ref()).await?;
         Ok(Some(Progress::new("export", result.count)))
     }
 
@@ -300,7 +298,7 @@ impl ExportArgs {
             let scan = Scan::new().with(parts).fields(fields).after(after.clone());
             let scan = self.filter.iter().fold(scan, |scan, filter| scan.filter(filter.clone()));
             // A stream that cannot start returns this error as its first item.
-            let mut pages = pin!(client.scan_pages(&self.collection, scan).try_flatten_stream());
+            let mut pages = pin!(client.scan_pages(self.collection.get(), scan).try_flatten_stream());
             while let Some(page) = pages.next().await {
                 let ScanPage { records, next, coverage, state_changed } = match page {
                     Ok(page) => page,

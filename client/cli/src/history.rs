@@ -9,6 +9,7 @@ use flotilla_model::schema::HISTORY_ANNOTATION;
 use flotilla_proto::v1::{HistoryEvent, HistoryResponse};
 use serde_json::json;
 
+use crate::collection_name::{GROUP_ID, NAME_ID, OptionalCollection};
 use crate::datetime;
 use crate::output::{self, OutputFormat};
 use crate::table::ItemTable;
@@ -23,17 +24,14 @@ use crate::target::Target;
   flotilla history docs --keep off
 
 All reads accept NAME@MOMENT as their collection, as do `flotilla undo`, `branch` and `diff`.")]
+#[command(mut_arg(NAME_ID, |name| name.help("Name of the collection, which can be deleted")))]
 pub struct HistoryArgs {
     #[command(flatten)]
     target: Target,
-    /// Name of the collection, which can be deleted
-    #[arg(group = "subject")]
-    name: Option<String>,
-    /// Same as NAME
-    #[arg(long, value_name = "NAME", group = "subject")]
-    collection: Option<String>,
+    #[command(flatten)]
+    collection: OptionalCollection,
     /// Set how long the collection keeps its past: a duration up to 30d, or `off`. Initially 1h
-    #[arg(long, value_name = "DURATION", requires = "subject", value_parser = parse_period)]
+    #[arg(long, value_name = "DURATION", requires = GROUP_ID, value_parser = parse_period)]
     keep: Option<u64>,
     /// Maximum number of events, 1 to 1,000
     #[arg(long, value_name = "N", default_value_t = 30)]
@@ -59,13 +57,13 @@ impl HistoryArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
         let client = self.target.client().await?;
-        let name = self.name.or(self.collection).unwrap_or_default();
+        let name = self.collection.get();
         if let Some(seconds) = self.keep {
             let annotations = [(HISTORY_ANNOTATION.to_owned(), seconds.to_string())].into();
-            client.update_collection(&name, &CollectionChange { annotations, ..Default::default() }).await?;
+            client.update_collection(name, &CollectionChange { annotations, ..Default::default() }).await?;
         }
-        let history = client.history(&name, self.limit).await?;
-        output::print_lines(self.output, &description(&name, &history), &document(&history))
+        let history = client.history(name, self.limit).await?;
+        output::print_lines(self.output, &description(name, &history), &document(&history))
     }
 }
 

@@ -31,11 +31,12 @@ use flotilla_formats::read::source::STANDARD_INPUT;
 use flotilla_formats::vector_file;
 use flotilla_model::schema::CollectionSpec;
 
+use crate::collection_name::CollectionName;
 use crate::files;
 use crate::models::EmbeddingArgs;
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
-use crate::target::{self, Target};
+use crate::target::Target;
 
 pub mod batches;
 mod derived_vectors;
@@ -71,22 +72,22 @@ use write_mode::ModeArg;
 /// Arguments of `flotilla import`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla import --collection docs --records docs.jsonl --key id --create
-  flotilla import --collection docs --records docs.jsonl --create --language english --field title:text
-  flotilla import --collection docs --records docs.jsonl --key id --create --embed title,body --model Xenova/all-MiniLM-L6-v2
-  flotilla import --collection docs --records docs.parquet --vectors docs.npy --create
-  flotilla import --collection wiki --records wiki/ --skip-field image --create      all files of a folder
-  flotilla import --collection logs --records a.jsonl.gz b.jsonl.zst --key id
-  flotilla import --collection vms --records vms.csv --key id --create --dry-run
-  flotilla import --collection docs --records docs.jsonl --rejects bad.jsonl --resume docs.progress
-  flotilla import --collection docs --records new.jsonl --key id --mode insert       keep existing records unchanged
-  flotilla import --collection docs --records prices.csv --key id --mode merge       keep the other fields of the records
-  flotilla import --collection docs --records today.jsonl --key id --ttl 30d         delete the records after 30 days
-  flotilla import --collection bench --vectors base.npy --create --row-numbers    only vectors; keys are row numbers
-  flotilla import --collection vms --records vms.jsonl --key id --replace 'vcenter = 17'   atomically replace these records
-  flotilla import --collection vms --records - --format csv --key id      read standard input
-  flotilla import --collection copy --records vms.jsonl --create          restore a file written by `flotilla export`
-  flotilla import --collection sift --vectors sift-128-euclidean.hdf5 --distance euclidean --create
+  flotilla import docs --records docs.jsonl --key id --create
+  flotilla import docs --records docs.jsonl --create --language english --field title:text
+  flotilla import docs --records docs.jsonl --key id --create --embed title,body --model Xenova/all-MiniLM-L6-v2
+  flotilla import docs --records docs.parquet --vectors docs.npy --create
+  flotilla import wiki --records wiki/ --skip-field image --create      all files of a folder
+  flotilla import logs --records a.jsonl.gz b.jsonl.zst --key id
+  flotilla import vms --records vms.csv --key id --create --dry-run
+  flotilla import docs --records docs.jsonl --rejects bad.jsonl --resume docs.progress
+  flotilla import docs --records new.jsonl --key id --mode insert       keep existing records unchanged
+  flotilla import docs --records prices.csv --key id --mode merge       keep the other fields of the records
+  flotilla import docs --records today.jsonl --key id --ttl 30d         delete the records after 30 days
+  flotilla import bench --vectors base.npy --create --row-numbers    only vectors; keys are row numbers
+  flotilla import vms --records vms.jsonl --key id --replace 'vcenter = 17'   atomically replace these records
+  flotilla import vms --records - --format csv --key id      read standard input
+  flotilla import copy --records vms.jsonl --create          restore a file written by `flotilla export`
+  flotilla import sift --vectors sift-128-euclidean.hdf5 --distance euclidean --create
 
 Row i of the records gets row i of the vectors. Without --key, the key consists of a hash of the file and the row number, so a
 second file adds records. A repeated import of the same file writes the same keys again, so an interrupted import can simply be
@@ -111,9 +112,8 @@ without_vector is the number of records without a vector; it appears if the coll
 pub struct ImportArgs {
     #[command(flatten)]
     target: Target,
-    /// Collection to write to
-    #[arg(long, value_name = "NAME")]
-    collection: String,
+    #[command(flatten)]
+    collection: CollectionName,
     /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet). JSON and CSV
     /// can be compressed with gzip or zstd; - reads standard input
     #[arg(long, value_name = "PATH", num_args = 1.., required_unless_present = "vectors")]
@@ -224,9 +224,9 @@ impl ImportArgs {
         if self.run.dry_run && self.create {
             // This dry run needs no server, so it ignores one that does not answer.
             let lookup =
-                async { self.target.client().await.ok()?.get_collection(&self.collection).await.ok() };
+                async { self.target.client().await.ok()?.get_collection(self.collection.get()).await.ok() };
             if let Ok(Some(_)) = tokio::time::timeout(DRY_RUN_TIMEOUT, lookup).await {
-                bail!("collection `{}` {ALREADY_EXISTS}", self.collection);
+                bail!("collection `{}` {ALREADY_EXISTS}", self.collection.get());
             }
             return dry_run::run(self.prepare(source, None)?, true);
         }
@@ -234,7 +234,7 @@ impl ImportArgs {
             self.target.check_database()?;
         }
         let client = self.target.client_with_models(self.embedding.models()).await?;
-        target::bind_alias_for_writes(&client, &mut self.collection).await;
+        self.collection.bind_alias(&client).await;
         self.import_with(client, source).await
     }
 
@@ -268,7 +268,7 @@ impl ImportArgs {
         let existing = self.existing_collection(&client, resume.as_ref()).await?;
         let is_new = existing.is_none();
         let mut prepared = self.prepare(source, existing)?;
-        std::mem::take(&mut prepared.undeclared).print(&client, &self.collection).await;
+        std::mem::take(&mut prepared.undeclared).print(&client, self.collection.get()).await;
         if self.run.dry_run {
             return dry_run::run(prepared, is_new);
         }
@@ -283,7 +283,7 @@ impl ImportArgs {
     /// Deletes the new collection after an error if it contains no records, so that it does not block the
     /// corrected command. Otherwise, adds the next steps to the error.
     async fn delete_if_empty(&self, client: &Client, error: anyhow::Error) -> anyhow::Error {
-        let name = &self.collection;
+        let name = self.collection.get();
         let records = match client.count(name, None).await {
             Ok(result) if result.count > 0 => format!("{} records", result.count),
             Ok(result) if result.coverage.missing.is_empty() => match client.delete_collection(name).await {
@@ -323,7 +323,7 @@ impl ImportArgs {
             let started = Instant::now();
             let progress = Progress::new("replace", total);
             let result = self.replacement.run(&client, spec, filter, batches, progress).await?;
-            self.target.print_undo(&self.collection, &result.undo);
+            self.target.print_undo(self.collection.get(), &result.undo);
             return replace::report(&result, without_vector(), started.elapsed().as_secs_f64());
         }
         resume.as_ref().map_or(Ok(()), ImportProgress::create_file)?;
@@ -375,7 +375,7 @@ impl ImportArgs {
         let format = source.map(ImportInput::format_key).unwrap_or_default();
         let encoding = self.form.vector_encoding.map(|encoding| format!(" {encoding:?}")).unwrap_or_default();
         let identity = ImportIdentity {
-            collection: self.collection.clone(),
+            collection: self.collection.get().to_owned(),
             records: source.map(ImportInput::fingerprint).transpose()?,
             vectors: vectors.map(Fingerprint::of).transpose()?,
             reading: format!("{format} {vector_field} {} {dataset}{encoding}", self.vector_name),
@@ -395,7 +395,7 @@ impl ImportArgs {
             "--distance, --datatype, --index and --partitions require --create, because they cannot change an existing \
              collection"
         );
-        let name = &self.collection;
+        let name = self.collection.get();
         // Number of rows that an earlier run wrote to the new collection.
         let rows = resume.filter(|resume| resume.has_existed).map(|resume| resume.rows);
         // A new collection would lack the rows that a resumed import skips.

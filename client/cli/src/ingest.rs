@@ -22,6 +22,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::collection_name::{NAME_ID, OptionalCollection};
 use crate::output::OutputFormat;
 use crate::target::Target;
 
@@ -38,14 +39,14 @@ pub const NOT_BUILT: &str =
 Omits hidden files, symbolic links, and the files in .gitignore and .ignore. Later runs write only the changes, and remove the
 records of deleted files. A file that cannot be read is reported, and keeps its records.")]
 #[cfg_attr(not(feature = "documents"), allow(dead_code))]
+#[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: documents]")))]
 pub struct IngestArgs {
     /// Folder with Markdown, text, HTML, PDF, DOCX and source files
     folder: PathBuf,
     #[command(flatten)]
     target: Target,
-    /// Name of the collection
-    #[arg(long, default_value = "documents")]
-    collection: String,
+    #[command(flatten)]
+    collection: OptionalCollection,
     /// Embedding model of a new collection [default: the only model of the server]
     #[arg(long)]
     model: Option<String>,
@@ -64,7 +65,8 @@ impl IngestArgs {
         // A misspelled folder must not create a database.
         let listing = listing::FolderListing::read(&self.folder)?;
         let client = self.target.client_with_models(self.model.as_slice()).await?;
-        let mut session = session::IngestSession::new(client, self.collection, self.output);
+        let collection = self.collection.given().unwrap_or("documents").to_owned();
+        let mut session = session::IngestSession::new(client, collection, self.output);
         session.prepare_collection(self.model).await?;
         session.update(&listing).await?;
         if self.watch {

@@ -22,10 +22,10 @@ const FILTER_TIMEOUT: Duration = Duration::from_secs(600);
 #[command(
     group(ArgGroup::new("change").required(true).multiple(true).args(["set", "unset"])),
     after_help = "Examples:
-  flotilla patch --collection vms --key vm-1 --set 'state=\"on\"' --set cpu=8 --unset power.since
-  flotilla patch --collection vms --key vm-1 --key vm-2 --set 'tags=[\"pci\"]'
-  flotilla patch --collection vms --key vm-1 --if-version 41 --set cpu=8
-  flotilla patch --collection vms --filter 'owner = \"platform\" and cpu >= 16' --set size.class='\"large\"'
+  flotilla patch vms --key vm-1 --set 'state=\"on\"' --set cpu=8 --unset power.since
+  flotilla patch vms --key vm-1 --key vm-2 --set 'tags=[\"pci\"]'
+  flotilla patch vms --key vm-1 --if-version 41 --set cpu=8
+  flotilla patch vms --filter 'owner = \"platform\" and cpu >= 16' --set size.class='\"large\"'
 
 Paths are dotted and may lead through maps; missing maps are created. Values are JSON, so text needs double quotes. With
 --filter, the command waits up to 10 minutes. It fails if neither the schema nor any record has a field of the filter;
@@ -87,7 +87,7 @@ impl PatchArgs {
             return;
         }
         let scan = Scan::new().limit(1).fields(&self.unset);
-        if let Ok(page) = client.scan(&self.records.collection, scan).await {
+        if let Ok(page) = client.scan(self.records.collection.get(), scan).await {
             read_args::print_warnings(&page.coverage);
         }
     }
@@ -96,7 +96,7 @@ impl PatchArgs {
     pub async fn run(mut self) -> anyhow::Result<()> {
         let edit = self.edit()?;
         let client = self.records.connect(&self.target).await?;
-        let collection = &self.records.collection;
+        let collection = self.records.collection.get();
         self.check_unset(&client).await;
         let mut printed_warnings = Vec::new();
         let result = match &self.records.filter {

@@ -8,7 +8,8 @@ use std::pin::pin;
 use std::time::Instant;
 
 use anyhow::ensure;
-use clap::{Args, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{Arg, Args, ValueEnum};
 use flotilla_client::{Client, Count, Coverage, Record, RecordParts, Scan};
 use flotilla_formats::csv;
 use flotilla_formats::write::csv::check_fields;
@@ -19,7 +20,7 @@ use futures::StreamExt as _;
 use serde_json::json;
 
 use crate::cells::{cell, for_each_leaf, value_at};
-use crate::collection_name::with_moment;
+use crate::collection_name::{GROUP_ID, NAME_ID, SourceCollection, is_filter, with_moment};
 use crate::field_arg::{self, FieldList};
 use crate::order_args::OrderArgs;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
@@ -33,23 +34,24 @@ const TERMINAL_LIMIT: u32 = 100;
 /// Arguments of `flotilla query`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla query --collection vms 'power_state = \"on\" and cpu >= 8'
-  flotilla query --collection vms 'owner.team = \"core\"' --fields name,cpu,owner.team --limit 20
-  flotilla query --collection vms 'name ~ \"web*\"' --fields name,disks.gb --output csv > web.csv
-  flotilla query --collection vms 'not exists owner' --count
-  flotilla query --collection vms 'cpu >= 8' --order-by cpu --descending --limit 5
-  flotilla query --collection vms --limit 5 --output json --explain
+  flotilla query vms 'power_state = \"on\" and cpu >= 8'
+  flotilla query vms 'owner.team = \"core\"' --fields name,cpu,owner.team --limit 20
+  flotilla query vms 'name ~ \"web*\"' --fields name,disks.gb --output csv > web.csv
+  flotilla query vms 'not exists owner' --count
+  flotilla query vms 'cpu >= 8' --order-by cpu --descending --limit 5
+  flotilla query vms --limit 5 --output json --explain
 
 See `flotilla search --help` for filters. Fields are dotted paths. If a path leads through a list, it shows all values it
 reaches. Missing values are blank in tables and omitted in JSON. The records are sorted by key, or by --order-by.")]
+// Both arguments are optional, so the first one can be the filter, also beside --collection.
+#[command(mut_arg(NAME_ID, accept_filter), mut_group(GROUP_ID, |group| group.multiple(true)))]
 pub struct QueryArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Filter, such as 'cpu >= 8' [default: all records]
-    #[arg(value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse, conflicts_with = "filter_option")]
+    #[arg(index = 2, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse, conflicts_with = "filter_option")]
     filter: Option<Filter>,
     /// Same as FILTER
     #[arg(long = "filter", value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
@@ -75,6 +77,16 @@ pub struct QueryArgs {
     explain: bool,
 }
 
+fn accept_filter(name: Arg) -> Arg {
+    name.index(1).value_name("NAME|FILTER").allow_hyphen_values(true).value_parser(|argument: &str| {
+        if is_filter(argument) {
+            filter_arg::parse(argument).map(|_| argument.to_owned())
+        } else {
+            with_moment(argument)
+        }
+    })
+}
+
 /// Output format
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum QueryFormat {
@@ -97,15 +109,32 @@ struct QuerySummary {
 impl QueryArgs {
     /// Runs the query and prints the result.
     pub async fn run(mut self) -> anyhow::Result<()> {
+        self.move_filter().unwrap_or_else(|error| error.exit());
         if output::is_redirected() {
             self.limit.get_or_insert(if self.output == QueryFormat::Table { LIMIT_MAX } else { 0 });
         }
-        let client = self.read.client().await?;
+        let client = self.read.connect(&mut self.collection).await?;
         let mut out = std::io::BufWriter::new(std::io::stdout());
         let started = Instant::now();
         let summary = self.execute(&client, &mut out).await?;
         out.flush()?;
         eprint!("{}", self.summary_lines(&summary, started.elapsed().as_secs_f64() * 1e3));
+        Ok(())
+    }
+
+    /// Moves a filter from the place of NAME to its own.
+    fn move_filter(&mut self) -> Result<(), clap::Error> {
+        let Some(text) = self.collection.take_filter() else { return Ok(()) };
+        let filter = match self.filter().next() {
+            Some(_) => Err("the command accepts one collection and one filter".to_owned()),
+            None => filter_arg::parse(&text),
+        };
+        self.filter = Some(filter.map_err(|problem| {
+            clap::Error::raw(
+                ErrorKind::ValueValidation,
+                format!("invalid value '{text}' for '[FILTER]': {problem}\n"),
+            )
+        })?);
         Ok(())
     }
 
@@ -136,7 +165,7 @@ impl QueryArgs {
 
     async fn count(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
         let count = self.filter().fold(Count::new(), Count::filter);
-        let result = client.count(&self.collection, count).await?;
+        let result = client.count(self.collection.get(), count).await?;
         match self.output {
             QueryFormat::Table => writeln!(out, "{}", result.count)?,
             QueryFormat::Json => writeln!(out, "{}", json!({"count": result.count}))?,
@@ -151,7 +180,7 @@ impl QueryArgs {
             "--limit {}: a table has 1 to {LIMIT_MAX} rows; json and csv have no limit",
             self.limit()
         );
-        let page = client.scan(&self.collection, self.scan()).await?;
+        let page = client.scan(self.collection.get(), self.scan()).await?;
         let rows = page.records.iter().map(|record| (record, None));
         let fields = self.fields();
         let fields: Vec<&str> = fields.iter().map(String::as_str).collect();
@@ -173,7 +202,7 @@ impl QueryArgs {
             let names = ["key"].into_iter().chain(fields.iter().map(String::as_str));
             out.write_all(csv::line(',', names.map(|name| Some(name.to_owned()))).as_bytes())?;
         }
-        let mut pages = pin!(client.scan_pages(&self.collection, self.scan()).await?);
+        let mut pages = pin!(client.scan_pages(self.collection.get(), self.scan()).await?);
         while let Some(page) = pages.next().await {
             let page = page?;
             for record in &page.records {
@@ -203,7 +232,7 @@ impl QueryArgs {
         if self.output == QueryFormat::Json || !self.field_lists.is_empty() {
             return Ok(self.fields());
         }
-        let spec = client.get_collection(&self.collection).await?.0.spec;
+        let spec = client.get_collection(self.collection.get()).await?.0.spec;
         Ok(spec.fields.into_keys().collect())
     }
 
@@ -290,7 +319,8 @@ mod tests {
 
     async fn run_query(client: &Client, args: &[&str]) -> anyhow::Result<(String, String)> {
         let words = ["query", "--collection", "c"];
-        let args = Line::try_parse_from(words.iter().chain(args))?.args;
+        let mut args = Line::try_parse_from(words.iter().chain(args))?.args;
+        args.move_filter()?;
         let mut out = Vec::new();
         let summary = args.execute(client, &mut out).await?;
         Ok((String::from_utf8(out)?, args.summary_lines(&summary, 1.25)))
@@ -298,6 +328,24 @@ mod tests {
 
     async fn output_of(client: &Client, args: &[&str]) -> String {
         run_query(client, args).await.unwrap().0
+    }
+
+    #[test]
+    fn collection_and_filter_are_both_optional() {
+        let parse = |line: &str| {
+            let mut args = Line::try_parse_from(["query"].into_iter().chain(line.split(' '))).ok()?.args;
+            args.move_filter().ok()?;
+            let filters = args.filter().count();
+            Some((args.collection.get().to_owned(), filters))
+        };
+        for line in ["c a=1", "c --count -5<a<5", "c --filter a=1", "a=1 --collection c"] {
+            assert_eq!(parse(line), Some(("c".to_owned(), 1)), "{line}");
+        }
+        assert_eq!(parse("c@kept"), Some(("c@kept".to_owned(), 0)));
+        assert_eq!(parse("a=1"), Some((String::new(), 1)));
+        for line in ["a==1", "a=1 b=2", "a=1 --filter b=2", "c --collection d", "c --limt 5"] {
+            assert_eq!(parse(line), None, "{line}");
+        }
     }
 
     #[test]

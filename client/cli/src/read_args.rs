@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Consistency, ReadOptions, ReadPreference};
 use flotilla_proto::v1::Coverage;
 
+use crate::collection_name::SourceCollection;
 use crate::output;
 use crate::target::Target;
 
@@ -84,13 +85,15 @@ impl ReadArgs {
         }
     }
 
-    /// Connects to the server with these read options.
-    pub async fn client(&self) -> anyhow::Result<Client> {
+    /// Connects to the server with these read options, and resolves an omitted collection.
+    pub async fn connect(&self, collection: &mut SourceCollection) -> anyhow::Result<Client> {
         ensure!(
             self.max_lag_ms.is_none() || matches!(self.consistency, None | Some(ConsistencyArg::Bounded)),
             "--max-lag-ms requires --consistency bounded"
         );
-        Ok(self.target.client().await?.with_read(self.read()))
+        let client = self.target.client().await?;
+        collection.resolve(&client).await?;
+        Ok(client.with_read(self.read()))
     }
 }
 

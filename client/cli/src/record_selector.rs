@@ -8,7 +8,8 @@ use flotilla_model::filter::Filter;
 use flotilla_model::record::Key;
 use flotilla_proto::v1::Coverage;
 
-use crate::target::{Target, bind_alias_for_writes};
+use crate::collection_name::CollectionName;
+use crate::target::Target;
 use crate::{filter_arg, read_args};
 
 /// Records of a collection, selected by key or by filter.
@@ -17,9 +18,9 @@ use crate::{filter_arg, read_args};
 #[group(skip)]
 #[command(group(ArgGroup::new("records").required(true).args(["key", "filter"])))]
 pub struct RecordSelector {
-    /// Collection to change
-    #[arg(long, value_name = "NAME")]
-    pub collection: String,
+    /// The collection to change.
+    #[command(flatten)]
+    pub collection: CollectionName,
     /// Record key; repeatable
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     key: Vec<String>,
@@ -36,7 +37,7 @@ impl RecordSelector {
     pub async fn connect(&mut self, target: &Target) -> anyhow::Result<Client> {
         let client = target.client().await?;
         if self.filter.is_some() {
-            bind_alias_for_writes(&client, &mut self.collection).await;
+            self.collection.bind_alias(&client).await;
         }
         Ok(client)
     }
@@ -51,7 +52,7 @@ impl RecordSelector {
     /// # Errors
     /// Fails if neither the schema nor any record has a field of the filter, unless the user accepts this.
     pub async fn count(&self, client: &Client, filter: &Filter) -> anyhow::Result<CountResult> {
-        let result = client.count(&self.collection, Some(filter)).await?;
+        let result = client.count(self.collection.get(), Some(filter)).await?;
         check_warnings(&result.coverage, self.allow_unknown_fields)?;
         Ok(result)
     }

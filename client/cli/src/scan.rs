@@ -10,7 +10,7 @@ use flotilla_model::filter::Filter;
 use futures::StreamExt as _;
 use serde_json::json;
 
-use crate::collection_name::with_moment;
+use crate::collection_name::SourceCollection;
 use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
@@ -22,22 +22,21 @@ const PAGE_RECORDS: u32 = 100;
 /// Arguments of `flotilla scan`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla scan --collection vms --limit 20
-  flotilla scan --collection vms --filter 'owner = \"platform\" and cpu >= 16' --output table
-  flotilla scan --collection vms --all > vms.jsonl
-  flotilla scan --collection vms --limit 100 --next TOKEN
-  flotilla scan --collection vms --order-by cpu --descending --limit 10
-  flotilla scan --collection vms --order-by owner --order-by cpu:desc
-  flotilla scan --collection files --key-prefix file-17/ --output table
+  flotilla scan vms --limit 20
+  flotilla scan vms --filter 'owner = \"platform\" and cpu >= 16' --output table
+  flotilla scan vms --all > vms.jsonl
+  flotilla scan vms --limit 100 --next TOKEN
+  flotilla scan vms --order-by cpu --descending --limit 10
+  flotilla scan vms --order-by owner --order-by cpu:desc
+  flotilla scan files --key-prefix file-17/ --output table
 
 Prints one JSON object per record: key, version, payload. If there are more pages, standard error shows the --next option
 for the next one. See `flotilla search --help` for filters.")]
 pub struct ScanArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to read; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -65,13 +64,14 @@ pub struct ScanArgs {
 
 impl ScanArgs {
     /// Runs the scan and prints the records.
-    pub async fn run(self) -> anyhow::Result<()> {
-        let client = self.read.client().await?;
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let client = self.read.connect(&mut self.collection).await?;
         if self.all || output::is_redirected() && self.limit.is_none() && self.next.is_empty() {
             return self.scan_all(&client).await;
         }
-        let page =
-            client.scan(&self.collection, self.request().limit(self.limit.unwrap_or(PAGE_RECORDS))).await?;
+        let page = client
+            .scan(self.collection.get(), self.request().limit(self.limit.unwrap_or(PAGE_RECORDS)))
+            .await?;
         self.print(&page.records)?;
         read_args::print_missing(&page.coverage);
         if page.state_changed {
@@ -84,7 +84,7 @@ impl ScanArgs {
     }
 
     async fn scan_all(&self, client: &Client) -> anyhow::Result<()> {
-        let mut pages = pin!(client.scan_pages(&self.collection, self.request()).await?);
+        let mut pages = pin!(client.scan_pages(self.collection.get(), self.request()).await?);
         let mut has_changed = false;
         while let Some(page) = pages.next().await {
             let page = page?;
@@ -135,16 +135,15 @@ fn print_state_changed() {
 /// Arguments of `flotilla count`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla count --collection vms
-  flotilla count --collection vms --filter 'power_state = \"on\" and tags in (\"pci\", \"gdpr\")'
+  flotilla count vms
+  flotilla count vms --filter 'power_state = \"on\" and tags in (\"pci\", \"gdpr\")'
 
 Prints one JSON line, or only the number with --output table. See `flotilla search --help` for filters.")]
 pub struct CountArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to count in; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -155,10 +154,10 @@ pub struct CountArgs {
 
 impl CountArgs {
     /// Counts the records and prints the result.
-    pub async fn run(self) -> anyhow::Result<()> {
-        let client = self.read.client().await?;
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let client = self.read.connect(&mut self.collection).await?;
         let started = Instant::now();
-        let result = client.count(&self.collection, self.filter.as_ref()).await?;
+        let result = client.count(self.collection.get(), self.filter.as_ref()).await?;
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;
         read_args::print_missing(&result.coverage);
         let mut document = json!({"count": result.count, "ms": ms});

@@ -18,7 +18,7 @@ use serde_json::json;
 use self::text_query_args::TextQueryArgs;
 use crate::aggregate::facets::FacetArgs;
 use crate::aggregate::json_output::results_json;
-use crate::collection_name::with_moment;
+use crate::collection_name::SourceCollection;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target;
@@ -27,23 +27,23 @@ use crate::{field_arg, filter_arg, json};
 /// Arguments of `flotilla search`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla search --collection vms --key vm-000042 --with-payload
-  flotilla search --collection vms --key vm-000042 --filter 'power_state = \"on\" and cpu >= 8 and name ~ \"web*\"'
-  flotilla search --collection docs --vector '[0.1, 0.2, 0.3]' --limit 5 --output json
-  flotilla search --collection docs --vector-name words --vector '{\"indices\": [7, 40], \"values\": [0.5, 1.5]}'
-  flotilla search --collection docs --vector-file queries.npy --row 7 --ef 200 --explain
-  flotilla search --collection docs --key 42 --score-threshold 0.8
-  flotilla search --collection docs --positive 42 --positive 57 --negative 99
-  flotilla search --collection docs --key 42 --group-by author --group-size 2 --limit 5
-  flotilla search --collection docs --near-text 'why do uploads fail?' --fields subject
-  flotilla search --collection docs --near-text 'disk full' --text 'disk full' --rerank ranker
-  flotilla search --collection docs --text 'disk full'
-  flotilla search --collection docs --text 'disk full' --text-field 'subject^2' --text-field body --fuzzy auto
-  flotilla search --collection docs --text '\"disk full\" -backup subject:upl*' --syntax
-  flotilla search --collection docs --text 'disk full' --text-field subject --facet author --facet created:month
-  flotilla search --collection docs --key 42 --highlight 'disk full' --text-field subject
-  flotilla search --collection docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
-  flotilla search --collection docs --key 42 --text 'disk full' --text-field subject --text-weight 0.5
+  flotilla search vms --key vm-000042 --with-payload
+  flotilla search vms --key vm-000042 --filter 'power_state = \"on\" and cpu >= 8 and name ~ \"web*\"'
+  flotilla search docs --vector '[0.1, 0.2, 0.3]' --limit 5 --output json
+  flotilla search docs --vector-name words --vector '{\"indices\": [7, 40], \"values\": [0.5, 1.5]}'
+  flotilla search docs --vector-file queries.npy --row 7 --ef 200 --explain
+  flotilla search docs --key 42 --score-threshold 0.8
+  flotilla search docs --positive 42 --positive 57 --negative 99
+  flotilla search docs --key 42 --group-by author --group-size 2 --limit 5
+  flotilla search docs --near-text 'why do uploads fail?' --fields subject
+  flotilla search docs --near-text 'disk full' --text 'disk full' --rerank ranker
+  flotilla search docs --text 'disk full'
+  flotilla search docs --text 'disk full' --text-field 'subject^2' --text-field body --fuzzy auto
+  flotilla search docs --text '\"disk full\" -backup subject:upl*' --syntax
+  flotilla search docs --text 'disk full' --text-field subject --facet author --facet created:month
+  flotilla search docs --key 42 --highlight 'disk full' --text-field subject
+  flotilla search docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
+  flotilla search docs --key 42 --text 'disk full' --text-field subject --text-weight 0.5
 
 Filters support and, or, not, parentheses, = != < <= > >=, ~ (a pattern with * and ?), in (..),
 between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", and key = .. for the record key.
@@ -58,9 +58,8 @@ multi-vectors, the score is the sum over all query vectors of the best match in 
 pub struct SearchArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Collection to search; NAME@MOMENT for an earlier state, such as docs@10m
-    #[arg(long, value_name = "NAME", value_parser = with_moment)]
-    collection: String,
+    #[command(flatten)]
+    collection: SourceCollection,
     #[command(flatten)]
     query: SearchQueryArgs,
     #[command(flatten)]
@@ -200,15 +199,15 @@ struct SearchQueryArgs {
 impl SearchArgs {
     /// Runs the search and prints the result.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let mut client = self.read.client().await?;
+        let mut client = self.read.connect(&mut self.collection).await?;
         if self.reranking.rerank.is_some() {
             client = client.with_long_timeout(target::MODEL_TIMEOUT);
         }
         if self.query.key.is_some() {
-            target::bind_alias(&client, &mut self.collection).await;
+            self.collection.bind_alias(&client).await;
             // After a change of the model, the server accepts a vector only with its name.
             if self.vector_name.is_empty()
-                && let Ok((collection, _)) = client.get_collection(&self.collection).await
+                && let Ok((collection, _)) = client.get_collection(self.collection.get()).await
                 && collection.spec.vectors.len() == collection.spec.embeddings.len()
             {
                 self.vector_name = collection.spec.default_derived_vector().unwrap_or_default().to_owned();
@@ -217,7 +216,7 @@ impl SearchArgs {
         let query = self.build_query(&client).await?;
         let request = self.request(query);
         let started = Instant::now();
-        let hits = client.search(&self.collection, request).await?;
+        let hits = client.search(self.collection.get(), request).await?;
         let millis = started.elapsed().as_secs_f64() * 1e3;
         read_args::print_warnings(&hits.coverage);
         output::print_lines(self.output, &self.table(&hits, millis), &self.document(&hits, millis))
@@ -228,7 +227,7 @@ impl SearchArgs {
     pub(crate) async fn lines(client: &Client, arguments: &[String]) -> anyhow::Result<Vec<String>> {
         let args: SearchArgs = crate::tests::parsed(arguments)?;
         let query = args.build_query(client).await?;
-        let result = client.search(&args.collection, args.request(query)).await?;
+        let result = client.search(args.collection.get(), args.request(query)).await?;
         let lines = result.hits.iter().map(|hit| {
             let highlights = args.words.fragments(hit).into_iter().map(|fragment| format!(" | {fragment}"));
             format!("{} | {:.4}{}", json::key_to(&hit.record.key), hit.score, highlights.collect::<String>())
@@ -240,7 +239,7 @@ impl SearchArgs {
 
     /// Builds the vector, text or hybrid query.
     async fn build_query(&self, client: &Client) -> anyhow::Result<Search> {
-        let vector_search = self.query.search(client, &self.collection, &self.vector_name);
+        let vector_search = self.query.search(client, self.collection.get(), &self.vector_name);
         let Some(text) = &self.query.text else { return vector_search.await };
         let text = self.words.query(text);
         let fusion = self.words.fusion()?;

@@ -17,6 +17,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use flotilla_client::FieldType;
 
+use crate::collection_name::{NAME_ID, OptionalCollection};
 use crate::field_arg::{self, FieldList};
 use crate::models::EmbeddingArgs;
 use crate::output::OutputFormat;
@@ -51,6 +52,7 @@ pub struct SyncArgs {
 }
 
 #[derive(Args, Debug)]
+#[command(mut_arg(NAME_ID, |name| name.help("Collection of a single table [default: the name of the table]")))]
 struct SyncStartArgs {
     /// The database, as postgres://USER@HOST:PORT/DATABASE
     #[arg(required = true, value_name = "URL")]
@@ -61,9 +63,8 @@ struct SyncStartArgs {
     /// Name of the sync [default: that of the first collection]
     #[arg(long)]
     name: Option<String>,
-    /// Name of the collection of a single table [default: that of the table]
-    #[arg(long)]
-    collection: Option<String>,
+    #[command(flatten)]
+    collection: OptionalCollection,
     /// Copy only these columns and the key, separated by commas [default: all, including later ones]
     #[arg(long, value_parser = field_arg::list)]
     columns: Vec<FieldList>,
@@ -113,13 +114,13 @@ enum SyncAction {
     },
     /// Ends a sync, and drops its slot and its publication; keeps the collections
     #[command(after_help = "Examples:\n  flotilla sync remove products")]
+    #[command(mut_arg(NAME_ID, |name| name.help("Remove only the table of this collection from the sync")))]
     Remove {
         /// Name of the sync
         #[arg(value_name = "SYNC")]
         name: String,
-        /// Remove only the table of this collection from the sync
-        #[arg(long)]
-        collection: Option<String>,
+        #[command(flatten)]
+        collection: OptionalCollection,
         /// Also remove the sync if its slot cannot be dropped
         #[arg(long)]
         force: bool,
@@ -151,7 +152,7 @@ impl SyncArgs {
             }
             #[cfg(feature = "postgres")]
             Some(SyncAction::Remove { name, collection, force }) => {
-                remove::run(&target.client().await?, &name, collection, force, output).await
+                remove::run(&target.client().await?, &name, collection.given(), force, output).await
             }
             #[cfg(feature = "postgres")]
             Some(SyncAction::Pages { source, table, key }) => pages::serve(&source, table, key).await,

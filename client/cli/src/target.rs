@@ -128,24 +128,6 @@ impl Target {
     }
 }
 
-/// Replaces an alias by the name of its collection, so that all requests of a command use the same
-/// collection. Keeps the alias if the caller may not read the collection by its own name.
-pub async fn bind_alias(client: &Client, name: &mut String) {
-    if let Some(collection) = client.list_aliases().await.ok().and_then(|mut aliases| aliases.remove(name)) {
-        *name = collection;
-    }
-}
-
-/// Like [`bind_alias`], for a command that writes.
-pub async fn bind_alias_for_writes(client: &Client, name: &mut String) {
-    let mut collection = name.clone();
-    bind_alias(client, &mut collection).await;
-    // An empty write only checks the right.
-    if collection != *name && client.delete_keys(&collection, Vec::<u64>::new()).await.is_ok() {
-        *name = collection;
-    }
-}
-
 /// Runs a command on a Tokio runtime with `threads` worker threads; 0 means one per core.
 pub fn run<T>(threads: usize, command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();

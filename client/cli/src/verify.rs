@@ -7,6 +7,7 @@ use flotilla_client::{Options, ReplicaDigest, VerifyResponse};
 use futures::TryStreamExt as _;
 use serde_json::json;
 
+use crate::collection_name::{NAME_ID, OptionalCollection};
 use crate::output::{self, OutputFormat};
 use crate::table::ItemTable;
 use crate::target::Target;
@@ -25,12 +26,12 @@ Each replica returns a digest of its data at the same log index. By default, the
 precomputed; --deep reads every record and every file. It rebuilds damaged graphs and other indexes from the records. A replica
 with damaged records is quarantined, and rebuilt from the other replicas. The exit code is 1 if replicas differ, do not respond, or
 are quarantined, or if several records have the same UUID as their key, in different notations.")]
+#[command(mut_arg(NAME_ID, |name| name.help("Only this collection")))]
 pub struct VerifyArgs {
     #[command(flatten)]
     target: Target,
-    /// Only this collection
-    #[arg(long, value_name = "NAME")]
-    collection: Option<String>,
+    #[command(flatten)]
+    collection: OptionalCollection,
     /// Read every record, including payloads and vectors, and check and repair all files
     #[arg(long)]
     deep: bool,
@@ -57,7 +58,7 @@ impl VerifyArgs {
         let client = self.target.client().await?;
         let client = client.with_options(Options { timeout, ..Options::default() });
         let responses: Vec<VerifyResponse> =
-            client.verify(self.collection.as_deref(), self.deep).await?.try_collect().await?;
+            client.verify(self.collection.given(), self.deep).await?.try_collect().await?;
         let text = table(&responses) + &damage_report(&responses);
         output::print_lines(self.output, &text, &document(&responses))?;
         describe_problem(&responses).map_or(Ok(()), |problem| Err(anyhow::anyhow!(problem)))

@@ -14,6 +14,7 @@ use flotilla_backup::{
     BackupSummary, CreateOptions, Deleted, DeletionMode, Omissions, Repository, Retention, Timeline,
     collection_totals,
 };
+use flotilla_cli::collection_name::CollectionList;
 use flotilla_cli::output::{self, counted, size_text, time_text};
 use flotilla_cli::table::{Align, Table};
 use flotilla_cli::{datetime, target};
@@ -50,9 +51,8 @@ of all collections contains the others and the last stored state of this one, an
     Create {
         #[command(flatten)]
         destination: DestinationArgs,
-        /// Collection or alias; can be repeated [default: all]
-        #[arg(long, value_name = "NAME")]
-        collection: Vec<String>,
+        #[command(flatten)]
+        collection: CollectionList,
         /// Also send the data that the repository has. This replaces damaged objects
         #[arg(long)]
         resend: bool,
@@ -199,7 +199,7 @@ impl BackupAction {
                 let location = destination.location()?;
                 let server = destination.connect(args.timeout).await?;
                 let repository = args.open("--into", location, true).await?;
-                let options = CreateOptions { collections: collection, sends_all: resend };
+                let options = CreateOptions { collections: collection.names(), sends_all: resend };
                 let backup = with_progress("backup", async |progress| {
                     flotilla_backup::create(&server, &repository, &options, progress).await
                 })

@@ -7,6 +7,7 @@ use clap::Args;
 use flotilla_client::Options;
 use serde_json::json;
 
+use crate::collection_name::{NAME_ID, OptionalCollection};
 use crate::output::{self, OutputFormat};
 use crate::target::Target;
 
@@ -19,15 +20,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Args, Debug)]
+#[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: all, including deleted ones]")))]
 pub(super) struct CompactArgs {
     #[command(flatten)]
     target: Target,
-    /// Name of the collection [default: all collections, including deleted ones]
-    #[arg(value_name = "NAME")]
-    name: Option<String>,
-    /// Same as NAME
-    #[arg(long, value_name = "NAME", conflicts_with = "name")]
-    collection: Option<String>,
+    #[command(flatten)]
+    collection: OptionalCollection,
     /// Return only when the data is gone from all nodes. Without it, the logs can keep some of the data
     #[arg(long)]
     wait: bool,
@@ -44,7 +42,7 @@ pub(super) struct CompactArgs {
 
 impl CompactArgs {
     pub(super) async fn compact(self) -> anyhow::Result<()> {
-        let name = self.name.as_deref().or(self.collection.as_deref());
+        let name = self.collection.given();
         anyhow::ensure!(name != Some(""), "the name is empty; omit it to compact all collections");
         let subject = name.map_or("all collections".to_owned(), |name| format!("collection `{name}`"));
         let hint = if name.is_some() { " (for a deleted collection, omit the name)" } else { "" };

@@ -240,7 +240,7 @@ impl ImportArgs {
         );
         settings.print_default_distance(&vectors);
         Ok(CollectionSpec {
-            name: self.collection.clone(),
+            name: self.collection.get().to_owned(),
             vectors,
             embeddings,
             fields,
@@ -288,7 +288,7 @@ impl ImportArgs {
         }
         notes.iter().for_each(|note| eprintln!("{note}"));
         let partitions = self.partitions.unwrap_or(spec.partitions);
-        Ok(CollectionSpec { name: self.collection.clone(), partitions, ..spec })
+        Ok(CollectionSpec { name: self.collection.get().to_owned(), partitions, ..spec })
     }
 }
 

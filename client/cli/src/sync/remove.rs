@@ -13,7 +13,7 @@ use crate::output::{self, OutputFormat};
 pub(super) async fn run(
     client: &Client,
     name: &str,
-    collection: Option<String>,
+    collection: Option<&str>,
     is_forced: bool,
     format: OutputFormat,
 ) -> anyhow::Result<()> {

@@ -33,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 impl SyncStartArgs {
     pub(super) async fn run(self, target: &Target, format: OutputFormat) -> anyhow::Result<()> {
         ensure!(
-            self.collection.is_none() || self.tables.len() == 1,
+            self.collection.given().is_none() || self.tables.len() == 1,
             "--collection requires a single --table"
         );
         let source = self.source.clone().unwrap_or_default();
@@ -100,7 +100,8 @@ impl SyncStartArgs {
         };
         let table = Table::describe(connection, &options, "", None).await?;
         options.table.clone_from(&table.name);
-        options.collection = self.collection.clone().unwrap_or_else(|| stored_name(&table.short_name));
+        options.collection =
+            self.collection.given().map_or_else(|| stored_name(&table.short_name), str::to_owned);
         options.fields.keys().try_for_each(|path| table.column("--field", path).map(drop))?;
         self.embedding.fields().iter().try_for_each(|path| table.column("--embed", path).map(drop))?;
         for argument in &self.distances {

@@ -7,6 +7,7 @@ use clap::Args;
 use flotilla_backup::{
     Connection, Omissions, Repository, RestoreOptions, RestorePoint, Restored, Timeline, wait_for_replicas,
 };
+use flotilla_cli::collection_name::{CollectionList, GROUP_ID};
 use flotilla_cli::output::{counted, time_text};
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
@@ -40,9 +41,8 @@ pub struct RestoreArgs {
     /// Restore the last backup or marker at or before this time, such as 2026-12-21T10:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
-    /// Collection or alias; can be repeated [default: all]
-    #[arg(long, value_name = "NAME")]
-    collection: Vec<String>,
+    #[command(flatten)]
+    collection: CollectionList,
     /// Restore a single collection under this name, without its aliases
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
@@ -59,7 +59,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     files: ApplyFilesArgs,
     /// Only apply the keys or the settings, without a server
-    #[arg(long, requires = "files", conflicts_with_all = ["collection", "name", "partitions", "replication_factor", "data"])]
+    #[arg(long, requires = "files", conflicts_with_all = [GROUP_ID, "name", "partitions", "replication_factor", "data"])]
     no_collections: bool,
     #[command(flatten)]
     source: SourceArgs,
@@ -96,7 +96,7 @@ impl RestoreArgs {
         let at = self.at.unwrap_or(u64::MAX);
         let point = match &self.backup {
             Some(id) => timeline.backup(id)?,
-            None => timeline.at(at, &self.collection)?,
+            None => timeline.at(at, &self.collection.names())?,
         };
         let markers = counted(point.marker_count() as u64, "marker");
         let time = time_text(point.time_ms);
@@ -121,7 +121,7 @@ impl RestoreArgs {
         // Most restores need no temporary folder, and containers often have none.
         let scratch = scratch_folder();
         let options = RestoreOptions {
-            collections: self.collection.clone(),
+            collections: self.collection.names(),
             name: self.name.clone(),
             partitions: self.partitions,
             replication_factor: self.replication_factor,
@@ -180,9 +180,9 @@ impl RestoreArgs {
         }
         self.source.print(&text, &document)?;
         let mut missing = Omissions::of(cut);
-        missing
-            .0
-            .retain(|omitted| omitted.state_ms == 0 && self.collection.is_empty() && !self.no_collections);
+        missing.0.retain(|omitted| {
+            omitted.state_ms == 0 && self.collection.names().is_empty() && !self.no_collections
+        });
         missing.check().context("the other collections are restored, but the backup has no state of some")
     }
 }

@@ -121,10 +121,72 @@ fn client_commands_share_their_options() {
         );
         for argument in command.get_positionals() {
             let names = argument.get_value_names().unwrap_or_default();
-            let has_option =
-                |name: &str, long: &str| !names.iter().any(|n| n == name) || option(long).is_some();
-            assert!(has_option("FILTER", "filter") && has_option("NAME", "collection"), "{path}");
+            assert!(!names.iter().any(|name| name == "FILTER") || option("filter").is_some(), "{path}");
         }
+    }
+}
+
+/// The commands that change a collection, each with its other required arguments.
+const WRITING_COMMANDS: &[&str] = &[
+    "aliases set a",
+    "collections create",
+    "collections delete",
+    "collections update --replicas 1",
+    "delete --key 1",
+    "grow --partitions 2",
+    "import --vectors v.npy",
+    "patch --key 1 --set a=1",
+    "promote",
+    "undo",
+];
+/// The commands that have a default for their collection, in the same form.
+const COMMANDS_WITH_DEFAULT: &[&str] = &[
+    "aggregate --sum a",
+    "analyze words --field a",
+    "backup create --into file:///b",
+    "collections compact",
+    "collections describe",
+    "count",
+    "export",
+    "history",
+    "ingest folder",
+    "query",
+    "restore --from file:///b",
+    "scan",
+    "search --key 1",
+    "sync postgres://db/shop --table t",
+    "sync remove s",
+    "verify",
+    "watch",
+];
+
+#[test]
+fn collection_is_an_argument_or_an_option() {
+    for line in WRITING_COMMANDS.iter().chain(COMMANDS_WITH_DEFAULT) {
+        for form in ["docs", "--collection docs"] {
+            let parsed = Cli::try_parse_from(words(&format!("flotilla {line} {form}"))).unwrap();
+            assert!(format!("{parsed:?}").contains(r#""docs""#), "{parsed:?}");
+        }
+        let without_name = Cli::try_parse_from(words(&format!("flotilla {line}")));
+        assert_eq!(without_name.is_err(), WRITING_COMMANDS.contains(line), "{line}");
+    }
+}
+
+#[test]
+fn all_commands_with_a_collection_are_listed() {
+    // The order of their two collections matters, so these commands have no option.
+    let pairs = ["branch", "diff", "collections rename"];
+    let listed = [WRITING_COMMANDS, COMMANDS_WITH_DEFAULT, &pairs].concat();
+    let mut found = Vec::new();
+    Cli::command().get_subcommands().for_each(|command| leaves(command, "", &mut found));
+    for (path, command) in found {
+        let has_collection = command.get_arguments().any(|argument| {
+            let help = argument.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
+            argument.get_long() == Some("collection")
+                || argument.is_positional() && help.contains("collection")
+        });
+        let is_listed = listed.iter().any(|line| words(line).starts_with(&words(&path)));
+        assert_eq!(has_collection, is_listed, "{path}");
     }
 }
 
