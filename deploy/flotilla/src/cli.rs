@@ -1,9 +1,10 @@
 //! The command line: all commands, and the dispatch to their modules.
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::{backup, builder, config_command, demo, mcp, node, open, operator, recover, router, up};
 
+mod help;
 mod reference;
 
 /// A distributed vector and record database in one binary.
@@ -16,12 +17,13 @@ mod reference;
     after_help = "Examples:
   flotilla                                      the demo: imports, searches and reopens a generated inventory
   flotilla up --data ./data                     the whole database, on 127.0.0.1:15002
-  flotilla import --collection docs --records docs.jsonl --vectors docs.npy --key id --create
-  flotilla search --collection docs --vector-file docs.npy --row 0 --with-payload
-  flotilla count --collection docs --filter 'year >= 2020'
+  flotilla import docs --records docs.jsonl --vectors docs.npy --key id --create
+  flotilla search docs --vector-file docs.npy --row 0 --with-payload
+  flotilla count docs --filter 'year >= 2020'
 
 Client commands call the server at --to, or else at the address in FLOTILLA_URL, or else at http://127.0.0.1:15002. With
---data DIR, they use a data folder instead. All of them take --collection, --filter and --output json where these apply.
+--data DIR, they use a data folder instead. The collection is an argument or --collection; reads need no name if there is only one.
+--filter and --output json work in all commands where they apply.
 
 Each command has its own examples: flotilla COMMAND --help. Logging: RUST_LOG=debug flotilla up ..."
 )]
@@ -70,6 +72,12 @@ enum Command {
 }
 
 impl Cli {
+    /// Parses the arguments of this process. Exits after an error, `--help` or `--version`.
+    pub fn from_command_line() -> Cli {
+        let matches = help::with_groups(Cli::command()).get_matches();
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+
     /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other
     /// commands only warnings.
     pub fn log_level(&self) -> &'static str {

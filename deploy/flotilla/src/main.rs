@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use flotilla::cli::Cli;
 use flotilla::process;
 use flotilla_meter::CountingAllocator;
@@ -22,6 +21,6 @@ fn run() -> ExitCode {
     if let Some(code) = flotilla::document_page::run_parser_if_requested() {
         return code;
     }
-    let cli = Cli::parse();
+    let cli = Cli::from_command_line();
     process::run("flotilla", cli.log_level(), || cli.run())
 }

@@ -72,6 +72,19 @@ fn help_examples_parse() {
     found.iter().for_each(|line| parse(line));
 }
 
+#[test]
+fn help_lists_each_command_in_one_group() {
+    let program = Cli::command();
+    let mut all: Vec<&str> = program.get_subcommands().map(clap::Command::get_name).collect();
+    let mut grouped: Vec<&str> = help::GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    all.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, all);
+    let text = help::with_groups(program).render_help().to_string();
+    assert!(text.contains("[COMMAND]\n\nStart here:\n  demo         Runs a demo"), "{text}");
+    assert!(text.contains("--version") && text.contains("Examples:"), "{text}");
+}
+
 /// Returns the commands without subcommands, with the path of their names.
 fn leaves(command: &clap::Command, path: &str, found: &mut Vec<(String, clap::Command)>) {
     let path = format!("{path} {}", command.get_name());
