@@ -152,7 +152,7 @@ async fn update(client: &Client, arguments: &[String], content: &str) -> Result<
     let path = file.path().to_str().unwrap();
     let arguments: Vec<String> = arguments.iter().map(|word| word.replace("FILE", path)).collect();
     let args: UpdateArgs = parsed(&arguments).unwrap();
-    args.apply(client).await.map_err(|error| format!("{error:#}").replace(path, "FILE"))
+    args.apply(client).await.map(drop).map_err(|error| format!("{error:#}").replace(path, "FILE"))
 }
 
 /// Adds the collection to the arguments.

@@ -18,16 +18,18 @@ use crate::target::Target;
 pub struct AliasesArgs {
     #[command(subcommand)]
     action: AliasesCommand,
+    #[command(flatten)]
+    target: Target,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table", global = true)]
+    output: OutputFormat,
 }
 
 #[derive(Subcommand, Debug)]
 enum AliasesCommand {
     /// Lists all aliases with their collections
     #[command(after_help = "Examples:\n  flotilla aliases list")]
-    List {
-        #[command(flatten)]
-        common: AliasOptions,
-    },
+    List,
     /// Creates an alias, or switches it to another collection atomically
     #[command(after_help = "Examples:\n  flotilla aliases set docs docs-v2")]
     Set {
@@ -35,53 +37,40 @@ enum AliasesCommand {
         alias: String,
         #[command(flatten)]
         collection: CollectionName,
-        #[command(flatten)]
-        common: AliasOptions,
     },
     /// Deletes an alias. Its collection remains
     #[command(after_help = "Examples:\n  flotilla aliases delete docs")]
     Delete {
         /// Name of the alias
         alias: String,
-        #[command(flatten)]
-        common: AliasOptions,
     },
-}
-
-#[derive(Args, Debug)]
-struct AliasOptions {
-    #[command(flatten)]
-    target: Target,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
 }
 
 impl AliasesArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
-        match self.action {
-            AliasesCommand::List { common } => {
-                let aliases = common.target.client().await?.list_aliases().await?;
+        let Self { action, target, output } = self;
+        let client = target.client().await?;
+        match action {
+            AliasesCommand::List => {
+                let aliases = client.list_aliases().await?;
                 let text =
                     aliases.iter().map(|(alias, collection)| format!("{alias} -> {collection}")).join("\n");
                 let text = if text.is_empty() { "no aliases" } else { &text };
-                output::print(common.output, text, &json!(aliases))
+                output::print(output, text, &json!(aliases))
             }
-            AliasesCommand::Set { alias, collection, common } => {
+            AliasesCommand::Set { alias, collection } => {
                 let collection = collection.get().to_owned();
                 let text = format!("{alias} -> {collection}");
                 let json = json!({&alias: &collection});
-                let client = common.target.client().await?;
                 client.update_aliases([AliasChange::Set { alias, collection }]).await?;
-                output::print(common.output, &text, &json)
+                output::print(output, &text, &json)
             }
-            AliasesCommand::Delete { alias, common } => {
-                let client = common.target.client().await?;
+            AliasesCommand::Delete { alias } => {
                 let aliases = client.list_aliases().await?;
                 anyhow::ensure!(aliases.contains_key(&alias), "alias `{alias}` does not exist");
                 client.update_aliases([AliasChange::Remove { alias: alias.clone() }]).await?;
-                output::print(common.output, &format!("deleted alias `{alias}`"), &json!({"deleted": alias}))
+                output::print(output, &format!("deleted alias `{alias}`"), &json!({"deleted": alias}))
             }
         }
     }

@@ -49,6 +49,11 @@ const DEFAULT_REPLICAS: u32 = 0;
 pub struct CollectionsArgs {
     #[command(subcommand)]
     action: CollectionsCommand,
+    #[command(flatten)]
+    target: Target,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table", global = true)]
+    output: OutputFormat,
 }
 
 #[derive(Subcommand, Debug)]
@@ -61,11 +66,6 @@ enum CollectionsCommand {
         /// List only the names that start with this text
         #[arg(long, value_name = "TEXT")]
         prefix: Option<String>,
-        #[command(flatten)]
-        target: Target,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Creates a collection
     #[command(after_help = "Examples:
@@ -92,12 +92,7 @@ Filters on the new fields work immediately. The cluster also computes a vector w
     )]
     Describe {
         #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
         name: SourceCollection,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Removes deleted and replaced records from the disks of all nodes
     #[command(after_help = "Examples:
@@ -111,16 +106,11 @@ It also ends the history. The exit code is 1 if a node does not respond, or if a
     /// Gives a collection another name. Its aliases and its history follow it
     #[command(after_help = "Examples:\n  flotilla collections rename docs manuals")]
     Rename {
-        #[command(flatten)]
-        target: Target,
         /// Name of the collection
         #[arg(value_name = "OLD_NAME")]
         name: String,
         /// An unused name
         new_name: String,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Deletes a collection and all its records, or a kept moment
     #[command(after_help = "Examples:
@@ -130,8 +120,6 @@ It also ends the history. The exit code is 1 if a node does not respond, or if a
 `flotilla undo` brings a collection back until its history ends, by default after one hour. Its space is free only then.")]
     Delete {
         #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
         name: CollectionName,
         /// Confirm the deletion
         #[arg(long)]
@@ -139,16 +127,11 @@ It also ends the history. The exit code is 1 if a node does not respond, or if a
         /// Also delete the history, so that no undo can restore the collection
         #[arg(long)]
         permanent: bool,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
 }
 
 #[derive(Args, Debug)]
 struct CreateArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     name: CollectionName,
     /// Vector definition, NAME:DIMS[/f16|/i8|/bit][/multi][:cosine|dot|euclidean|manhattan|hamming[:INDEX]].
@@ -195,16 +178,11 @@ struct CreateArgs {
     /// Reject undeclared fields
     #[arg(long)]
     strict: bool,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
 }
 
 #[derive(Args, Debug)]
 #[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "change_model", "drop_vectors", "idf", "target_recall", "replicas", "storage", "stop_words", "synonyms", "k1", "b"])]
 pub(crate) struct UpdateArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     name: CollectionName,
     /// Field declaration, PATH:TYPE, as for `flotilla collections create`
@@ -258,22 +236,20 @@ pub(crate) struct UpdateArgs {
     /// caches now, and `local` keeps it on the disks
     #[arg(long, value_name = "CLASS", value_parser = StorageClass::NAMES)]
     storage: Option<String>,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
 }
 
 impl CollectionsArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
-        match self.action {
-            CollectionsCommand::List { prefix, target, output } => {
+        let Self { action, target, output } = self;
+        match action {
+            CollectionsCommand::List { prefix } => {
                 list(&target.client().await?, prefix.unwrap_or_default(), output).await
             }
-            CollectionsCommand::Create(args) => args.create().await,
-            CollectionsCommand::Update(args) => args.update().await,
-            CollectionsCommand::Compact(args) => args.compact().await,
-            CollectionsCommand::Describe { target, mut name, output } => {
+            CollectionsCommand::Create(args) => args.create(&target, output).await,
+            CollectionsCommand::Update(args) => args.update(&target, output).await,
+            CollectionsCommand::Compact(args) => args.compact(&target, output).await,
+            CollectionsCommand::Describe { mut name } => {
                 let client = target.client().await?;
                 name.resolve(&client).await?;
                 describe(&client, name.get(), output).await
@@ -282,7 +258,7 @@ impl CollectionsArgs {
                 let name = name.get();
                 anyhow::bail!("this would delete `{name}` and all its records; use --yes to confirm")
             }
-            CollectionsCommand::Delete { target, name, yes: true, permanent, output } => {
+            CollectionsCommand::Delete { name, yes: true, permanent } => {
                 let client = target.client().await?.with_permanent_deletes(permanent);
                 let response = client.delete_collection(name.get()).await?;
                 print_change(output, "deleted", name.get())?;
@@ -295,7 +271,7 @@ impl CollectionsArgs {
                 target.print_undo(name.get(), &response.undo);
                 Ok(())
             }
-            CollectionsCommand::Rename { target, name, new_name, output } => {
+            CollectionsCommand::Rename { name, new_name } => {
                 target.client().await?.rename_collection(&name, &new_name).await?;
                 let text = format!("renamed collection `{name}` to `{new_name}`");
                 output::print(output, &text, &json!({"renamed": name, "name": new_name}))
@@ -305,7 +281,7 @@ impl CollectionsArgs {
 }
 
 impl CreateArgs {
-    async fn create(self) -> anyhow::Result<()> {
+    async fn create(self, target: &Target, output: OutputFormat) -> anyhow::Result<()> {
         let strategy = self.shard_delimiter.map(|delimiter| Strategy::ShardKey { delimiter });
         let mut vectors = self.vectors.into_iter().collect();
         let lenient_fields =
@@ -331,27 +307,28 @@ impl CreateArgs {
         for (vector, target) in BTreeMap::from_iter(self.target_recall) {
             spec.set_target_recall(&vector, target)?;
         }
-        let client = self.target.client_with_models(self.embedding.models()).await?;
+        let client = target.client_with_models(self.embedding.models()).await?;
         let client = models::client_for(&client, &spec.embeddings);
         for warning in client.create_collection(&spec).await?.warnings {
             eprintln!("warning: {warning}");
         }
-        print_change(self.output, "created", &spec.name)
+        print_change(output, "created", &spec.name)
     }
 }
 
 impl UpdateArgs {
-    async fn update(self) -> anyhow::Result<()> {
-        self.target.check_database()?;
+    async fn update(self, target: &Target, output: OutputFormat) -> anyhow::Result<()> {
+        target.check_database()?;
         let models = [self.embedding.models(), self.change_model.as_slice()].concat();
-        let client = self.target.client_with_models(&models).await?;
+        let client = target.client_with_models(&models).await?;
         let name = self.name.get().to_owned();
-        let output = self.output;
-        self.apply(&client).await?;
+        let undo = self.apply(&client).await?;
+        target.print_undo(&name, &undo);
         print_change(output, "updated", &name)
     }
 
-    pub(crate) async fn apply(self, client: &Client) -> anyhow::Result<()> {
+    /// Returns the moment before the change, for an undo.
+    pub(crate) async fn apply(self, client: &Client) -> anyhow::Result<String> {
         let mut add_vectors = self.vectors.into_iter().collect();
         let mut embeddings = self.embedding.declare(&self.vector_name, &mut add_vectors);
         embeddings.values_mut().for_each(|embedding| embedding.replaces.clone_from(&self.replaces));
@@ -381,9 +358,7 @@ impl UpdateArgs {
             target_recalls: self.target_recall.into_iter().collect(),
             replication_factor: self.replicas,
         };
-        let updated = client.update_collection(self.name.get(), &change).await?;
-        self.target.print_undo(self.name.get(), &updated.undo);
-        Ok(())
+        Ok(client.update_collection(self.name.get(), &change).await?.undo)
     }
 }
 

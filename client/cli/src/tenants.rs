@@ -26,6 +26,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct TenantsArgs {
     #[command(subcommand)]
     action: TenantsCommand,
+    #[command(flatten)]
+    target: Target,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table", global = true)]
+    output: OutputFormat,
 }
 
 #[derive(Subcommand, Debug)]
@@ -35,14 +40,9 @@ enum TenantsCommand {
   flotilla tenants usage
   flotilla tenants usage --tenant acme --output json")]
     Usage {
-        #[command(flatten)]
-        target: Target,
         /// Only this tenant
         #[arg(long, value_name = "NAME")]
         tenant: Option<String>,
-        /// Output format
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Deletes all collections and stored keys of a tenant, and waits until no node has its records
     #[command(after_help = "Examples:
@@ -52,8 +52,6 @@ enum TenantsCommand {
 
 #[derive(Args, Debug)]
 struct DeleteTenantArgs {
-    #[command(flatten)]
-    target: Target,
     /// Name of the tenant
     #[arg(value_name = "TENANT")]
     tenant: String,
@@ -63,14 +61,11 @@ struct DeleteTenantArgs {
     /// Maximum time to wait for the nodes
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout_s: u64,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
 }
 
 impl DeleteTenantArgs {
-    async fn run(self) -> anyhow::Result<()> {
-        let DeleteTenantArgs { target, tenant, yes, timeout_s, output } = self;
+    async fn run(self, target: &Target, output: OutputFormat) -> anyhow::Result<()> {
+        let DeleteTenantArgs { tenant, yes, timeout_s } = self;
         check_tenant("TENANT", &tenant)?;
         ensure!(yes, "this would delete all collections of tenant `{tenant}`; use --yes to confirm");
         let client = target.client().await?;
@@ -102,12 +97,13 @@ impl DeleteTenantArgs {
 impl TenantsArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
-        match self.action {
-            TenantsCommand::Usage { target, tenant, output } => {
+        let Self { action, target, output } = self;
+        match action {
+            TenantsCommand::Usage { tenant } => {
                 let tenants = target.client().await?.usage(tenant.as_deref()).await?;
                 output::print_lines(output, &table(&tenants), &document(&tenants))
             }
-            TenantsCommand::Delete(args) => args.run().await,
+            TenantsCommand::Delete(args) => args.run(&target, output).await,
         }
     }
 }

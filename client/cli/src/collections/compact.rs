@@ -23,8 +23,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 #[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: all, including deleted ones]")))]
 pub(super) struct CompactArgs {
     #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
     collection: OptionalCollection,
     /// Return only when the data is gone from all nodes. Without it, the logs can keep some of the data
     #[arg(long)]
@@ -35,19 +33,16 @@ pub(super) struct CompactArgs {
     /// Maximum time to wait
     #[arg(long, value_name = "SECONDS", default_value_t = 3_600, requires = "wait")]
     timeout_s: u64,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
 }
 
 impl CompactArgs {
-    pub(super) async fn compact(self) -> anyhow::Result<()> {
+    pub(super) async fn compact(self, target: &Target, output: OutputFormat) -> anyhow::Result<()> {
         let name = self.collection.given();
         anyhow::ensure!(name != Some(""), "the name is empty; omit it to compact all collections");
         let subject = name.map_or("all collections".to_owned(), |name| format!("collection `{name}`"));
         let hint = if name.is_some() { " (for a deleted collection, omit the name)" } else { "" };
         let failure = format!("cannot compact {subject}{hint}");
-        let client = self.target.client().await?;
+        let client = target.client().await?;
         let client = client.with_options(Options { timeout: CALL_TIMEOUT, ..Options::default() });
         let started = Instant::now();
         let mut reported = started;
@@ -86,6 +81,6 @@ impl CompactArgs {
             format!("started to compact {subject}; use --wait to complete and confirm the removal")
         };
         let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending, "holders": holders});
-        output::print(self.output, &text, &document)
+        output::print(output, &text, &document)
     }
 }
