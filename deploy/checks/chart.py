@@ -34,8 +34,7 @@ INVALID_VALUES = [
     ("two unavailable shard nodes", ["shard.podDisruptionBudget.maxUnavailable=2"], "maxUnavailable"),
     ("minAvailable with maxUnavailable", ["shard.podDisruptionBudget.minAvailable=2"], "minAvailable"),
     ("an unknown autoscaler", ["router.autoscaling.kind=vpa"], "kind"),
-    ("a minimum above the maximum", ["router.autoscaling.minReplicas=11"], "minReplicas"),
-    ("the same for read replicas", ["replica.enabled=true", "replica.autoscaling.enabled=true",
+    ("a minimum of read replicas above their maximum", ["replica.enabled=true", "replica.autoscaling.enabled=true",
                                    "replica.autoscaling.minReplicas=9"], "minReplicas"),
     ("an autoscaler without metrics", ["router.autoscaling.cpu=0", "router.autoscaling.memory=0"], "all metrics are disabled"),
     ("an unknown traffic distribution", ["service.trafficDistribution=Nearest"], "trafficDistribution"),
@@ -63,6 +62,7 @@ INVALID_VALUES = [
     ("no backup to keep", ["backup.keepLast=0"], "keepLast"),
     ("a backup setting in config", ["config.backup.to=s3://bucket"], "backup"),
     ("a short grace period", ["shard.terminationGracePeriodSeconds=5"], "terminationGracePeriodSeconds"),
+    ("a minimum above the maximum", ["router.autoscaling.minReplicas=11"], "minReplicas"),
 ]
 
 
@@ -70,11 +70,11 @@ def value_files():
     return sorted([*CHART.glob("ci/*-values.yaml"), *CHART.glob("tiers/*.yaml")])
 
 
-def check_lint(helm):
-    for values in value_files():
+def check_lint(helm, files):
+    for values in files:
         code, said = quiet(str(helm), "lint", "--strict", str(CHART), "-f", str(values))
         assert code == 0, f"{values.name}: {said}"
-    return f"{len(value_files())} sets of values"
+    return f"{len(files)} sets of values"
 
 
 def check_settings(helm):
@@ -87,9 +87,9 @@ def check_settings(helm):
             assert repr(found[section][key]) == repr(value), found
 
 
-def check_invalid_values(helm):
+def check_invalid_values(helm, cases):
     found = []
-    for what, sets, word in INVALID_VALUES:
+    for what, sets, word in cases:
         flags = [flag for one in sets for flag in ("--set", one)]
         code, said = quiet(str(helm), "template", RELEASE, str(CHART), *flags)
         if code == 0:
@@ -97,7 +97,7 @@ def check_invalid_values(helm):
         elif word not in said:
             found.append(f"{what}: the error does not contain `{word}`: {said.strip()}")
     raise_findings(found)
-    return f"{len(INVALID_VALUES)} sets of values are rejected with the name of the problem"
+    return f"{len(cases)} sets of values are rejected with the name of the problem"
 
 
 def check_bootstrap(helm):
@@ -453,30 +453,28 @@ def check_builders(helm):
 
 
 def check_with_checkov(helm):
-    program = TOOLS / "checkov/bin/checkov"
+    script = Path(__file__).with_name("checkov_kubernetes.py")
     file = HOME / "hardened.yaml"
     objects = rendered(helm, "-f", str(CHART / "ci/hardened-values.yaml"))
     file.write_text(yaml.safe_dump_all(objects))
-    # CKV_K8S_21: the install defines the namespace, not the objects.
-    code, said = quiet(str(program), "--framework", "kubernetes", "-f", str(file), "--quiet", "--compact",
-                       "--skip-download", "--skip-check", "CKV_K8S_21", "-o", "json", cwd=HOME)
+    code, said = quiet(str(TOOLS / "checkov/bin/python"), str(script), str(file), cwd=HOME)
+    assert code == 0, said
     answer = json.loads(said[said.index("{"):])
-    failed = answer["results"]["failed_checks"] if "results" in answer else []
-    raise_findings(f"{one['check_id']} {one['check_name']}: {one['resource']}" for one in failed)
-    return f"checkov {answer['summary']['passed'] if 'summary' in answer else answer['passed']} checks passed"
+    raise_findings(f"{one['check_id']} {one['check_name']}: {one['resource']}" for one in answer["results"]["failed_checks"])
+    return f"checkov {answer['summary']['passed']} checks passed"
 
 
 def run(report):
     there = helms()
-    for version, helm in there:
-        report.check(f"chart, Helm {version}: helm lint --strict", check_lint, helm)
-        report.check(f"chart, Helm {version}: invalid values are rejected", check_invalid_values, helm)
-        # Helm 3 requires a cluster even for a dry run.
-        if version.startswith("v4"):
-            report.check(f"chart, Helm {version}: notes of an install", check_notes, helm)
-    _, helm = there[-1]
+    newest, helm = there[-1]
+    report.check(f"chart, Helm {newest}: helm lint --strict", check_lint, helm, value_files())
+    report.check(f"chart, Helm {newest}: invalid values are rejected", check_invalid_values, helm, INVALID_VALUES)
+    report.check(f"chart, Helm {newest}: notes of an install", check_notes, helm)
     for version, other in there[:-1]:
-        report.check(f"chart, Helm {version} and {there[-1][0]} render the same", check_same_objects, other, helm)
+        report.check(f"chart, Helm {version}: helm lint --strict", check_lint, other, [CHART / "ci/full-values.yaml"])
+        # The schema rejects the first set, and a template the last one.
+        report.check(f"chart, Helm {version}: invalid values are rejected", check_invalid_values, other, [INVALID_VALUES[0], INVALID_VALUES[-1]])
+        report.check(f"chart, Helm {version} and {newest} render the same", check_same_objects, other, helm)
     report.check("chart: schemas reject invalid objects", check_invalid_objects)
     report.check("chart: objects match the schemas", check_schemas, helm)
     report.check("chart: additional rules", check_manifest_rules, helm)

@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 import time
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import yaml
@@ -118,9 +119,10 @@ def disturb(cluster):
                 cluster.ctl(*search, "--consistency", "any", "--prefer", "nearest", check=False, timeout=20)
                 cluster.ctl(*search, "--consistency", "any", "--prefer", "leader", check=False, timeout=20)
         stopped[1].send_signal(signal.SIGSTOP)
-        with contextlib.suppress(subprocess.TimeoutExpired):
+        # Each count waits for the paused nodes until its deadline.
+        with ThreadPoolExecutor(4) as pool:
             for _ in range(4):
-                cluster.ctl("count", "--collection", "docs", "--allow-partial", check=False, timeout=60)
+                pool.submit(cluster.ctl, "count", "--collection", "docs", "--allow-partial", check=False)
     finally:
         for process in stopped:
             process.send_signal(signal.SIGCONT)

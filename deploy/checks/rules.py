@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import tempfile
 from functools import cache
 from pathlib import Path
@@ -77,14 +76,24 @@ def check_rules(bin):
     return f"{len(alerts())} alerts, {len(recorded())} recording rules"
 
 
+def rules_for(situation):
+    """Omits the alerts that the expectations cannot see, because promtool evaluates each rule for each minute."""
+    text = json.dumps(situation)
+    sees_all = re.search(r'ALERTS(?!\{alertname=\\")', text)
+    return {"groups": [group | {"rules": [rule for rule in group["rules"] if sees_all or "record" in rule or rule["alert"] in text]}
+                       for group in rendered()["groups"]]}
+
+
 def check_rule_tests(bin):
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "rules.yaml").write_text(yaml.safe_dump(rendered()))
-        shutil.copy(HERE / "rules.test.yaml", folder)
-        code, said = quiet(str(bin / "promtool"), "test", "rules", "rules.test.yaml", cwd=folder)
-        assert code == 0, said
     text = (HERE / "rules.test.yaml").read_text()
-    tests = yaml.safe_load(text)["tests"]
+    whole = yaml.load(text, yaml.CSafeLoader)
+    tests = whole["tests"]
+    with tempfile.TemporaryDirectory() as folder:
+        for i, situation in enumerate(tests):
+            Path(folder, f"rules-{i}.json").write_text(json.dumps(rules_for(situation)))
+            Path(folder, f"test-{i}.json").write_text(json.dumps(whole | {"rule_files": [f"rules-{i}.json"], "tests": [situation]}))
+        code, said = quiet(str(bin / "promtool"), "test", "rules", *sorted(Path(folder).glob("test-*")))
+        assert code == 0, said
     raise_findings(f"{rule['alert']} fires in no test" for rule in alerts() if f'"{rule["alert"]}"' not in text and
          f"alertname: {rule['alert']}\n" not in text)
     count = sum(len(one.get("promql_expr_test", [])) + len(one.get("alert_rule_test", [])) for one in tests)
