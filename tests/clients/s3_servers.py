@@ -7,6 +7,7 @@ import subprocess
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 
 import boto3
 from botocore.config import Config
@@ -30,6 +31,7 @@ class S3Server:
         token = {"AWS_SESSION_TOKEN": SESSION_TOKEN} if self.accepts_any_token else {}
         return {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY} | token
 
+    @cache
     def connect(self):
         session = boto3.Session(aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY, region_name="us-east-1")
         return session.resource("s3", endpoint_url=f"http://127.0.0.1:{self.port}", config=Config(retries={"total_max_attempts": 1}))
