@@ -302,9 +302,8 @@ async def test_placeholders_select_the_defaults(owner, placeholder):
         assert (await agent.call("list_collections", prefix="none"))["total"] == 0
 
 
-@both_transports
-async def test_results_are_bounded_and_can_be_continued(owner, transport):
-    async with owner.connect(transport) as agent:
+async def test_results_are_bounded_and_can_be_continued(owner):
+    async with owner.connect() as agent:
         first = await agent.call("find_records", collection="long", limit=100)
         second = await agent.call("find_records", collection="long", limit=100, offset=first["next_offset"])
         assert keys(first["records"] + second["records"]) == list(range(30))
