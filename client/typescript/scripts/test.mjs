@@ -1,9 +1,11 @@
 // Installs the tarballs in the folder FLOTILLA_PACKAGES into a fresh project, and runs the tests there.
 //
 // Usage: FLOTILLA_PACKAGES=DIR npm test [-- NAME.test.mjs...]
+//
+// FLOTILLA_NODE_PROJECT names a project that has installed them already, and TSC another compiler.
 
 import { execFileSync, spawnSync } from "node:child_process";
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
@@ -27,11 +29,12 @@ try {
   const options = { cwd: project, stdio: "inherit", env: { ...inherited, PACKAGE_SOURCE: process.cwd() } };
   cpSync("tests", project, { recursive: true });
   writeFileSync(join(project, "package.json"), '{ "type": "module" }');
-  execFileSync(
-    "npm",
-    ["install", "--prefix", project, "--offline", "--no-audit", "--no-fund", ...tarballs],
-    options,
-  );
+  if (inherited.FLOTILLA_NODE_PROJECT) {
+    symlinkSync(resolve(inherited.FLOTILLA_NODE_PROJECT, "node_modules"), join(project, "node_modules"));
+  } else {
+    const flags = ["--prefix", project, "--offline", "--no-audit", "--no-fund"];
+    execFileSync("npm", ["install", ...flags, ...tarballs], options);
+  }
   const reporter = resolve("../../tests/harness/reporter.mjs");
   const flags = ["--test", `--test-reporter=${reporter}`, "--test-concurrency=2", "--test-timeout=300000"];
   process.exitCode = spawnSync(process.execPath, [...flags, ...files], options).status ?? 1;
