@@ -1,7 +1,7 @@
 """Lets schemathesis derive valid and invalid requests from `/v1/openapi.json`, and check the responses."""
 
 import json
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import hypothesis
 import pytest
@@ -9,6 +9,7 @@ import schemathesis
 from hypothesis import strategies
 from hypothesis.configuration import set_hypothesis_home_dir
 from schemathesis.checks import not_a_server_error
+from schemathesis.core.errors import InvalidSchema
 from schemathesis.specs.openapi.checks import (
     content_type_conformance,
     response_schema_conformance,
@@ -25,6 +26,12 @@ JSON_LINES = "application/x-ndjson"
 COLLECTION = "vms"
 # schemathesis reads each response to its end, and this stream has none.
 ENDLESS = {"cluster/watch"}
+# The effects of these methods outlast the collections: they can drain the node, or store keys, syncs and staged restores.
+NEED_OWN_SERVER = {
+    *(f"cluster/{name}" for name in ["apply", "control", "scale", "operate", "create_key", "update_sync"]),
+    *(f"backups/{name}" for name in ["cut", "stage", "commit"]),
+}
+SETTINGS = {"FLOTILLA_STORAGE_SYNC": "false"}
 
 set_hypothesis_home_dir(ROOT / "target/tools/cache/hypothesis")
 
@@ -40,16 +47,24 @@ def first_message(_context, response):
 
 
 @pytest.fixture(scope="module")
+def server():
+    with single_server(SETTINGS) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
 def schema(server):
     return schemathesis.openapi.from_url(f"{server.url}/v1/openapi.json")
 
 
 @pytest.fixture
-def target():
-    """A server for one method, because the requests can delete its collection or drain its node."""
-    with single_server({"FLOTILLA_STORAGE_SYNC": "false"}) as server:
-        create_collection(server, COLLECTION)
-        yield server
+def target(server, method):
+    """A server with only the initial collection."""
+    with single_server(SETTINGS) if method in NEED_OWN_SERVER else nullcontext(server) as target:
+        for collection in target.call("collections/list")["collections"]:
+            target.call("collections/delete", {"name": collection["spec"]["name"]})
+        create_collection(target, COLLECTION)
+        yield target
 
 
 def working_requests(method):
@@ -61,6 +76,15 @@ def working_requests(method):
                 request = substitute(step.get("with", {}), {"$vms": COLLECTION})
                 requests.append(request[0] if isinstance(request, list) else request)
     return requests or [{}]
+
+
+@strategies.composite
+def invalid_cases(draw, operation):
+    try:
+        return draw(operation.as_strategy(schemathesis.GenerationMode.NEGATIVE))
+    except InvalidSchema:
+        # schemathesis mutates the schema to derive invalid requests, and some mutations allow no value at all.
+        hypothesis.reject()
 
 
 def test_description_is_valid_and_contains_each_rpc(schema):
@@ -90,7 +114,7 @@ def test_responses_conform(method, schema, target, pytestconfig):
         suppress_health_check=list(hypothesis.HealthCheck),
     )
     @hypothesis.given(
-        strategies.one_of([operation.as_strategy(mode) for mode in schemathesis.GenerationMode]),
+        operation.as_strategy(schemathesis.GenerationMode.POSITIVE) | invalid_cases(operation),
         strategies.sampled_from(requests),
     )
     def check_generated(case, request):

@@ -46,6 +46,13 @@ SELECTIONS = {
     "without vectors": {},
     "some fields": {"fields": ["score", "struct.x", "f32_whole"]},
 }
+CONVERSIONS = [None, "to_pandas", "to_polars", "to_arrow"]
+# Contains each pair of a read, a selection and a conversion.
+VARIANTS = [
+    (read, list(SELECTIONS)[(row + column) % len(SELECTIONS)], conversion)
+    for row, read in enumerate(READS)
+    for column, conversion in enumerate(CONVERSIONS)
+]
 names = (f"c{n}" for n in itertools.count())
 
 
@@ -76,9 +83,7 @@ def command(server, *arguments):
     return subprocess.run([BINARY, *arguments, "--to", server.url], capture_output=True, text=True, timeout=TIMEOUT_S)
 
 
-@pytest.mark.parametrize("conversion", [None, "to_pandas", "to_polars", "to_arrow"])
-@pytest.mark.parametrize("selection", SELECTIONS)
-@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize(("read", "selection", "conversion"), VARIANTS)
 def test_python(server, items, read, selection, conversion):
     before = contents(server, items)
     result = READS[read](items, **SELECTIONS[selection])

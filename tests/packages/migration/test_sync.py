@@ -369,9 +369,8 @@ def test_read_waits_for_its_position_until_the_deadline(sync):
     wait_until(lambda: sync.sql(confirmed), "the idle slot advances")
 
 
-@pytest.mark.parametrize(
-    ("definition", "advice"),
-    [
+def test_table_is_not_published_if_its_updates_would_fail(sync):
+    for definition, advice in [
         ("(id int)", "ALTER TABLE public.t ADD PRIMARY KEY"),
         ("(id int primary key deferrable)", "ALTER TABLE public.t REPLICA IDENTITY FULL;"),
         (
@@ -384,13 +383,11 @@ def test_read_waits_for_its_position_until_the_deadline(sync):
             "ALTER TABLE public.a REPLICA IDENTITY FULL;",
         ),
         ("(id int primary key); create table child () inherits (t)", "inherit"),
-    ],
-)
-def test_table_is_not_published_if_its_updates_would_fail(sync, definition, advice):
-    sync.sql(f"create table t {definition}; insert into t values (1)")
-    assert advice in sync.command(sync.url, "--table=t", succeeds=False)
-    sync.sql("update t set id = 2")
-    assert not sync.sql("select from pg_publication union select from pg_replication_slots")
+    ]:
+        sync.sql(f"drop table if exists t cascade; create table t {definition}; insert into t values (1)")
+        assert advice in sync.command(sync.url, "--table=t", succeeds=False), definition
+        sync.sql("update t set id = 2")
+        assert not sync.sql("select from pg_publication union select from pg_replication_slots")
     assert not sync.db.collections()
 
 
