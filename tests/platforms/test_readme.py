@@ -25,7 +25,7 @@ def lines_without_times(text):
 
 
 def test_quick_start_prints_the_documented_results(platform_or_old_x86, folder, monkeypatch):
-    wrapper = folder / "target/release/flotilla"
+    wrapper = folder / "target/debug/flotilla"
     wrapper.parent.mkdir(parents=True)
     program = shlex.join(map(str, platform_or_old_x86.command))
     wrapper.write_text(WRAPPER.format(program=program, port=free_port()))

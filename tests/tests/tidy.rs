@@ -434,6 +434,22 @@ fn builds_without_features_compile_no_model_runtime_and_no_mcp() {
 }
 
 #[test]
+fn program_and_tests_share_one_build() {
+    let crates = |selection| -> BTreeSet<String> {
+        let lines = dependencies(&["--format={p} {f}", selection]);
+        lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let program = crates("--edges=no-dev");
+    let different = program.difference(&crates("--workspace")).cloned().collect();
+    assert_no_findings(different, "crates with more features in tests, see deploy/flotilla/Cargo.toml");
+    let for_tests = program.into_iter().filter(|line| {
+        let features = line.rsplit(' ').next().unwrap();
+        line.starts_with("flotilla-test") || ["fuzz", "planted"].iter().any(|name| features.contains(name))
+    });
+    assert_no_findings(for_tests.collect(), "code for tests in the program");
+}
+
+#[test]
 fn default_build_has_few_external_crates() {
     let lines = dependencies(&["--package", "flotilla", "--edges", "normal,build"]);
     let external = lines.lines().filter(|line| !line.is_empty() && !line.starts_with("flotilla"));

@@ -81,6 +81,9 @@ impl DemoArgs {
             return serve_on(running, &temporary.keep()).await;
         }
         running.stop().await.context("stopping")?;
+        if cfg!(debug_assertions) {
+            print_text("\nThis build is only partly optimized. For production, run: cargo build --release")?;
+        }
         print_text(&format!("{NEXT_STEPS}\n  {} demo --keep --port 15002", program()))
     }
 
