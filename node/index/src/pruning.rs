@@ -13,6 +13,8 @@
 //!    window (Chakrabarti, Chaudhuri and Ganti, "Interval-based pruning for top-k processing over compressed
 //!    lists", 2011).
 //!
+//! The assertions concern only the state of the search. A damaged list can contain any rows and scores.
+//!
 //! Both phases handle one list at a time for many rows, because such runs cost much less per posting than a
 //! merge of all lists.
 
@@ -113,10 +115,17 @@ impl<L: ScoredList> ListQuery<L> {
     /// Those of the collector.
     pub fn search<C: Collector>(mut self, rows: u32, collector: &mut C) -> Result<u64, C::Error> {
         self.optional.retain(|list| list.count() > 0);
+        // If a hit needs all optional lists, they are required, and only the shortest one is read.
         if usize::from(self.matches_min) == self.optional.len() && self.matches_min > 1 {
             self.required.append(&mut self.optional);
             self.matches_min = 0;
         }
+        debug_assert!(
+            self.required.is_empty() || self.optional.len() < REQUIRED_VOTES as usize,
+            "optional lists cannot replace the votes of a required one"
+        );
+        // One sum of votes tests both conditions. An empty required list counts here, but gets no entry
+        // below, so no row has enough votes.
         let mut search = ListSearch {
             rows,
             votes_min: self.required.len() as u32 * REQUIRED_VOTES + u32::from(self.matches_min),
@@ -131,6 +140,7 @@ impl<L: ScoredList> ListQuery<L> {
             .into_iter()
             .flat_map(|(lists, votes)| lists.into_iter().map(move |list| Entry::new(list, votes)));
         let mut entries: Vec<Entry<L>> = lists.filter(|entry| entry.count > 0).collect();
+        // MAXSCORE is exact in any order of the lists. The order only determines how many postings it skips.
         entries.sort_by(|a, b| b.priority().total_cmp(&a.priority()));
         search.run(&mut entries)?;
         Ok(search.visited)
@@ -144,6 +154,7 @@ pub(crate) fn skip_below<T>(items: &[T], mut from: usize, is_below: impl Fn(&T) 
     if !items.get(from).is_some_and(&is_below) {
         return from;
     }
+    // Exponential search (Bentley and Yao, 1976). The item at `from` is always below the target.
     let mut step = 8;
     while items.get(from + step).is_some_and(&is_below) {
         from += step;
@@ -197,6 +208,7 @@ impl Candidates {
     fn retain(&mut self, keeps: impl Fn(u32, f64, u32) -> bool) {
         let Candidates { rows, scores, votes } = self;
         meter::charge(rows.len());
+        debug_assert!(scores.len() == rows.len() && votes.len() == rows.len());
         let mut kept = 0;
         for position in 0..rows.len() {
             let is_kept = keeps(rows[position], scores[position], votes[position]);
@@ -271,6 +283,7 @@ impl DenseWindow {
         let mut postings = 0;
         list.for_each(range, |row, score| {
             postings += 1;
+            // The remainder replaces a bounds check. It only changes the rows of a damaged list.
             scores[(row.wrapping_sub(start) % WINDOW) as usize] += score;
         });
         postings
@@ -283,7 +296,7 @@ impl DenseWindow {
 
     /// Moves the rows with at least `score_min` to `candidates`, and clears the window.
     fn drain(&mut self, start: u32, score_min: f64, votes: u32, candidates: &mut Candidates) {
-        debug_assert!(score_min > 0.0);
+        debug_assert!(score_min > 0.0, "rows without a posting are not candidates");
         for (number, chunk) in self.scores.as_chunks_mut::<16>().0.iter_mut().enumerate() {
             // Without an early exit, the comparisons become vector instructions.
             if chunk.iter().fold(false, |is_found, score| is_found | (*score >= score_min)) {
@@ -318,9 +331,12 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             // No hit remains after this list, so it is the only one to read.
             entries[..=shortest].rotate_right(1);
         }
+        // Invariant: each hit in a list that has left `entries` was collected. A further hit has its whole
+        // score and all its votes from `entries`, so the search ends when these lists cannot provide them.
         while self.essential_count(entries, 1.0, |entry| entry.list_bound) > 0 {
             let first = &entries[0];
             let is_short = first.votes == REQUIRED_VOTES || self.visited + 2 * first.count <= lookups_max;
+            // With a selective filter, looking up its rows in each list costs less than the next step.
             let lookups = if is_short { first.count / 2 } else { postings / LOOKUP_COST + LOOKUPS_MIN };
             let rows_max = lookups / entries.len() as u64;
             if let Some(rows) = self.collector.few_rows(rows_max as usize) {
@@ -348,6 +364,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         let score_min = self.collector.threshold() * share;
         let mut bounds = 0.0;
         let mut votes = 0;
+        // Finds the longest suffix that cannot produce a hit. A sum that equals the threshold can, because
+        // the collector decides ties.
         let last = entries.iter().rposition(|entry| {
             bounds += bound_of(entry);
             votes += entry.votes;
@@ -364,23 +382,32 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
 
     /// Scores all rows of `first`.
     fn search_list(&mut self, first: &mut Entry<L>, rest: &mut [Entry<L>]) -> Result<(), C::Error> {
+        debug_assert!(
+            rest.iter().all(|entry| entry.bound.to_bits() == entry.list_bound.to_bits()),
+            "the first phase never uses the bounds of a window"
+        );
         let mut collected = Vec::new();
         let mut batch = FIRST_BATCH;
         let mut start = first.list.next_row(0);
         while start < self.rows {
+            // This span contains `batch` postings if they are spread evenly. The first batches are small,
+            // because their hits raise the threshold for all later ones.
             let span = (u64::from(self.rows) * batch).div_ceil(first.count);
             let end = (u64::from(start) + span).min(self.rows.into()) as u32;
+            debug_assert!(start < end, "each batch advances");
             self.read_list(first, start..end, self.score_min(rest));
             self.complete(rest, |rows| collected.extend_from_slice(rows))?;
             batch = (2 * batch).min(WINDOW.into());
             start = first.list.next_row(end);
         }
+        // The batches are disjoint, so only later lists can contain these rows again.
         self.collected.append(&mut collected);
         metered::merge_runs(&mut self.collected);
         Ok(())
     }
 
     fn read_list(&mut self, entry: &mut Entry<L>, range: Range<u32>, score_min: f64) {
+        debug_assert!(self.candidates.rows.is_empty(), "the previous batch is complete");
         entry.list.for_each(range, |row, score| {
             self.visited += 1;
             if score >= score_min {
@@ -393,6 +420,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
     fn search_among(&mut self, rows: &[u32], entries: &mut [Entry<L>]) -> Result<(), C::Error> {
         let mut window = Window::new(rows.len().min(WINDOW as usize));
         for rows in rows.chunks(16 * FIRST_BATCH as usize) {
+            // The threshold rises with each chunk, so fewer lists need a lookup of all rows.
             let essential_count = self.essential_count(entries, 1.0, |entry| entry.bound);
             let (essential, rest) = entries.split_at_mut(essential_count);
             for entry in essential {
@@ -410,10 +438,14 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         let mut dense = None;
         let mut end = 0;
         loop {
+            // The search skips to the next row of an essential list. This needs the bounds of the whole
+            // lists, because those of the previous window do not cover the skipped rows.
             let leading = self.essential_count(entries, 1.0, |entry| entry.list_bound);
             let starts = entries[..leading].iter_mut().map(|entry| entry.list.next_row(end));
             let Some(start) = starts.min().filter(|start| *start < self.rows) else { return Ok(()) };
             end = start.saturating_add(WINDOW).min(self.rows);
+            // The bounds of blocks are usually lower (Ding and Suel, "Faster top-k document retrieval using
+            // block-max indexes", 2011). If they leave no essential list, no posting of the window is read.
             for entry in entries.iter_mut() {
                 entry.bound = entry.list.bound_in(start..end);
             }
@@ -425,6 +457,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             }
             let (essential, rest) = entries.split_at_mut(read_count);
             if let [only] = essential {
+                // A single list needs no sums.
                 self.read_list(only, start..end, self.score_min(rest));
             } else {
                 for entry in essential {
@@ -443,6 +476,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
     /// candidates.
     fn is_dense(&self, entries: &[Entry<L>], read_count: usize) -> bool {
         let (essential, rest) = entries.split_at(read_count);
+        // A dense window records neither the rows with a posting nor their votes. So the sum 0 must be too
+        // low, and each single list must have enough votes.
         essential.iter().map(|entry| entry.count).sum::<u64>() * DENSE_ROWS_PER_POSTING
             >= u64::from(self.rows)
             && self.score_min(rest) > 0.0
@@ -458,9 +493,11 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         entries: &mut [Entry<L>],
         read_min: usize,
     ) -> Result<(), C::Error> {
+        debug_assert!(entries.iter().all(|entry| entry.votes >= self.votes_min), "one list makes a match");
         let mut read = 0;
         while let Some(entry) = entries.get(read) {
             if read >= read_min {
+                // The sample is scaled to all rows, because the length of the list also refers to all rows.
                 let sampled = window.count_in_sample(self.score_min(&entries[read..]));
                 if sampled * u64::from(self.rows) / SAMPLE as u64 * LOOKUP_COST < entry.count {
                     break;
@@ -470,6 +507,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             read += 1;
         }
         let rest = &mut entries[read..];
+        // No bound is negative, so the minimum score is still positive after further lists.
         window.drain(range.start, self.score_min(rest), self.votes_min, &mut self.candidates);
         self.complete(rest, |_| {})
     }
@@ -480,6 +518,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         let essential = self.essential_count(entries, 1.0, |entry| entry.bound);
         let useful = self.essential_count(entries, SKIPPED_SHARE, |entry| entry.bound);
         let postings: u64 = entries[..essential].iter().map(|entry| entry.count).sum();
+        // Each further list replaces its bound by true scores, which leaves fewer candidates to look up.
         let further = entries[..useful].iter().skip(essential);
         essential + further.take_while(|entry| entry.count <= 2 * postings).count()
     }
@@ -490,6 +529,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         let mut score_min = self.score_min(remaining);
         let mut possible_votes: u32 = remaining.iter().map(|entry| entry.votes).sum();
         let ListSearch { candidates, collector, collected, votes_min, .. } = self;
+        // The filter runs first, because it costs less than a lookup.
         candidates.retain(|row, _, votes| votes + possible_votes >= *votes_min && collector.accepts(row));
         for entry in remaining {
             if candidates.rows.is_empty() {
@@ -500,17 +540,27 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
                 candidates.scores[position] += score;
                 candidates.votes[position] += entry.votes;
             });
+            // The sums now contain the true scores of this list. A candidate stays if it would be a hit with
+            // the bounds and the votes of all later lists.
             score_min += entry.bound;
             possible_votes -= entry.votes;
             candidates
                 .retain(|_, score, votes| (score >= score_min) & (votes + possible_votes >= *votes_min));
         }
+        debug_assert!(candidates.votes.iter().all(|votes| *votes >= *votes_min), "each hit has enough votes");
+        // Exclusions run last, when the fewest candidates remain. NaN marks an excluded row.
         for list in &mut self.excluded {
             list.look_up(&candidates.rows, |position, _| candidates.scores[position] = f64::NAN);
         }
+        // A row that was collected with an earlier list lacks the score of that list here.
         candidates.retain(|row, score, _| !score.is_nan() && collected.binary_search(&row).is_err());
         on_hits(&candidates.rows);
+        let threshold = cfg!(debug_assertions).then(|| collector.threshold());
         collector.collect(&candidates.rows, &candidates.scores)?;
+        debug_assert!(
+            !threshold.is_some_and(|before| collector.threshold() < before),
+            "the threshold never falls, so skipped rows stay below it"
+        );
         candidates.truncate(0);
         Ok(())
     }

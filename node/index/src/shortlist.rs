@@ -128,6 +128,7 @@ impl Shortlist {
             });
         }
         let (first, rest) = self.candidates.split_at(first_len);
+        // The best estimates are read first: their true distances exclude more rows than the upper bounds.
         let mut top = TopK::new(k);
         let mut rows: Vec<u32> = first.iter().map(|candidate| candidate.row).collect();
         rescore(&mut rows, &mut top);
@@ -141,6 +142,7 @@ impl Shortlist {
         let mut rest = rest.iter();
         let mut round_len = k.clamp(ROUND_ROWS_MIN, ROUND_ROWS_MAX);
         loop {
+            // The lower bounds ascend and the bound never rises, so one excluded row excludes all later ones.
             let bound = top.bound().min(self.distance_max);
             let round = rest.by_ref().take(round_len).take_while(|candidate| candidate.lower_bound <= bound);
             rows.clear();

@@ -65,6 +65,8 @@ impl ListCandidates {
             rerank_count.get_or_insert(by_effort.saturating_add(k.saturating_mul(MANHATTAN_RERANK_PER_HIT)));
             distance_max = f32::INFINITY;
         }
+        // The error bounds hold only with some probability. A higher recall needs wider bounds, not only more
+        // lists.
         let doublings = (effort.width.max(EFFORT_MIN) as f32 / EFFORT_MIN as f32).log2();
         ListCandidates {
             k,
@@ -89,6 +91,7 @@ impl ListCandidates {
     /// Returns the nearest rows by their full vectors, for each scan.
     pub fn rerank(self, scans: &mut [ListScan<'_>]) -> Vec<Vec<Neighbor>> {
         let nearest = self.shortlist.finish_with(self.rerank_count, &mut |rows, top| {
+            // Sorting groups the rows by index. All vectors are requested before the first is read.
             rows.sort_unstable();
             let mut rest = rows;
             let mut by_scan = Vec::with_capacity(scans.len());
@@ -99,6 +102,7 @@ impl ListCandidates {
                 scan.query.rows.file().inspect(|file| file.request(own));
                 by_scan.push((scan, own));
             }
+            debug_assert!(rest.is_empty(), "each row belongs to an index");
             for (scan, own) in by_scan {
                 scan.query.rescore_into(own, scan.base, top, &mut scan.stats);
             }
@@ -146,6 +150,9 @@ impl<'a> ListScan<'a> {
             Tables::new(&self.point.values.iter().zip(centroid).map(|(a, b)| a - b).collect::<Vec<f32>>())
         });
         let tables = own_tables.as_ref().unwrap_or(&self.tables);
+        // For the query q, the centroid c and a row c + r, |q - c - r|² = |q - c|² + |r|² - 2 <q - c, r>.
+        // Only the last term is estimated, from the signs of r. Its error is proportional to |q - c| (RaBitQ:
+        // Gao and Long, SIGMOD 2024), and the rounding of the tables adds to its variance.
         let QueryPoint { factor, offset, .. } = self.point;
         let base = factor * routed.squared_distance + offset;
         let rounding = ROUNDING_ERROR * (factor * routed.squared_distance + offset.abs());
@@ -169,6 +176,8 @@ impl<'a> ListScan<'a> {
             if maybe_accepted == 0 {
                 continue;
             }
+            // A row is needed if it can enter the shortlist or the best rows. The bound is converted to the
+            // unit of the sketches, so that the kernel tests a whole block. NaN must not exclude a row.
             let bound =
                 (candidates.shortlist.bound().max(candidates.best.bound()) + rounding - base) / factor;
             let condition = BoundCondition {
@@ -181,6 +190,7 @@ impl<'a> ListScan<'a> {
             if mask == 0 {
                 continue;
             }
+            // Few blocks reach this point, so computing their sums again costs less than storing all sums.
             let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
             while mask != 0 {
                 let slot = mask.trailing_zeros() as usize;
@@ -198,6 +208,7 @@ impl<'a> ListScan<'a> {
     }
 
     fn accepts(&self, row: u32) -> bool {
+        // Empty slots and damaged blocks contain rows beyond the end. A row represents all equal rows.
         (row as usize) < self.row_count && self.duplicates.any(row, |row| self.query.filter.contains(row))
     }
 

@@ -92,6 +92,7 @@ impl<'a> ListRouter<'a> {
                             finite(query_squared + block.add[slot] - 2.0 * block.scale[slot] * signed);
                         lower[slot] = finite(values[slot] - (error_factor * block.error[slot]).abs());
                     }
+                    // Unused slots count as lists that were already returned.
                     if count - start < SLOTS {
                         values[count - start..].fill(f32::INFINITY);
                         lower[count - start..].fill(f32::INFINITY);
@@ -119,9 +120,11 @@ impl<'a> ListRouter<'a> {
     pub fn next_lists(&mut self, query: &[f32], slots: usize) -> Vec<RoutedList> {
         meter::charge(self.linking_ranks.len() / 4);
         let count = slots / self.body.index.slots_per_list() + 1;
+        // A list can only be among the next `count` if its lower bound reaches the priority of the last one.
         let threshold = self.priorities.nth_lowest(count);
         self.compare(query, &self.lower_bounds.lists_up_to(threshold));
         assert!(self.remaining == 0 || !self.compared.is_empty(), "no lower bound exceeds its priority");
+        // Twice the number, because the nearest lists can be shorter than the average.
         let unsorted = self.sort_compared(2 * count);
         let mut lists = Vec::new();
         let mut taken = 0;
@@ -135,6 +138,7 @@ impl<'a> ListRouter<'a> {
             let list = self.body.list(number);
             taken += list.blocks.len() * SLOTS;
             lists.push(RoutedList { number, list, squared_distance });
+            debug_assert!(self.priorities.get(number) < f32::INFINITY, "each list is returned once");
             self.priorities.set(number, f32::INFINITY);
             self.follow_links(number, rank);
         }
@@ -160,6 +164,8 @@ impl<'a> ListRouter<'a> {
     fn follow_links(&mut self, number: u32, rank: f32) {
         meter::charge(100);
         for &link in self.body.links(number) {
+            // Only the first link to a list counts. Both values pass the same monotonic function, so the
+            // lower bound never exceeds the priority. Unused links are out of range.
             if self.linking_ranks.get(link as usize) == Some(&f32::INFINITY) {
                 self.linking_ranks[link as usize] = rank;
                 self.priorities.set(link, priority(self.priorities.get(link), rank));
@@ -177,6 +183,7 @@ impl<'a> ListRouter<'a> {
                 prefetch(self.body.centroid(*next), LINES_AHEAD);
                 prefetch(&self.body.lists[*next as usize], 1);
             }
+            debug_assert!(self.lower_bounds.get(number) < f32::INFINITY, "each centroid is compared once");
             let squared_distance = kernel.one(query, self.body.centroid(number));
             let rank = finite(self.body.list(number).rank(self.query_squared, squared_distance));
             self.priorities.set(number, priority(rank, self.linking_ranks[number as usize]));
@@ -226,6 +233,7 @@ impl ListValues {
     }
 
     fn set(&mut self, list: u32, value: f32) {
+        debug_assert!(!value.is_nan(), "no threshold would select this list");
         let block = &mut self.blocks[list as usize / SLOTS];
         let former = std::mem::replace(&mut block[list as usize % SLOTS], value);
         let lowest = &mut self.minima[list as usize / SLOTS];
@@ -234,6 +242,7 @@ impl ListValues {
 
     /// Returns the lowest value but `count - 1`, at most the highest finite number.
     fn nth_lowest(&self, count: usize) -> f32 {
+        // At least `count` values do not exceed that minimum of a block, so the result is among them.
         let few = self.lists_up_to(select(self.minima.clone(), count));
         select(few.into_iter().map(|list| self.get(list)).collect(), count)
     }

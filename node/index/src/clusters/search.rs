@@ -1,5 +1,8 @@
 //! Searches cluster indexes: scans the nearest lists, and re-ranks the rows that may be among the nearest.
 //!
+//! The lists form an inverted file (Jégou, Douze and Schmid, "Product quantization for nearest neighbor
+//! search", 2011). That method reads a fixed number of lists; the rule for the end below is Flotilla's own.
+//!
 //! **Several indexes** are searched like one. They read their lists in common rounds, and their rows compete
 //! in one [`Shortlist`]. So the number of vectors that are read does not depend on the number of indexes.
 //!
@@ -93,6 +96,7 @@ struct JointSearch<'a> {
 impl Clusters {
     /// Returns the effort at which searches usually reach a recall, 0 to 1, whatever their query is.
     pub fn effort_for_recall(recall: f32) -> usize {
+        // Solves `1 - recall = 1 / m²` for the multiple `m`.
         (RECALL_MARGIN * EFFORT_UNIT / f64::from(1.0 - recall).sqrt()).ceil() as usize
     }
 
@@ -117,6 +121,7 @@ impl Clusters {
     pub fn search_together(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> Vec<PartResult> {
         let mut results = search_nearest_lists(parts, k, effort);
         for (result, part) in results.iter_mut().zip(parts) {
+            // The lists contain only the first row of each group of equal rows.
             let firsts = std::mem::take(&mut result.found);
             result.found = part.index.duplicates().expand(firsts, k, |row| part.query.accepts(row));
         }
@@ -149,6 +154,7 @@ impl Clusters {
             if (number as usize).is_multiple_of(LISTS_AHEAD) {
                 body.request_lists(number..self.header.lists.min(number + LISTS_AHEAD as u32));
             }
+            // All searches scan a list while it is in the processor's cache.
             let mut routed = RoutedList { number, list: body.list(number), squared_distance: 0.0 };
             for (scan, candidates) in &mut scans {
                 meter::read(size_of_val(body.centroid(number)));
@@ -177,6 +183,7 @@ impl Clusters {
         // Twice the rows, so that the estimates of the nearest ones are clearly within the bound.
         let short = IndexSearch { k: search.k.saturating_mul(2), effort: BOUND_EFFORT.into(), ..*search };
         let found = self.search_lists(&short, stats);
+        // These are true distances of accepted rows, so the bound holds even if the search missed some.
         found.get(short.k - 1).map_or(distance_max, |neighbor| neighbor.distance.min(distance_max))
     }
 }
@@ -187,6 +194,7 @@ fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> 
     };
     let candidates = ListCandidates::new(largest.index, &IndexSearch { query: largest.query, k, effort });
     let mut search = JointSearch::new(parts, candidates.with_best_rows());
+    // The rows to read grow with the root of the size, and the parts count as one index.
     let typical_slots = largest.index.rows_for_effort(effort.width) as f64 * (parts.len() as f64).sqrt();
     search.remote_slots = REMOTE_ROUND_FACTOR * typical_slots;
     let mut slots = FIRST_LISTS * largest.index.slots_per_list() as f64 * (parts.len() as f64).sqrt();
@@ -196,12 +204,16 @@ fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> 
     };
     while search.read_round(slots) {
         let read: u64 = search.scans.iter().map(|scan| scan.stats.visited).sum();
+        // Fewer accepted rows than the filter has on average indicate that the query is far from them.
         let expected = USED_SLOTS * acceptance_rate * read as f64;
         let margin = (expected / search.accepted.max(1) as f64).clamp(1.0, FAR_FILTER_MARGIN_MAX);
+        // A good row in a late list moves the end further. Without enough rows, the end is infinite.
         let end = margin * search.mean_position() * effort.width as f64 / EFFORT_UNIT;
         if search.accepted as f64 >= end {
             break;
         }
+        // The next round aims at the end. The minimum keeps the number of rounds logarithmic. The maximum
+        // limits the waste if the end was overestimated. `max` also replaces NaN.
         let growth = (end / search.accepted as f64 - 1.0).max(GROWTH_MIN);
         slots = growth.min(GROWTH_MAX) * read.max(SLOTS as u64) as f64;
     }
@@ -218,6 +230,7 @@ impl<'a> JointSearch<'a> {
         let total: f64 = weights.clone().sum();
         for (part, weight) in parts.iter().zip(weights) {
             part.index.begin_search();
+            // The rows of all parts get consecutive numbers, so that one shortlist can contain them.
             let scan = ListScan::new(part.index, part.query, rows as u32);
             rows += part.query.rows.len() as u64;
             let router = ListRouter::new(part.index, &scan.tables);
@@ -230,6 +243,8 @@ impl<'a> JointSearch<'a> {
 
     /// Reads lists with about this number of slots. Returns false if no list is left.
     fn read_round(&mut self, slots: f64) -> bool {
+        debug_assert!(slots > 0.0 && slots.is_finite(), "each round adds credit, so the search ends");
+        // All lists of the round are requested before the first is scanned, so their reads overlap.
         let (mut lists, is_local) = self.next_lists(slots);
         if !is_local {
             self.candidates.expect_remote_rows();
@@ -238,10 +253,15 @@ impl<'a> JointSearch<'a> {
         for (position, (part, routed)) in lists.iter().enumerate() {
             let (next_part, next) = &lists[(position + 1).min(lists.len() - 1)];
             let ahead = (self.scans[*next_part].body, next.list.blocks.start);
+            // The best rows store this index into `history`, which provides their part and their position.
             self.candidates.list = self.history.len() as u32;
             self.accepted += self.scans[*part].scan_list(routed, &mut self.candidates, Some(ahead));
             self.history.push((*part, self.accepted));
         }
+        debug_assert!(
+            self.candidates.best.iter().all(|row| (row.row as usize) < self.history.len()),
+            "each of the best rows refers to a list that was read"
+        );
         self.cursors.iter().any(ListCursor::has_lists)
     }
 
@@ -253,16 +273,20 @@ impl<'a> JointSearch<'a> {
         for (part, share) in self.shares().into_iter().enumerate() {
             let scan = &self.scans[part];
             let cursor = &mut self.cursors[part];
+            // Lists are read whole, so a part can exceed its share. It then reads less in the next rounds, as
+            // in deficit round robin (Shreedhar and Varghese, 1995).
             cursor.credit += slots * share;
             if !cursor.has_lists() || cursor.credit <= 0.0 {
                 continue;
             }
+            // The limit is checked before the reads, which would be wasted on an abandoned part.
             let planned = scan.stats.visited as usize + cursor.credit as usize;
             if planned.min(self.parts[part].index.len()) > self.parts[part].sketches_max {
                 cursor.is_abandoned = true;
                 continue;
             }
             let nearest = cursor.router.next_lists(&scan.point.values, cursor.credit.ceil() as usize);
+            debug_assert!(!nearest.is_empty(), "a part with lists and credit advances");
             let count = nearest.len() as f32;
             for (position, routed) in nearest.into_iter().enumerate() {
                 is_local &= scan.body.request_blocks(&routed.list);
@@ -270,6 +294,8 @@ impl<'a> JointSearch<'a> {
                 lists.push(((position as f32 + 0.5) / count, part, routed));
             }
         }
+        // The key is the relative position within the part. If one part followed the other, the nearest rows
+        // of the last part would have late positions, and prolong the search.
         lists.sort_by(|a, b| a.0.total_cmp(&b.0));
         (lists.into_iter().map(|(_, part, routed)| (part, routed)).collect(), is_local)
     }
@@ -280,6 +306,8 @@ impl<'a> JointSearch<'a> {
         let mut shares = vec![0.0_f64; self.parts.len()];
         let best = &self.candidates.best;
         best.iter().for_each(|row| shares[self.history[row.row as usize].0] += 1.0 / best.len() as f64);
+        // The square ignores small shares, which occur by chance. The weight lets each part advance, because
+        // its best rows may be in lists that were not read yet.
         for (share, cursor) in shares.iter_mut().zip(&self.cursors) {
             *share = if cursor.has_lists() { cursor.weight.max(*share * *share) } else { 0.0 };
         }
@@ -294,12 +322,14 @@ impl<'a> JointSearch<'a> {
             return f64::INFINITY;
         }
         meter::charge(5 * best.len());
+        // Squares emphasize late rows, which indicate that further neighbours are missing.
         let squares = best.iter().map(|row| (self.history[row.row as usize].1 as f64).powi(2));
         (squares.sum::<f64>() / best.len() as f64).sqrt()
     }
 
     fn finish(mut self) -> Vec<PartResult> {
         let found = self.candidates.rerank(&mut self.scans);
+        debug_assert_eq!(found.len(), self.parts.len(), "each part has a result");
         let results = found.into_iter().zip(self.scans).zip(self.cursors).map(|((found, scan), cursor)| {
             let stats = Stats { distances: scan.stats.distances + cursor.router.distances, ..scan.stats };
             PartResult { found, stats, is_abandoned: cursor.is_abandoned }
