@@ -1,5 +1,6 @@
 //! Backups in object storage. This crate moves the data between a [`Repository`] and a server, which it calls
-//! through a client.
+//! through a client. It also provides the [store for the segments](open_segment_store) of nodes, so that
+//! their crates need no HTTP client.
 //!
 //! ```text
 //! create:      cut ──> describe partitions ──> upload missing blobs ──> write the manifest
