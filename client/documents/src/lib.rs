@@ -3,17 +3,17 @@
 //! ```text
 //! process    runs the parsers in a child process, with limits of memory and time
 //! parsers    convert the bytes of a file to a document, which is a title and a text like Markdown
-//! document   cuts a long text into parts, and returns one record for each
 //! ```
 //!
-//! The server splits each record into passages.
+//! [`flotilla_parts`] cuts a long text into records, and the server splits each record into passages.
 
-mod document;
 #[cfg(feature = "parsers")]
 mod parsers;
 #[cfg(feature = "parsers")]
 pub mod process;
 
-pub use document::{Document, DocumentPart, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name, part_key};
+pub use flotilla_parts::{
+    Document, DocumentPart, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name, part_key,
+};
 #[cfg(feature = "parsers")]
 pub use parsers::Format;

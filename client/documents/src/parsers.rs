@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use serde::{Deserialize, Serialize};
 
-use crate::document::Document;
+use crate::Document;
 
 /// Files with data or settings are not in this list, because they often contain secrets.
 const TEXT_EXTENSIONS: &str = "txt text rst adoc org tex \

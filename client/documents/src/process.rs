@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::document::Document;
+use crate::Document;
 use crate::parsers::Format;
 
 /// The argument for which the present program must call [`serve`].

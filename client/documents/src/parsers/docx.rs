@@ -11,7 +11,7 @@ use zip::ZipArchive;
 use zip::result::ZipError;
 
 use super::markdown_writer::{Gap, MarkdownWriter};
-use crate::document::Document;
+use crate::Document;
 
 pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let mut archive = ZipArchive::new(Cursor::new(bytes))?;

@@ -4,7 +4,7 @@ use encoding_rs::Encoding;
 use html5gum::{DefaultEmitter, StartTag, State, Token, Tokenizer};
 
 use super::markdown_writer::{Gap, MarkdownWriter};
-use crate::document::Document;
+use crate::Document;
 
 /// Returns the encoding that the first 1,024 bytes name.
 pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {

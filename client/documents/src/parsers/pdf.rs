@@ -11,7 +11,7 @@ use anyhow::{anyhow, ensure};
 use hayro_syntax::{LoadPdfError, Pdf};
 
 use self::content::Interpreter;
-use crate::document::Document;
+use crate::Document;
 
 pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
     let pdf = Pdf::new(bytes).map_err(|error| match error {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_documents::{Document, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name};
+use flotilla_parts::{Document, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! A document, and its records.
+//! Cuts a document into parts, and returns one record for each. `flotilla ingest` and the tools of MCP write
+//! to the same collections, so they must agree on the keys and the fields.
 
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
