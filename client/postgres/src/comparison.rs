@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_client::{Client, Get, Key, ReadOptions, Record, RecordParts, Scan};
+use flotilla_model::components::rounded;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_proto::convert::record_to_encoded;
-use flotilla_storage::vectors::{pack, unpack};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -267,8 +267,7 @@ fn range_of(key: &Key) -> usize {
 fn row_hash(mirror: &Mirror, mut record: Record) -> u64 {
     for (name, spec) in &mirror.spec.vectors {
         if let Some(vector) = record.vectors.get_mut(name) {
-            let (words, norm) = pack(spec, vector);
-            *vector = unpack(spec, &words, norm);
+            *vector = rounded(spec, vector.clone());
         }
     }
     record_hash(mirror, record)

@@ -19,13 +19,11 @@
 
 use flotilla_index::row_lists::pairs;
 use flotilla_index::{Distance, PackedMetric};
+pub use flotilla_model::components::{UNIT_LENGTH_TOLERANCE, is_normalized, normalized};
+use flotilla_model::components::{pack_components, pack_dense, unpack_components};
 use flotilla_model::record::{PassageVector, Vector};
 use flotilla_model::schema;
 use flotilla_model::schema::{Datatype, VectorForm, VectorSpec};
-use half::f16;
-
-/// Maximum deviation from length 1 at which a cosine vector is stored unchanged.
-pub const UNIT_LENGTH_TOLERANCE: f64 = 1e-6;
 
 /// Number of words per row. A row is a dense vector, one vector of a multi-vector, or one pair of a sparse
 /// vector.
@@ -62,11 +60,6 @@ pub fn distance(spec: &VectorSpec) -> Distance {
     }
 }
 
-/// Whether vectors are normalized to length 1.
-pub fn is_normalized(spec: &VectorSpec) -> bool {
-    distance(spec) == Distance::Cosine
-}
-
 /// Returns the words of a vector that fits the spec, and the factor that restores the user's values.
 pub fn pack(spec: &VectorSpec, vector: &Vector) -> (Vec<f32>, f32) {
     match vector {
@@ -78,14 +71,6 @@ pub fn pack(spec: &VectorSpec, vector: &Vector) -> (Vec<f32>, f32) {
             (words, norm)
         }
         vector => (query(spec, vector), 1.0),
-    }
-}
-
-fn pack_dense(spec: &VectorSpec, values: &[f32]) -> (Vec<f32>, f32) {
-    if is_normalized(spec) {
-        normalized(values)
-    } else {
-        (pack_components(spec.form.datatype(), values), 1.0)
     }
 }
 
@@ -169,81 +154,9 @@ pub fn has_dense_queries(spec: &VectorSpec) -> bool {
     matches!(spec.form.of_query(), VectorForm::Dense(_))
 }
 
-/// Packs the components into words.
-fn pack_components(datatype: Datatype, values: &[f32]) -> Vec<f32> {
-    match datatype {
-        Datatype::F32 => values.to_vec(),
-        Datatype::F16 => {
-            let mut words = vec![0.0; values.len().div_ceil(2)];
-            let halves: &mut [u16] = bytemuck::cast_slice_mut(&mut words);
-            halves.iter_mut().zip(values).for_each(|(half, value)| *half = f16::from_f32(*value).to_bits());
-            words
-        }
-        Datatype::I8 => {
-            let mut words = vec![0.0; values.len().div_ceil(4)];
-            let bytes: &mut [i8] = bytemuck::cast_slice_mut(&mut words);
-            for (byte, value) in bytes.iter_mut().zip(values) {
-                // The sum has the result of `round_ties_even` in its lowest bits, without a call per value.
-                *byte = (value.clamp(-128.0, 127.0) + (3 << 22) as f32).to_bits() as i8;
-            }
-            words
-        }
-        Datatype::Bit => {
-            let mut words = vec![0.0; values.len().div_ceil(32)];
-            let bytes: &mut [u8] = bytemuck::cast_slice_mut(&mut words);
-            for (byte, values) in bytes.iter_mut().zip(values.chunks(8)) {
-                let set = values.iter().enumerate().filter(|(_, value)| **value != 0.0);
-                *byte = set.fold(0, |byte, (bit, _)| byte | 1 << bit);
-            }
-            words
-        }
-    }
-}
-
-fn unpack_components(datatype: Datatype, words: &[f32], dims: usize, norm: f32) -> Vec<f32> {
-    match datatype {
-        Datatype::F32 if norm == 1.0 => words.to_vec(),
-        Datatype::F32 => words.iter().map(|value| value * norm).collect(),
-        Datatype::F16 => {
-            let halves: &[u16] = bytemuck::cast_slice(words);
-            halves.iter().take(dims).map(|half| f16::from_bits(*half).to_f32()).collect()
-        }
-        Datatype::I8 => {
-            let bytes: &[i8] = bytemuck::cast_slice(words);
-            bytes.iter().take(dims).map(|byte| f32::from(*byte)).collect()
-        }
-        Datatype::Bit => {
-            let bytes: &[u8] = bytemuck::cast_slice(words);
-            let bits = bytes.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));
-            bits.take(dims).map(f32::from).collect()
-        }
-    }
-}
-
-/// Returns the vector normalized to length 1, and its original length. A vector of unit length, or without a
-/// direction, is returned unchanged with the length 1.
-///
-/// [`unpack`] multiplies both, which can change the last bits. If a neighbouring length restores the vector
-/// exactly, this function chooses it. One always does for a result of [`unpack`], so a vector that is read
-/// and written again stays the same.
-pub fn normalized(values: &[f32]) -> (Vec<f32>, f32) {
-    let length = schema::squared_length(values).sqrt();
-    if (length - 1.0).abs() <= UNIT_LENGTH_TOLERANCE || length == 0.0 || !length.is_finite() {
-        return (values.to_vec(), 1.0);
-    }
-    let norm = (length as f32).max(f32::MIN_POSITIVE);
-    let neighbours = [0, 1, -1, 2, -2].map(|steps| f32::from_bits(norm.to_bits().wrapping_add_signed(steps)));
-    // For other vectors, each test usually ends after a few components.
-    let exact = [length].into_iter().chain(neighbours.map(f64::from)).find(|divisor| {
-        values.iter().all(|value| (f64::from(*value) / divisor) as f32 * *divisor as f32 == *value)
-    });
-    let divisor = exact.filter(|_| length >= f64::from(f32::MIN_POSITIVE)).unwrap_or(length);
-    let scaled = values.iter().map(|value| (f64::from(*value) / divisor) as f32).collect();
-    (scaled, (divisor as f32).max(f32::MIN_POSITIVE))
-}
-
 #[cfg(test)]
 mod tests {
+    use flotilla_model::components::rounded;
     use flotilla_model::schema::IndexKind;
 
     use super::*;
@@ -271,7 +184,9 @@ mod tests {
             };
             for _ in 0..200 {
                 let values = random.floats(dims as usize).into_iter().map(|value| value * scale).collect();
-                let read = round_trip(&Vector::Dense(values));
+                let written = Vector::Dense(values);
+                let read = round_trip(&written);
+                assert_eq!(rounded(&spec, written), read);
                 assert_eq!(round_trip(&read), read);
             }
         }
@@ -287,6 +202,7 @@ mod tests {
             let (words, norm) = pack(spec, &Vector::Dense(values.to_vec()));
             assert!(fits(spec, &words) && norm == 1.0);
             let vector = unpack(spec, &words, norm);
+            assert_eq!(vector, rounded(spec, Vector::Dense(values.to_vec())));
             (words.len(), vector.dense().unwrap().to_vec())
         };
         let half = spec(Datatype::F16, schema::Distance::Cosine, 3);

@@ -10,6 +10,7 @@ mod analyzer;
 pub mod backup;
 pub mod charged_sort;
 mod checks;
+pub mod components;
 pub mod copy_on_write;
 pub mod filter;
 pub mod formula;
