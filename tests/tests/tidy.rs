@@ -7,6 +7,8 @@
 
 #[path = "tidy/claims.rs"]
 mod claims;
+#[path = "tidy/crates.rs"]
+mod crates;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/language.rs"]
