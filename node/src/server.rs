@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_env::transfer::Throttle;
 use flotilla_env::{clock, segment_file, task};
 use flotilla_log::Lanes;
 use flotilla_meta::MetaGroup;
@@ -47,7 +48,6 @@ use flotilla_proto::shard::shard_server::ShardServer;
 use flotilla_proto::shard::writes_server::WritesServer;
 use flotilla_raft::peers::Peers;
 use flotilla_raft::rollback::FolderState;
-use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
 use flotilla_security::ClusterTrust;
 use flotilla_storage::Fault;

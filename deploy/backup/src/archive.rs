@@ -23,7 +23,7 @@ use std::time::SystemTime;
 use anyhow::ensure;
 use bytes::Bytes;
 use flotilla_env::names::is_portable;
-use flotilla_env::{fs, task};
+use flotilla_env::{fs, task, transfer};
 use flotilla_model::Violation;
 use flotilla_model::schema::{check_max, check_name};
 use flotilla_proto::api_error::ApiError;
@@ -104,8 +104,7 @@ impl ArchiveFolder {
                 let path = folder.join(&name);
                 fs::make_dir(&folder)?;
                 fs::write_atomic(&path.with_extension(CHECKSUM_EXTENSION), packed.checksum.as_bytes())?;
-                fs::rename(&packed.path, &path)?;
-                fs::sync_dir(&folder)?;
+                transfer::install(&packed.path, &path)?;
                 describe(&folder, name)
             });
             anyhow::Ok(publication.await??)

@@ -229,7 +229,7 @@ pub(crate) async fn upload(
     progress.inspect(|progress| progress.expect_more(bytes));
     let copies = futures::stream::iter(uploads).map(|(content, chunk)| async move {
         if progress.is_some() {
-            repository.throttle.wait(chunk.bytes).await;
+            repository.throttle.take_in_advance(chunk.bytes).await;
         }
         assert!(chunk.copy.is_none(), "only the store writes copies");
         repository.write(&chunk.name, read_chunk(cut, content, &chunk).await?.into()).await?;

@@ -283,7 +283,7 @@ impl Repository {
 
     pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> anyhow::Result<Bytes> {
         let Chunk { name, bytes, .. } = chunk;
-        self.throttle.wait(*bytes).await;
+        self.throttle.take_in_advance(*bytes).await;
         let data = if let Some(CopiedChunk { layout, number }) = chunk.copy.clone() {
             let open = move |stored: Bytes| {
                 layout.open_plain_chunk(number, &stored).context("the checksum of a block does not match")

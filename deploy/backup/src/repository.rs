@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use flotilla_env::task;
+use flotilla_env::transfer::Throttle;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use smart_default::SmartDefault;
@@ -25,7 +26,6 @@ use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
 use crate::store_ca::StoreCa;
 use crate::store_client::{ListedObject, StoreClient};
-use crate::transfer::Throttle;
 
 pub(crate) const FORMAT: &str = "FORMAT";
 /// The folder of the objects that all backups share.
@@ -92,10 +92,11 @@ impl Repository {
         let repository = Repository {
             objects: StoreClient { store, prefix, url, retry_time: options.retry_time },
             envelope: Envelope::new(options.key)?,
-            throttle: Arc::new(Throttle::new(options.bytes_per_second)),
+            throttle: Arc::default(),
             parallelism: options.parallelism.max(1),
             folder: None,
         };
+        repository.throttle.set(options.bytes_per_second);
         repository.check_format(options.may_create).await?;
         Ok(repository)
     }

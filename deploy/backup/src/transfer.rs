@@ -1,38 +1,6 @@
-//! The rate limit and the progress of transfers.
+//! The progress of transfers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-
-use flotilla_env::clock::{self, Instant};
-use parking_lot::Mutex;
-
-/// Spaces transfers, so that their mean rate stays below a limit.
-#[derive(Debug)]
-pub(crate) struct Throttle {
-    /// 0: no limit.
-    bytes_per_second: u64,
-    free_at: Mutex<Instant>,
-}
-
-impl Throttle {
-    pub fn new(bytes_per_second: u64) -> Throttle {
-        Throttle { bytes_per_second, free_at: Mutex::new(clock::now()) }
-    }
-
-    /// Waits until a transfer of this size may start.
-    pub async fn wait(&self, bytes: u64) {
-        if self.bytes_per_second == 0 {
-            return;
-        }
-        let start = {
-            let mut free_at = self.free_at.lock();
-            *free_at = (*free_at).max(clock::now())
-                + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            *free_at
-        };
-        clock::sleep(start - clock::now()).await;
-    }
-}
 
 /// The progress of an operation, in bytes. Another task can read it at any time.
 #[derive(Debug, Default)]

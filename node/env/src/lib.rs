@@ -32,6 +32,7 @@ pub mod task;
 #[allow(unused)]
 #[path = "../../../tests/env/src/lib.rs"]
 mod test_env;
+pub mod transfer;
 pub mod usage;
 
 pub use flotilla_platform::names;

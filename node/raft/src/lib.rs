@@ -66,6 +66,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::Fault;
+use flotilla_env::transfer::Throttle;
 use flotilla_log::GroupLog;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
@@ -85,7 +86,6 @@ use self::network::Network;
 use self::pause::ProposalGate;
 pub use self::pause::ProposalPause;
 use self::proposals::ProposalQueue;
-use self::snapshot_sender::Throttle;
 use self::state_machine::StateMachine;
 use self::types::Types;
 use crate::machine::{Machine, Reply};

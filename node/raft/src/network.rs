@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
+use flotilla_env::transfer::Throttle;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -24,7 +25,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
 
-use super::snapshot_sender::{self, DurableState, Throttle};
+use super::snapshot_sender::{self, DurableState};
 use super::types::{LogId, Types, Vote, encode, encode_entry};
 use crate::peers::Peers;
 use crate::peers::append_queue::Append;

@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 
 use flotilla_env::fs;
 use flotilla_env::names::is_portable;
+use flotilla_env::transfer::{self, IncomingFile, checksum};
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::peer;
 
-use super::snapshot_sender::{FILES_MAX, LINKS_INFIX, PIECE_BYTES, checksum};
+use super::snapshot_sender::{FILES_MAX, LINKS_INFIX, PIECE_BYTES};
 
 const COMPLETE: &str = "COMPLETE";
 
@@ -42,7 +43,6 @@ pub fn staging_folder(folder: &Path) -> PathBuf {
 pub struct SnapshotReceiver {
     staging: PathBuf,
     files: Vec<peer::SnapshotFile>,
-    open: Option<(usize, fs::File)>,
     is_verified: bool,
 }
 
@@ -95,7 +95,7 @@ impl SnapshotReceiver {
             files.iter().zip(&offsets).all(|(file, offset)| *offset <= file.bytes),
             "the sender continues within each file"
         );
-        Ok((SnapshotReceiver { staging, files, open: None, is_verified: false }, offsets))
+        Ok((SnapshotReceiver { staging, files, is_verified: false }, offsets))
     }
 
     /// Returns the number of bytes that exist: the whole file if the replica or an earlier transfer has it,
@@ -137,29 +137,17 @@ impl SnapshotReceiver {
             )));
         }
         let path = self.staging.join(&file.path);
-        if self.open.as_ref().is_none_or(|(open, _)| *open != n) {
-            self.close()?;
-            self.open = Some((n, fs::append(&path)?));
+        let incoming = IncomingFile::open(&path)?;
+        let received = incoming.received()?;
+        if received != piece.offset {
+            return Err(invalid_input(format!(
+                "a piece of {} starts at byte {}, but must start at byte {received}, the end of the received data",
+                path.display(),
+                piece.offset
+            )));
         }
-        if let Some((_, open)) = &mut self.open {
-            let received = open.len()?;
-            if received != piece.offset {
-                return Err(invalid_input(format!(
-                    "a piece of {} starts at byte {}, but must start at byte {received}, the end of the received data",
-                    path.display(),
-                    piece.offset
-                )));
-            }
-            open.write_all(&piece.bytes)?;
-        }
-        Ok(())
-    }
-
-    fn close(&mut self) -> io::Result<()> {
-        match self.open.take() {
-            Some((_, file)) => file.sync_all(),
-            None => Ok(()),
-        }
+        incoming.write(piece.offset, &piece.bytes)?;
+        if end == file.bytes { incoming.finish() } else { Ok(()) }
     }
 
     /// Checks the checksums of all files and makes them durable.
@@ -167,11 +155,10 @@ impl SnapshotReceiver {
         if self.is_verified {
             return Ok(());
         }
-        self.close()?;
         for file in &self.files {
             let path = self.staging.join(&file.path);
             if file.bytes == 0 && !fs::exists(&path)? {
-                fs::create(&path)?.sync_all()?;
+                fs::create(&path)?;
             }
             if checksum(&path)? != (file.bytes, file.crc) {
                 fs::remove_file(&path)?;
@@ -180,11 +167,8 @@ impl SnapshotReceiver {
                     file.path
                 )));
             }
-            fs::open_write(&path)?.sync_all()?;
         }
-        for folder in fs::read_tree(&self.staging)?.folders {
-            fs::sync_dir(&self.staging.join(folder))?;
-        }
+        transfer::sync_tree(&self.staging)?;
         self.is_verified = true;
         Ok(())
     }
@@ -223,10 +207,7 @@ pub fn install(folder: &Path) -> io::Result<()> {
     if fs::exists(folder)? {
         fs::rename(folder, &old)?;
     }
-    fs::rename(&staging, folder)?;
-    if let Some(parent) = folder.parent() {
-        fs::sync_dir(parent)?;
-    }
+    transfer::install(&staging, folder)?;
     // The renames are durable now. Until then, `recover` needs the marker to repeat them.
     fs::remove_file(&folder.join(COMPLETE))?;
     fs::remove_dir_if_exists(&old)?;
@@ -264,8 +245,7 @@ pub fn remove_installation(folder: &Path) -> io::Result<()> {
     fs::remove_dir_if_exists(&with_suffix(folder, ".old"))
 }
 
-/// Deletes folders with hard links to `folder` that an earlier process created for sending
-/// ([`SnapshotLinks`](super::snapshot_sender::SnapshotLinks)).
+/// Deletes folders with hard links to `folder` that an earlier process created for sending.
 pub fn remove_links(folder: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else { return Ok(()) };
     if !fs::exists(parent)? {

@@ -1,16 +1,16 @@
 //! Sender of a Raft snapshot. It creates hard links to the durable state, offers the files with their
 //! checksums, and sends only the missing data, in pieces and with a rate limit.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::{clock, fs, task};
+use flotilla_env::transfer::{TemporaryFolder, Throttle, checksum, read_piece};
+use flotilla_env::{fs, task};
 use flotilla_proto::peer;
 use flotilla_proto::peer::raft_client::RaftClient;
 use flotilla_security::AuthenticatedChannel;
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -29,68 +29,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Infix in the names of folders with links, between the name of the original folder and a random suffix.
 pub(super) const LINKS_INFIX: &str = ".out-";
 
-/// A folder of hard links. Dropping the last reference deletes it.
-#[derive(Debug)]
-pub struct SnapshotLinks(PathBuf);
-
-impl SnapshotLinks {
-    /// Takes ownership of `folder`.
-    pub fn new(folder: PathBuf) -> SnapshotLinks {
-        SnapshotLinks(folder)
-    }
-
-    fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for SnapshotLinks {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0)
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(folder = %self.0.display(), %error, "cannot delete the links of a sent Raft snapshot");
-        }
-    }
-}
-
-/// Rate limit in bytes per second for all snapshots and slot moves of a node. 0 means unlimited.
-#[derive(Debug, Default)]
-pub struct Throttle {
-    state: Mutex<ThrottleState>,
-}
-
-#[derive(Debug, Default)]
-struct ThrottleState {
-    per_second: u64,
-    /// End of the time that the accepted bytes take at this rate.
-    until: Option<clock::Instant>,
-}
-
-impl Throttle {
-    /// Sets the limit.
-    pub fn set(&self, per_second: u64) {
-        self.state.lock().per_second = per_second;
-    }
-
-    /// Waits until the rate limit allows `bytes` more.
-    pub async fn take(&self, bytes: usize) {
-        let start = {
-            let mut state = self.state.lock();
-            if state.per_second == 0 {
-                return;
-            }
-            let now = clock::now();
-            let start = state.until.filter(|until| *until > now).unwrap_or(now);
-            let cost = Duration::from_secs_f64(bytes as f64 / state.per_second as f64);
-            let end = start + cost;
-            state.until = Some(end);
-            start
-        };
-        tokio::time::sleep_until(start.to_tokio()).await;
-    }
-}
-
 /// Header of a snapshot offer.
 pub(super) type OfferHead = (Vote, Mark);
 
@@ -104,7 +42,7 @@ pub(super) async fn send(
 ) -> Result<Vote, Status> {
     let links = state.links.clone().ok_or_else(|| internal("this replica has no durable state to send"))?;
     let listed_links = links.clone();
-    let files = task::spawn_cpu(move || list(listed_links.path())).await;
+    let files = task::spawn_cpu(move || list(&listed_links.0)).await;
     let files = files.map_err(internal)?.map_err(internal)?;
     let head: OfferHead = (vote, state.mark.clone());
     let head = encode(&head).map_err(internal)?;
@@ -152,24 +90,8 @@ pub(super) fn list(folder: &Path) -> std::io::Result<Vec<peer::SnapshotFile>> {
     files.collect()
 }
 
-/// Returns length and CRC-32 of a file.
-pub(super) fn checksum(path: &Path) -> std::io::Result<(u64, u32)> {
-    let file = fs::open(path)?;
-    let mut hasher = crc32fast::Hasher::new();
-    let mut buffer = vec![0; PIECE_BYTES];
-    let mut offset = 0;
-    loop {
-        let read = file.read_at(&mut buffer, offset)?;
-        if read == 0 {
-            return Ok((offset, hasher.finalize()));
-        }
-        hasher.update(&buffer[..read]);
-        offset += read as u64;
-    }
-}
-
 async fn read(
-    links: Arc<SnapshotLinks>,
+    links: Arc<TemporaryFolder>,
     to: peer::To,
     files: Vec<peer::SnapshotFile>,
     offsets: Vec<u64>,
@@ -190,13 +112,12 @@ async fn read(
     for (n, (file, start)) in files.iter().zip(offsets).enumerate() {
         let mut offset = start;
         while offset < file.bytes {
-            let path = links.path().join(&file.path);
+            let path = links.0.join(&file.path);
             let length = usize::try_from(file.bytes - offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
             throttle.take(length).await;
             let bytes = task::spawn_cpu(move || {
                 let mut bytes = vec![0; length];
-                fs::open(&path)?.read_exact_at(&mut bytes, offset)?;
-                std::io::Result::Ok(bytes)
+                read_piece(&path, offset, &mut bytes).map(|()| bytes)
             });
             let bytes = match bytes.await.unwrap_or_else(|lost| Err(std::io::Error::other(lost))) {
                 Ok(bytes) => bytes,
@@ -216,5 +137,5 @@ async fn read(
 pub struct DurableState {
     pub(super) mark: Mark,
     /// Hard links to the files, if the snapshot is sent.
-    pub(super) links: Option<Arc<SnapshotLinks>>,
+    pub(super) links: Option<Arc<TemporaryFolder>>,
 }

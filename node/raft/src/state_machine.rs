@@ -19,6 +19,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_env::transfer::TemporaryFolder;
 use flotilla_env::{Fault, clock, random, task};
 use flotilla_model::ids::LogIndex;
 use flotilla_port::schedule::{self, FairQueue};
@@ -30,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, Semaphore};
 
-use super::snapshot_sender::{DurableState, LINKS_INFIX, SnapshotLinks};
+use super::snapshot_sender::{DurableState, LINKS_INFIX};
 use super::types::{Entry, LogId, Mark, StoredMembership, Types};
 use crate::History;
 use crate::invariants::applied_in_order;
@@ -124,7 +125,7 @@ impl StateMachine {
         let mut folder = self.links_prefix.as_os_str().to_owned();
         folder.push(format!("{LINKS_INFIX}{:016x}", random::u64()));
         let folder = PathBuf::from(folder);
-        let links = Arc::new(SnapshotLinks::new(folder.clone()));
+        let links = Arc::new(TemporaryFolder(folder.clone()));
         let mark = decode(&self.machine.lock().link(&folder)?)?;
         Ok(DurableState { mark, links: Some(links) })
     }

@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use flotilla_env::transfer::Throttle;
 use flotilla_env::{clock, fs, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
@@ -34,7 +35,6 @@ use flotilla_port::schedule::{self, FairQueue};
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::GroupStart;
 use flotilla_raft::snapshot_receiver::SnapshotReceiver;
-use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_storage::Fault;
 use futures::StreamExt as _;
 use parking_lot::{Mutex, RwLock};

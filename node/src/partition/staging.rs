@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::{clock, fs, task};
+use flotilla_env::{clock, fs, task, transfer};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, NodeId};
 use flotilla_model::placement::PlacementMap;
@@ -231,8 +231,7 @@ impl Staging {
                     folder.finish(index_min, |index, digest| {
                         restored_state(&[self.node], index, digest, &SharedFiles::default())
                     })?;
-                    let renamed = fs::rename(&dir, &ready).and_then(|()| fs::sync_dir(&self.dir));
-                    renamed.map_err(|error| Fault::io(&ready, &error))?;
+                    transfer::install(&dir, &ready).map_err(|error| Fault::io(&ready, &error))?;
                 }
                 // Another attempt can have committed the collection. Opening a store would create the folder
                 // again.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use flotilla_env::transfer::TemporaryFolder;
 use flotilla_env::{clock, fs, random, task};
 use flotilla_proto::api_error::ApiError;
 
@@ -24,7 +25,7 @@ impl ScratchSpace {
             for name in fs::read_dir(&parent)? {
                 let created_ms = name.split_once('-').and_then(|(time, _)| time.parse().ok());
                 if created_ms.is_some_and(|time| now_ms.saturating_sub(time) > AGE_MS_MAX) {
-                    remove_folder(&parent.join(name));
+                    drop(TemporaryFolder(parent.join(name)));
                 }
             }
             let path = parent.join(format!("{now_ms}-{:016x}", random::u64()));
@@ -49,12 +50,6 @@ impl ScratchSpace {
     }
 
     pub async fn remove(self) {
-        let _ = task::spawn_cpu(move || remove_folder(&self.path)).await;
-    }
-}
-
-fn remove_folder(path: &Path) {
-    if let Err(error) = fs::remove_dir_all(path) {
-        tracing::warn!(%error, "cannot delete a temporary folder");
+        let _ = task::spawn_cpu(move || drop(TemporaryFolder(self.path))).await;
     }
 }

@@ -1,11 +1,12 @@
 //! Reads the blobs of a stored partition: as pieces of files, as pages of changes, or into a local folder.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use flotilla_env::{fs, task};
+use flotilla_env::task;
+use flotilla_env::transfer::{self, Piece, TemporaryFolder};
 use flotilla_proto::convert::schema_from_wire;
 use flotilla_proto::v1::blob::Kind;
 use flotilla_proto::v1::{self};
@@ -17,42 +18,19 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use crate::manifest::{Chunk, StoredPartition};
 use crate::{Repository, TransferProgress};
 
-/// The part of a file in a chunk.
-pub(crate) struct FileSpan<'a> {
-    pub path: &'a str,
-    /// The range in the file.
-    pub start: u64,
-    pub end: u64,
-    /// The offset in the chunk.
-    position: u64,
-}
-
-/// Returns the parts of files in a chunk. An empty file belongs to the chunks that touch it.
-pub(crate) fn file_spans<'a>(stored: StoredPartition<'a>, chunk: &Chunk) -> Vec<FileSpan<'a>> {
-    let mut spans = Vec::new();
-    let mut file_start = 0_u64;
-    for file in stored.blobs().get(chunk.blob).into_iter().flat_map(|blob| &blob.files) {
-        let file_end = file_start.saturating_add(file.bytes);
-        let start = file_start.max(chunk.offset);
-        let end = file_end.min(chunk.offset + chunk.bytes);
-        if start < end || start == end && file.bytes == 0 {
-            spans.push(FileSpan {
-                path: &file.path,
-                start: start - file_start,
-                end: end - file_start,
-                position: start - chunk.offset,
-            });
-        }
-        file_start = file_end;
-    }
-    spans
+/// Returns the parts of files in a chunk, each with the path of its file.
+pub(crate) fn file_spans<'a>(stored: StoredPartition<'a>, chunk: &Chunk) -> Vec<(&'a str, Piece)> {
+    let Some(blob) = stored.blobs().get(chunk.blob) else { return Vec::new() };
+    let lengths = blob.files.iter().map(|file| file.bytes);
+    let pieces = transfer::pieces(lengths, chunk.offset..chunk.offset + chunk.bytes);
+    pieces.into_iter().map(|piece| (blob.files[piece.file].path.as_str(), piece)).collect()
 }
 
 pub(crate) fn file_pieces(stored: StoredPartition<'_>, chunk: &Chunk, data: &Bytes) -> Vec<v1::FilePiece> {
-    let pieces = file_spans(stored, chunk).into_iter().map(|span| v1::FilePiece {
-        path: span.path.to_owned(),
-        offset: span.start,
-        data: data.slice(span.position as usize..(span.position + span.end - span.start) as usize),
+    let pieces = file_spans(stored, chunk).into_iter().map(|(path, piece)| v1::FilePiece {
+        path: path.to_owned(),
+        offset: piece.offset,
+        data: data.slice(piece.bytes),
     });
     pieces.collect()
 }
@@ -77,23 +55,12 @@ pub(crate) fn read_pages<'a>(
         .boxed()
 }
 
-/// Deletes a folder when it is dropped.
-struct ScratchFolder(PathBuf);
-
-impl Drop for ScratchFolder {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, "cannot delete a temporary folder");
-        }
-    }
-}
-
 /// The sealed segments of a stored partition, in a temporary folder.
 pub(crate) struct LocalPartition {
     pub view: View,
     /// The next row to read: segment ordinal and row.
     next: (usize, u32),
-    _folder: ScratchFolder,
+    _folder: TemporaryFolder,
 }
 
 impl LocalPartition {
@@ -107,7 +74,7 @@ impl LocalPartition {
             schema_from_wire(stored.collection.schema.as_ref().context("a collection has no schema")?)?;
         let dir = scratch.join(format!("{:016x}", flotilla_env::random::u64()));
         let mut folder = StagedFolder::open(&dir, Arc::new(spec), Default::default())?;
-        let dir = ScratchFolder(dir);
+        let dir = TemporaryFolder(dir);
         let mut chunks = repository.read_chunks(stored.chunks(repository, |blob| blob.kind() == Kind::Files));
         while let Some((chunk, data)) = chunks.try_next().await? {
             let pieces = file_pieces(stored, &chunk, &data);

@@ -95,7 +95,9 @@ impl<'a> StagedCollection<'a> {
         let (present, missing): (Vec<_>, Vec<_>) =
             stored.chunks(repository, |blob| blob.kind() == Kind::Files).into_iter().partition(|chunk| {
                 begun.has_all_files
-                    || file_spans(stored, chunk).iter().all(|span| lengths.get(span.path) >= Some(&span.end))
+                    || file_spans(stored, chunk).iter().all(|(path, piece)| {
+                        lengths.get(path) >= Some(&(piece.offset + piece.bytes.len() as u64))
+                    })
             });
         progress.skip(present.iter().map(|chunk| chunk.bytes).sum());
         let mut chunks = repository.read_chunks(missing);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_env::objects::ObjectId;
-use flotilla_env::{clock, fs, task};
+use flotilla_env::{clock, fs, task, transfer};
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
@@ -100,9 +100,7 @@ impl Staging {
             let fork = staged.fork.as_ref().ok_or(Fault::Cancelled)?;
             fork.finish(log_index, restored_state(&voters, log_index, fork.digest, &shared)?)?;
             let ready = staging.ready_folder(id);
-            let renamed =
-                fs::rename(&staging.dir.join(id.name()), &ready).and_then(|()| fs::sync_dir(&staging.dir));
-            renamed.map_err(|error| Fault::io(&ready, &error))
+            transfer::install(&staging.dir.join(id.name()), &ready).map_err(|error| Fault::io(&ready, &error))
         });
         finished.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| fork_error(&fault))
     }

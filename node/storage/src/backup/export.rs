@@ -16,7 +16,8 @@ mod lost_base;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_env::objects::{FileSource, ObjectId};
+use flotilla_env::objects::ObjectId;
+use flotilla_env::transfer::{self, Piece, RunningChecksum};
 use flotilla_model::backup::{Blob, BlobFile, BlobKind, BlobObject, PartitionContent};
 use flotilla_model::key_set::KeySet;
 use roaring::{RoaringBitmap, RoaringTreemap};
@@ -25,7 +26,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::lost_base::PendingDigest;
 use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
-use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
 use crate::{Fault, SegmentView, View, with_requests};
@@ -346,7 +346,7 @@ impl Export {
         let start = first * BLOCK_BYTES;
         let end = (offset + len as u64).next_multiple_of(BLOCK_BYTES).min(total);
         let mut data = vec![0; (end - start) as usize];
-        read_files(sealed.dir(), files, start, &mut data, |_, _| {})?;
+        read_files(sealed.dir(), files, start, &mut data)?;
         let mut blocks = data.chunks(BLOCK_BYTES as usize).zip(checksums.iter().skip(first as usize));
         if !blocks.all(|(block, checksum)| crc32fast::hash(block) == *checksum) {
             return Err(Fault::damaged(
@@ -362,45 +362,34 @@ impl Export {
     }
 }
 
-/// Fills `data` from the concatenation of `files`, from `offset` on. Passes each piece to `each`, with the
-/// index of its file.
-fn read_files(
-    dir: &Path,
-    files: &[FileEntry],
-    mut offset: u64,
-    mut data: &mut [u8],
-    mut each: impl FnMut(usize, &[u8]),
-) -> Result<(), Fault> {
-    for (index, file) in files.iter().enumerate() {
-        let count = file.len.saturating_sub(offset).min(data.len() as u64) as usize;
-        let piece;
-        (piece, data) = data.split_at_mut(count);
-        if count > 0 {
-            let path = file.path(dir);
-            FileSource::open(&path).and_then(|file| file.read_exact_at(piece, offset)).at_path(&path)?;
-            each(index, piece);
-        }
-        offset = offset.saturating_sub(file.len);
+/// Fills `data` from the concatenation of `files`, from `start` on. Returns the pieces that it has read.
+fn read_files(dir: &Path, files: &[FileEntry], start: u64, data: &mut [u8]) -> Result<Vec<Piece>, Fault> {
+    let mut pieces = transfer::pieces(files.iter().map(|file| file.len), start..start + data.len() as u64);
+    pieces.retain(|piece| !piece.bytes.is_empty());
+    assert_eq!(
+        pieces.last().map_or(0, |last| last.bytes.end),
+        data.len(),
+        "the caller reads within the listed lengths of the files"
+    );
+    for piece in &pieces {
+        files[piece.file].read_piece(dir, piece.offset, &mut data[piece.bytes.clone()])?;
     }
-    assert!(data.is_empty(), "the caller reads within the listed lengths of the files");
-    Ok(())
+    Ok(pieces)
 }
 
 /// Verifies the files, and returns the checksum of each block of the verified bytes.
 fn block_checksums(dir: &Path, files: &[FileEntry]) -> Result<Vec<u32>, Fault> {
     let total: u64 = files.iter().map(|file| file.len).sum();
-    let mut hashers = vec![crc32fast::Hasher::new(); files.len()];
+    let mut verified = RunningChecksum::default();
     let mut checksums = Vec::new();
     let mut block = Vec::new();
     for start in (0..total).step_by(BLOCK_BYTES as usize) {
         block.resize(BLOCK_BYTES.min(total - start) as usize, 0);
-        read_files(dir, files, start, &mut block, |index, piece| hashers[index].update(piece))?;
+        for piece in read_files(dir, files, start, &mut block)? {
+            files[piece.file].verify_piece(dir, &mut verified, &block[piece.bytes])?;
+        }
         checksums.push(crc32fast::hash(&block));
     }
-    files
-        .iter()
-        .zip(hashers)
-        .try_for_each(|(file, hasher)| file.verify_crc(&file.path(dir), hasher.finalize()))?;
     Ok(checksums)
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_env::fs;
+use flotilla_env::transfer::{self, IncomingFile};
 use flotilla_index::Progress;
 use flotilla_model::backup::BlobFile;
 use flotilla_model::ids::LogIndex;
@@ -75,30 +76,18 @@ impl StagedFolder {
         }
         let path = self.dir.join(file);
         path.parent().into_iter().try_for_each(fs::create_dir_all).at_path(&path)?;
-        let file = if fs::exists(&path).at_path(&path)? { fs::open_write(&path) } else { fs::create(&path) };
-        let file = file.at_path(&path)?;
-        let len = file.len().at_path(&path)?;
+        let file = IncomingFile::open(&path).at_path(&path)?;
+        let len = file.received().at_path(&path)?;
         if len < offset {
             return Err(Fault::damaged(&path, len, "a piece of the file is missing"));
         }
-        for (part, offset) in data.chunks(fs::SYNC_STEP_BYTES).zip((offset..).step_by(fs::SYNC_STEP_BYTES)) {
-            file.write_at(part, offset).at_path(&path)?;
-            if part.len() == fs::SYNC_STEP_BYTES {
-                // A resumed restore must not rely on bytes that a failed sync may have lost.
-                file.sync_data().inspect_err(|_| drop(fs::remove_file(&path))).at_path(&path)?;
-            }
-        }
-        Ok(())
+        file.write(offset, data).at_path(&path)
     }
 
     /// Ends the first phase: makes the files durable, verifies them and opens the store.
     fn store(&mut self) -> Result<&mut (Store, u64), Fault> {
         if self.opened.is_none() {
-            let fs::FolderTree { files, folders } = fs::read_tree(&self.dir).at_path(&self.dir)?;
-            for file in files {
-                fs::open_write(&self.dir.join(file)).and_then(|file| file.sync_all()).at_path(&self.dir)?;
-            }
-            folders.iter().try_for_each(|folder| fs::sync_dir(&self.dir.join(folder))).at_path(&self.dir)?;
+            transfer::sync_tree(&self.dir).at_path(&self.dir)?;
             if fs::exists(&self.dir.join(MANIFEST)).at_path(&self.dir)? {
                 // Opening a store ignores damaged graphs, but a restore must not hide damage.
                 for entry in Manifest::read(&self.dir)?.segments {

@@ -8,9 +8,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_env::fs;
-use flotilla_env::objects::FileSource;
+use flotilla_env::transfer::{self, IncomingFile, Piece, RunningChecksum};
 
-use super::file::{FileEntry, FileWriter};
+use super::file::FileEntry;
 use super::header::{HEADER, SegmentHeader, SegmentName};
 use super::remote::link_file;
 use super::{GraphEntry, SealedSegment, payload_dir};
@@ -46,7 +46,8 @@ pub(crate) struct SegmentCopy {
     header: SegmentHeader,
     missing: VecDeque<FileEntry>,
     /// The received part of the first missing file.
-    writer: Option<FileWriter>,
+    incoming: Option<IncomingFile>,
+    received: RunningChecksum,
 }
 
 impl SegmentCopy {
@@ -72,7 +73,13 @@ impl SegmentCopy {
             }
         }
         let header = SegmentHeader { number, ..header };
-        Ok(SegmentCopy { dir: dir.to_owned(), header, missing, writer: None })
+        Ok(SegmentCopy {
+            dir: dir.to_owned(),
+            header,
+            missing,
+            incoming: None,
+            received: RunningChecksum::default(),
+        })
     }
 
     /// Returns the size of the files that have not arrived completely.
@@ -82,19 +89,14 @@ impl SegmentCopy {
 
     /// Returns the ranges for the next call of [`SegmentCopy::write`]; none if all files have arrived.
     pub fn next_ranges(&self) -> Vec<FileRange> {
-        let mut offset = self.writer.as_ref().map_or(0, FileWriter::bytes);
-        let mut remaining = READ_BYTES_MAX;
-        let mut ranges = Vec::new();
-        for entry in &self.missing {
-            let len = (entry.len - offset).min(remaining);
-            ranges.push(FileRange { file: entry.name.clone(), offset, len });
-            remaining -= len;
-            if remaining == 0 {
-                break;
-            }
-            offset = 0;
-        }
-        ranges
+        let lengths = self.missing.iter().map(|entry| entry.len);
+        let pieces = transfer::pieces(lengths, self.received.len..self.received.len + READ_BYTES_MAX);
+        let ranges = pieces.into_iter().map(|Piece { file, offset, bytes }| FileRange {
+            file: self.missing[file].name.clone(),
+            offset,
+            len: bytes.len() as u64,
+        });
+        ranges.collect()
     }
 
     /// Appends the bytes of [`SegmentCopy::next_ranges`] to their files.
@@ -105,11 +107,14 @@ impl SegmentCopy {
                 .split_at_checked(len as usize)
                 .ok_or_else(|| Fault::damaged(&path, offset, "the response of the other node ends here"))?;
             bytes = rest;
-            let mut writer = self.writer.take().map_or_else(|| FileWriter::create(&self.dir, &file), Ok)?;
-            writer.write(piece)?;
-            match self.missing.pop_front_if(|entry| entry.len == writer.bytes()) {
-                Some(entry) => entry.verify_crc(&path, writer.finish()?.crc)?,
-                None => self.writer = Some(writer),
+            let incoming =
+                self.incoming.take().map_or_else(|| IncomingFile::open(&path), Ok).at_path(&path)?;
+            incoming.write(offset, piece).at_path(&path)?;
+            if self.missing[0].verify_piece(&self.dir, &mut self.received, piece)? {
+                incoming.finish().at_path(&path)?;
+                self.missing.pop_front();
+            } else {
+                self.incoming = Some(incoming);
             }
         }
         Ok(())
@@ -160,10 +165,7 @@ impl SealedSegment {
                 return Ok(None);
             }
             bytes.resize(start + *len as usize, 0);
-            let path = entry.path(self.dir());
-            FileSource::open(&path)
-                .and_then(|file| file.read_exact_at(&mut bytes[start..], *offset))
-                .at_path(&path)?;
+            entry.read_piece(self.dir(), *offset, &mut bytes[start..])?;
         }
         Ok(Some(bytes))
     }

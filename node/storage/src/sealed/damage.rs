@@ -10,9 +10,10 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::fs;
+use flotilla_env::transfer::RunningChecksum;
 use flotilla_index::AnyIndex;
 
-use super::file::{FileEntry, RunningChecksum};
+use super::file::FileEntry;
 use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, is_graph_file, keys};
 use crate::Fault;
 use crate::payload_index::PAYLOADS_FILE;

@@ -6,6 +6,7 @@ use bytemuck::AnyBitPattern;
 use flotilla_env::SegmentFile;
 use flotilla_env::fs::{self, File};
 use flotilla_env::objects::{FileSource, ObjectFile};
+use flotilla_env::transfer::{self, RunningChecksum};
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
@@ -29,8 +30,7 @@ pub(super) struct FileWriter {
     file: File,
     name: String,
     buffer: Vec<u8>,
-    crc: crc32fast::Hasher,
-    len: u64,
+    written: RunningChecksum,
 }
 
 impl FileWriter {
@@ -38,7 +38,7 @@ impl FileWriter {
         let path = dir.join(name);
         let file = fs::create(&path).at_path(&path)?;
         let buffer = Vec::with_capacity(BUFFER);
-        Ok(FileWriter { file, name: name.to_owned(), buffer, crc: crc32fast::Hasher::new(), len: 0 })
+        Ok(FileWriter { file, name: name.to_owned(), buffer, written: RunningChecksum::default() })
     }
 
     /// Appends bytes.
@@ -55,7 +55,7 @@ impl FileWriter {
 
     /// Number of bytes appended so far.
     pub fn bytes(&self) -> u64 {
-        self.len + self.buffer.len() as u64
+        self.written.len + self.buffer.len() as u64
     }
 
     fn flush(&mut self) -> Result<(), Fault> {
@@ -68,9 +68,8 @@ impl FileWriter {
 
     fn write_through(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         assert!(self.buffer.is_empty(), "no bytes may overtake the buffered ones");
-        self.file.write_at(bytes, self.len).at_path(self.file.path())?;
-        self.crc.update(bytes);
-        self.len += bytes.len() as u64;
+        self.file.write_at(bytes, self.written.len).at_path(self.file.path())?;
+        self.written.update(bytes);
         Ok(())
     }
 
@@ -78,18 +77,38 @@ impl FileWriter {
     pub fn finish(mut self) -> Result<FileEntry, Fault> {
         self.flush()?;
         self.file.sync_all().at_path(self.file.path())?;
-        Ok(FileEntry { name: self.name, len: self.len, crc: self.crc.finalize() })
+        Ok(FileEntry { name: self.name, len: self.written.len, crc: self.written.crc() })
     }
 }
 
 impl FileEntry {
     /// Returns the entry of an existing file; reads all of it.
     pub fn of(dir: &Path, name: &str) -> Result<FileEntry, Fault> {
-        let mut checksum = RunningChecksum::default();
-        let mut budget = u64::MAX;
         let path = dir.join(name);
-        checksum.read(&fs::open(&path).at_path(&path)?, &mut budget)?;
-        Ok(FileEntry { name: name.to_owned(), len: checksum.len, crc: checksum.crc.finalize() })
+        let (len, crc) = transfer::checksum(&path).at_path(&path)?;
+        Ok(FileEntry { name: name.to_owned(), len, crc })
+    }
+
+    /// Fills `bytes` from `offset` on, also from the object store. Does not verify them.
+    pub fn read_piece(&self, dir: &Path, offset: u64, bytes: &mut [u8]) -> Result<(), Fault> {
+        let path = self.path(dir);
+        transfer::read_piece(&path, offset, bytes).at_path(&path)
+    }
+
+    /// Adds the next piece of a copy to `checksum`. After the last one, verifies the checksum, resets it for
+    /// the next file, and returns true.
+    pub fn verify_piece(
+        &self,
+        dir: &Path,
+        checksum: &mut RunningChecksum,
+        piece: &[u8],
+    ) -> Result<bool, Fault> {
+        checksum.update(piece);
+        assert!(checksum.len <= self.len, "a copy passes each byte of a file once");
+        if checksum.len < self.len {
+            return Ok(false);
+        }
+        self.verify_crc(&self.path(dir), std::mem::take(checksum).crc()).map(|()| true)
     }
 
     /// Whether the file contains values of a vector.
@@ -135,11 +154,11 @@ impl FileEntry {
         let FileSource::Local(file) = FileSource::open(&path).at_path(&path)? else {
             return ObjectFile::verify_stub(&path).map(|()| true);
         };
-        if !checksum.read(&file, budget)? {
+        if !checksum.read(&file, budget).at_path(&path)? {
             return Ok(false);
         }
         self.verify_len(&path, checksum.len)?;
-        self.verify_crc(&path, checksum.crc.clone().finalize()).map(|()| true)
+        self.verify_crc(&path, checksum.crc()).map(|()| true)
     }
 
     /// Fails if the checksum is wrong.
@@ -163,32 +182,6 @@ impl FileEntry {
         let file = self.open(dir)?;
         self.verify_crc(&self.path(dir), crc32fast::hash(&file))?;
         Ok(file)
-    }
-}
-
-/// The checksum of the first `len` bytes of a file.
-#[derive(Debug, Default)]
-pub(crate) struct RunningChecksum {
-    crc: crc32fast::Hasher,
-    len: u64,
-}
-
-impl RunningChecksum {
-    /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the
-    /// end of the file.
-    fn read(&mut self, file: &File, budget: &mut u64) -> Result<bool, Fault> {
-        let mut buffer = vec![0; 1 << 18];
-        while *budget > 0 {
-            let len = (buffer.len() as u64).min(*budget) as usize;
-            let count = file.read_at(&mut buffer[..len], self.len).at_path(file.path())?;
-            if count == 0 {
-                return Ok(true);
-            }
-            self.crc.update(&buffer[..count]);
-            self.len += count as u64;
-            *budget -= count as u64;
-        }
-        Ok(false)
     }
 }
 

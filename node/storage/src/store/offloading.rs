@@ -11,15 +11,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_env::fs;
 use flotilla_env::objects::{FileLocation, ObjectFile, ObjectId, ObjectLayout};
+use flotilla_env::transfer::RunningChecksum;
 use flotilla_index::Progress;
 use serde::{Deserialize, Serialize};
 
 use super::background::{SegmentChange, SegmentClaim};
 use super::{State, Store};
 use crate::Fault;
-use crate::io_context::IoContext;
 use crate::sealed::{FileEntry, SealedSegment, SegmentName};
 
 /// A merge at rest includes a segment with stubs only if it grows by this fraction (1/n).
@@ -42,15 +41,14 @@ pub struct Upload {
     segment: Arc<SealedSegment>,
     files: Vec<FileEntry>,
     block_bytes: u32,
-    /// The position of the next read, and the checksum of that file so far.
+    /// The file of the next read, and its part that was read before.
     file: usize,
-    offset: u64,
-    crc: crc32fast::Hasher,
+    read: RunningChecksum,
 }
 
 impl Upload {
     fn new(segment: &Arc<SealedSegment>, files: Vec<FileEntry>, block_bytes: u32) -> Upload {
-        Upload { segment: segment.clone(), files, block_bytes, file: 0, offset: 0, crc: Default::default() }
+        Upload { segment: segment.clone(), files, block_bytes, file: 0, read: RunningChecksum::default() }
     }
 
     /// The segment that contains the files.
@@ -90,18 +88,14 @@ impl Upload {
         let mut blocks = vec![0; count as usize * block_bytes];
         let mut start = 0;
         while let Some(file) = self.files.get(self.file).filter(|_| start < blocks.len()) {
-            let path = file.path(self.segment.dir());
-            let len = (blocks.len() - start).min((file.len - self.offset) as usize);
+            let len = (blocks.len() - start).min((file.len - self.read.len) as usize);
             let piece = &mut blocks[start..start + len];
-            fs::open(&path).and_then(|file| file.read_exact_at(piece, self.offset)).at_path(&path)?;
-            self.crc.update(piece);
-            self.offset += len as u64;
-            start += len.next_multiple_of(block_bytes);
-            if self.offset == file.len {
-                file.verify_crc(&path, std::mem::take(&mut self.crc).finalize())?;
+            file.read_piece(self.segment.dir(), self.read.len, piece)?;
+            if file.verify_piece(self.segment.dir(), &mut self.read, piece)? {
                 self.file += 1;
-                self.offset = 0;
             }
+            // Each file starts with a new block.
+            start += len.next_multiple_of(block_bytes);
         }
         Ok(blocks)
     }
