@@ -17,6 +17,7 @@ mod stripe;
 #[cfg(test)]
 mod tests;
 
+use std::collections::hash_map::Entry;
 use std::mem::size_of;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -148,24 +149,21 @@ impl PendingResult {
 /// the result up again.
 pub(super) struct InFlight {
     cache: Arc<QueryCache>,
-    key: CacheKey,
-    state: CachedState,
-    number: u64,
+    /// Identifies the entry in its stripe. Only this value removes that entry, and only once.
+    hash: u64,
     is_complete: bool,
 }
 
 impl InFlight {
     /// Sends the result to the waiting callers and adds it to the cache, if the search was seen before.
     pub fn complete(mut self, result: &Arc<SearchResult>) {
-        let CacheKey { hash, .. } = self.key;
-        let mut stripe = self.cache.stripe(hash).lock();
-        if stripe.is_repeated(hash) {
-            let entry = CacheEntry::new(self.key.clone(), self.state.clone(), result.clone());
-            stripe.insert(entry, self.cache.stripe_bytes_max());
-        }
-        let waiting = stripe.finish(hash, self.number);
-        drop(stripe);
         self.is_complete = true;
+        let mut stripe = self.cache.stripe(self.hash).lock();
+        let Some(InFlightEntry { key, state, waiting }) = stripe.in_flight.remove(&self.hash) else { return };
+        if stripe.is_repeated(self.hash) {
+            stripe.insert(CacheEntry::new(key, state, result.clone()), self.cache.stripe_bytes_max());
+        }
+        drop(stripe);
         for result_sender in waiting {
             // Fails if the caller does not wait any more.
             let _ = result_sender.send(result.clone());
@@ -177,7 +175,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         if !self.is_complete {
             // Dropping the senders wakes the waiting callers, after the lock is released.
-            let _waiting = self.cache.stripe(self.key.hash).lock().finish(self.key.hash, self.number);
+            let _waiting = self.cache.stripe(self.hash).lock().in_flight.remove(&self.hash);
         }
     }
 }
@@ -203,7 +201,6 @@ pub struct QueryCache {
     options: Options,
     resources: Arc<ResourceLimits>,
     stripes: [Mutex<CacheStripe>; STRIPES],
-    flights: AtomicU64,
     hits: AtomicU64,
     shared: AtomicU64,
     misses: AtomicU64,
@@ -243,20 +240,22 @@ impl QueryCache {
             self.hits.fetch_add(1, Ordering::Relaxed);
             return CacheLookup::Hit(result);
         }
-        if let Some(pending) = stripe.pending(key, state) {
-            self.shared.fetch_add(1, Ordering::Relaxed);
-            return CacheLookup::Pending(pending);
-        }
+        let in_flight = match stripe.in_flight.entry(key.hash) {
+            Entry::Occupied(entry) if entry.get().key.matches(key) && entry.get().state.is(state) => {
+                let (result_sender, result_receiver) = oneshot::channel();
+                entry.into_mut().waiting.push(result_sender);
+                self.shared.fetch_add(1, Ordering::Relaxed);
+                return CacheLookup::Pending(PendingResult { result_receiver });
+            }
+            // The running computation has the same hash, but another request or state.
+            Entry::Occupied(_) => None,
+            Entry::Vacant(entry) => {
+                entry.insert(InFlightEntry { key: key.clone(), state: state.clone(), waiting: Vec::new() });
+                Some(InFlight { cache: self.clone(), hash: key.hash, is_complete: false })
+            }
+        };
         self.misses.fetch_add(1, Ordering::Relaxed);
-        let number = self.flights.fetch_add(1, Ordering::Relaxed);
-        let entry = InFlightEntry { key: key.clone(), state: state.clone(), number, waiting: Vec::new() };
-        if !stripe.start(entry) {
-            return CacheLookup::Miss(None);
-        }
-        drop(stripe);
-        let key = key.clone();
-        let state = state.clone();
-        CacheLookup::Miss(Some(InFlight { cache: self.clone(), key, state, number, is_complete: false }))
+        CacheLookup::Miss(in_flight)
     }
 
     /// Removes all results.
@@ -286,7 +285,6 @@ impl QueryCache {
 pub(super) struct InFlightEntry {
     key: CacheKey,
     state: CachedState,
-    number: u64,
     /// The callers that wait for the result.
     waiting: Vec<oneshot::Sender<Arc<SearchResult>>>,
 }
