@@ -204,7 +204,7 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault_injection::{Failure, inject};
+    use crate::test_env::fault_injection::{Failure, inject};
 
     #[test]
     fn pieces_cover_the_range_and_include_empty_files() {
