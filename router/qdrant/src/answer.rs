@@ -11,6 +11,7 @@ use bytes::Bytes;
 use flotilla_meter as meter;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use futures::channel::mpsc;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt as _, StreamExt as _};
 use serde::Serialize;
@@ -28,17 +29,15 @@ const FIRST_BYTES: usize = 4 << 20;
 
 /// The response to a successful request.
 pub(crate) enum Answer {
-    /// The response up to the end of the result.
-    Json(Vec<u8>),
-    /// Parts of the JSON text of the result. An error ends the connection, so that the client does not take
+    /// The JSON text of the result. For a gRPC call that returns points, the fields of its response.
+    Whole(Vec<u8>),
+    /// Parts of such a result. An error ends the connection, so that the client does not take
     /// the part before it for the whole result.
     Parts(BoxStream<'static, Result<Bytes, Failure>>),
     /// A text that is not JSON.
     Text(&'static str),
     /// A JSON text that is the whole response.
     Document(&'static str),
-    /// The encoded points of a response to a gRPC call.
-    Encoded(Vec<u8>),
     /// A download.
     File { bytes: u64, content: FileContent },
     /// The client does not wait for the result.
@@ -47,28 +46,27 @@ pub(crate) enum Answer {
 
 impl Answer {
     pub(crate) fn json(result: &impl Serialize) -> Result<Answer, Failure> {
-        let mut json = ChargedText(START.as_bytes().to_vec());
+        let mut json = ChargedText(Vec::with_capacity(2 * END_BYTES_MAX));
         serde_json::to_writer(&mut json, result).map_err(Failure::internal)?;
-        Ok(Answer::Json(json.0))
+        Ok(Answer::Whole(json.0))
     }
 
-    /// Creates the response with the JSON text of a result.
-    pub(crate) fn of_text(mut result: Vec<u8>) -> Answer {
-        // A large result usually has spare capacity, and then needs no copy.
-        result.reserve_exact(START.len() + END_BYTES_MAX);
-        result.splice(..0, START.bytes());
-        Answer::Json(result)
-    }
-
-    /// Creates the response with the JSON text that `write` writes in parts. A result of any size takes
+    /// Creates the response with the result that `write` writes in parts. A result of any size takes
     /// little memory.
-    pub(crate) async fn written<F, W>(write: F) -> Result<Answer, Failure>
+    pub(crate) fn written<F, W>(write: F) -> BoxFuture<'static, Result<Answer, Failure>>
     where
         F: FnOnce(ResultWriter) -> W,
         W: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let (sender, parts) = mpsc::channel(0);
-        let failure = stream::once(write(ResultWriter(sender)))
+        Box::pin(Answer::of_parts(Box::pin(write(ResultWriter(sender))), parts))
+    }
+
+    async fn of_parts(
+        writing: BoxFuture<'static, Result<(), Failure>>,
+        parts: mpsc::Receiver<Bytes>,
+    ) -> Result<Answer, Failure> {
+        let failure = stream::once(writing)
             .filter_map(|outcome| std::future::ready(outcome.err().map(Err::<Bytes, Failure>)));
         let mut parts = stream::select(parts.map(Ok::<Bytes, Failure>), failure).boxed();
         let mut first = Vec::new();
@@ -79,17 +77,14 @@ impl Answer {
                 return Ok(Answer::Parts(first.chain(parts).boxed()));
             }
         }
-        Ok(Answer::of_text(first))
+        Ok(Answer::Whole(first))
     }
 
-    /// Returns the JSON text of the result, which is limited to the size of a gRPC message.
+    /// Returns the result, which is limited to the size of a gRPC message.
     pub(crate) async fn into_result(self) -> Result<Vec<u8>, Failure> {
         let mut result = Vec::new();
         match self {
-            Answer::Json(json) => {
-                result = json;
-                result.drain(..START.len());
-            }
+            Answer::Whole(whole) => result = whole,
             Answer::Parts(mut parts) => {
                 while let Some(part) = parts.next().await {
                     result.extend_from_slice(&part?);
@@ -97,7 +92,7 @@ impl Answer {
                 }
             }
             Answer::Document(json) => result = json.into(),
-            Answer::Encoded(_) | Answer::File { .. } | Answer::Accepted => {
+            Answer::File { .. } | Answer::Accepted => {
                 return Err(Failure::internal("the result is not in JSON"));
             }
             Answer::Text(text) => result = serde_json::to_vec(text).map_err(Failure::internal)?,
@@ -108,7 +103,10 @@ impl Answer {
     /// Creates the response. The time is the duration since `started`.
     pub(crate) fn into_response(self, started: Instant) -> Response {
         let (kind, body) = match self {
-            Answer::Json(mut json) => {
+            Answer::Whole(mut json) => {
+                // A large result usually has spare capacity, and then needs no copy.
+                json.reserve_exact(START.len() + END_BYTES_MAX);
+                json.splice(..0, START.bytes());
                 json.extend_from_slice(end(started).as_bytes());
                 ("application/json", Body::from(json))
             }
@@ -129,7 +127,6 @@ impl Answer {
                 let json = format!("{{\"status\":\"accepted\",\"time\":{}}}", seconds(started));
                 return response(StatusCode::ACCEPTED, "application/json", Body::from(json));
             }
-            Answer::Encoded(points) => ("application/protobuf", Body::from(points)),
             Answer::Document(json) => ("application/json", Body::from(json)),
             Answer::Text(text) => ("text/plain; charset=utf-8", Body::from(text)),
         };
@@ -237,7 +234,7 @@ mod tests {
             if fails { Err(Failure::bad_input("lost")) } else { Ok(()) }
         }
         let answer = |parts, fails| Answer::written(move |writer| write(writer, parts, fails));
-        assert!(matches!(answer(2, false).await, Ok(Answer::Json(json)) if json.len() > FIRST_BYTES));
+        assert!(matches!(answer(2, false).await, Ok(Answer::Whole(json)) if json.len() == FIRST_BYTES));
         assert_eq!(answer(2, true).await.err(), Some(Failure::bad_input("lost")));
         let complete = answer(4, false).await.unwrap();
         assert!(matches!(complete, Answer::Parts(_)));

@@ -10,7 +10,6 @@ use flotilla_model::parse_memory::{DecodingLimit, PARSED_BASE_BYTES, with_reserv
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
 use flotilla_port::schedule;
 use flotilla_proto::access::Right;
-use flotilla_proto::passed;
 use percent_encoding::percent_decode_str;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -20,8 +19,8 @@ use crate::body::JsonBody;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
 use crate::filter::FilterJson;
+use crate::list_encoder::{ListForm, ListFormat, MessageEncoder};
 use crate::metered::{Metered, reserve};
-use crate::selection::{Selection, ShownGroup};
 use crate::state::SharedState;
 use crate::strict_mode::check_limit;
 use crate::target::TargetCollection;
@@ -40,18 +39,8 @@ pub(crate) struct RestCall {
     pub(crate) body: Mutex<CallBody>,
     /// The right that the endpoint requires.
     pub(crate) right: Right,
-    /// For a gRPC call: encodes the results of queries without JSON.
-    pub(crate) hits_encoder: Option<HitsEncoder>,
-}
-
-/// Encodes the field `result` of the responses to queries.
-#[derive(Clone, Copy)]
-pub(crate) struct HitsEncoder {
-    /// Encodes points. The results of several calls can be concatenated.
-    pub(crate) points: fn(&[passed::Hit], &Selection) -> Result<Vec<u8>, Failure>,
-    /// Appends the encoded points of one query to the response to a batch.
-    pub(crate) add_to_batch: fn(Vec<u8>, &mut Vec<u8>) -> Result<(), Failure>,
-    pub(crate) groups: fn(Vec<ShownGroup<'_>>) -> Vec<u8>,
+    /// For a gRPC call: encodes points without JSON.
+    pub(crate) messages: Option<&'static MessageEncoder>,
 }
 
 /// The body of a call.
@@ -140,6 +129,10 @@ impl RestCall {
     pub(crate) fn take_body(&mut self) -> CallBody {
         let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(body, CallBody::Message(BodyValue::Null, 0))
+    }
+
+    pub(crate) fn list_format(&self, form: ListForm) -> ListFormat {
+        ListFormat { form, messages: self.messages }
     }
 
     /// The result of a write.

@@ -223,7 +223,7 @@ impl RestServer {
             headers: head.headers,
             body: Mutex::new(CallBody::Json(body)),
             right: endpoint.right,
-            hits_encoder: None,
+            messages: None,
         };
         if matches_pattern(ONLY_SHARD_PATH, head.uri.path())
             && call.collection().await?.placement().partitions.len() > 1

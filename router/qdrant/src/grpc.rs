@@ -46,7 +46,6 @@ use self::codec::EncodedCodec;
 use self::request::{EndpointRequest, RequestMessage};
 use self::results::ResponseMessage;
 use self::writes::EncodedUpsert;
-use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};
 use crate::call::{CallBody, RestCall};
 use crate::endpoints::{Endpoint, RestServer, endpoint_named};
@@ -65,7 +64,7 @@ struct GrpcMethod {
     endpoint: &'static str,
     /// Converts an encoded message.
     read: fn(Bytes) -> Result<EndpointRequest, Failure>,
-    /// `None` for queries, which [encode](hits) their results themselves.
+    /// `None` if the result contains points, which the endpoint [encodes](hits) itself.
     write: Option<ResultConverter>,
 }
 
@@ -115,8 +114,8 @@ methods! {
     "qdrant.Points/DiscoverBatch" = "POST /collections/{name}/points/discover/batch",
         DiscoverBatchPoints;
     "qdrant.Points/Upsert" = "PUT /collections/{name}/points", EncodedUpsert => PointsOperationResponse;
-    "qdrant.Points/Get" = "POST /collections/{name}/points", GetPoints => GetResponse;
-    "qdrant.Points/Scroll" = "POST /collections/{name}/points/scroll", ScrollPoints => ScrollResponse;
+    "qdrant.Points/Get" = "POST /collections/{name}/points", GetPoints;
+    "qdrant.Points/Scroll" = "POST /collections/{name}/points/scroll", ScrollPoints;
     "qdrant.Points/Count" = "POST /collections/{name}/points/count", CountPoints => CountResponse;
     "qdrant.Points/SearchMatrixPairs" = "POST /collections/{name}/points/search/matrix/pairs",
         SearchMatrixPoints => SearchMatrixPairsResponse;
@@ -233,13 +232,12 @@ impl MethodCall {
             headers: metadata.into_headers(),
             body: Mutex::new(CallBody::Message(body, encoded)),
             right: endpoint.right,
-            hits_encoder: Some(hits::ENCODER),
+            messages: Some(&hits::ENCODER),
         };
-        let result = match endpoint.call(call, timeout).await? {
-            Answer::Encoded(points) => return Ok(hits::with_time(points, started.elapsed())),
-            answer => answer.into_result().await?,
+        let result = endpoint.call(call, timeout).await?.into_result().await?;
+        let Some(convert) = method.write else {
+            return Ok(hits::with_time(method.name, result, started.elapsed()));
         };
-        let convert = method.write.ok_or_else(|| Failure::internal("the result is not encoded"))?;
         let encode = || convert(&result, started.elapsed().as_secs_f64());
         Ok(schedule::process(result.len(), encode).await?)
     }

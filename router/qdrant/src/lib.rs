@@ -22,6 +22,7 @@
 //! call                                    path, parameters and body of a request
 //! state                                   the state that requests share
 //! usage                                   rates and sizes that the strict mode limits
+//! list_encoder                            lists of points in the responses of both APIs
 //! selection, target                       requested parts of points, the collection of a request
 //! strict_mode                             limits of a collection on requests
 //! filter                                  filters
@@ -64,6 +65,7 @@ mod filter;
 pub mod fuzz;
 mod grpc;
 mod ids;
+mod list_encoder;
 mod metered;
 mod names;
 mod optimizations;

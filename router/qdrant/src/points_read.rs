@@ -14,6 +14,7 @@ use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
 use crate::ids::PointId;
+use crate::list_encoder::{ListEncoder, ListForm};
 use crate::selection::{Selection, WithPayload, WithVectors};
 
 #[derive(Debug, Deserialize)]
@@ -44,9 +45,9 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     });
     // Several notations of a UUID can lead to the same record.
     let mut shown = BTreeSet::new();
+    let mut list = ListEncoder::new(call.list_format(ListForm::Retrieve));
     let backend = call.backend;
     Answer::written(move |mut writer| async move {
-        let mut separator = b'[';
         for ids in ids.chunks(BATCH_MAX) {
             let get = v1::GetRequest {
                 collection: collection.name.clone(),
@@ -56,18 +57,14 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
                 fields: fields.clone(),
                 ..Default::default()
             };
-            let mut json = Vec::new();
             for record in backend.get(get).await?.records {
-                if !shown.insert(decode_key("record", &record).map_err(Failure::internal)?) {
-                    continue;
+                if shown.insert(decode_key("record", &record).map_err(Failure::internal)?) {
+                    list.push(selection.point(&record)?)?;
                 }
-                json.push(std::mem::replace(&mut separator, b','));
-                serde_json::to_writer(&mut json, &selection.point(&record)?).map_err(Failure::internal)?;
             }
-            writer.write(json.into()).await?;
+            writer.write(list.take_part().into()).await?;
         }
-        let end = if separator == b'[' { "[]" } else { "]" };
-        writer.write(end.into()).await
+        writer.write(list.finish(None)?.into()).await
     })
     .await
 }

@@ -33,47 +33,40 @@ use self::request::{
     BatchRequest, DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest, check_lookups,
 };
 use crate::answer::{Answer, ResultWriter};
-use crate::call::{HitsEncoder, RestCall};
+use crate::call::RestCall;
 use crate::failure::Failure;
-use crate::pages::{ListOptions, PointList, RecordPages};
+use crate::list_encoder::{ListForm, ListFormat};
+use crate::pages::{PointList, RecordPages};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
 
 /// Number of calls for the queries of a batch that run at the same time.
 const GROUPS_AT_ONCE: usize = 4;
 
-/// The form of the result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResultForm {
-    /// `{"points": [...]}`.
-    Object,
-    /// `[...]`, for older searches.
-    List,
-}
-
 /// The body of a query, or of one of the older searches.
 pub(crate) trait QueryBody: DeserializeOwned + Into<QueryRequest> {
-    const FORM: ResultForm = ResultForm::List;
+    const FORM: ListForm = ListForm::Search;
 }
 
 impl QueryBody for SearchRequest {}
 impl QueryBody for RecommendRequest {}
 impl QueryBody for DiscoverRequest {}
 impl QueryBody for QueryRequest {
-    const FORM: ResultForm = ResultForm::Object;
+    const FORM: ListForm = ListForm::Query;
 }
 
 pub(crate) async fn single<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request = call.json::<T>().await?.into();
-    answer(&call, &collection, request, T::FORM).await
+    answer(&call, &collection, request, call.list_format(T::FORM)).await
 }
 
 pub(crate) async fn batch<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: BatchRequest<T> = call.json().await?;
     let queries = request.searches.0.into_iter().map(T::into).collect();
-    run_batch(call, collection, queries, T::FORM).await
+    let format = call.list_format(T::FORM);
+    run_batch(call, collection, queries, format).await
 }
 
 pub(crate) async fn groups<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
@@ -97,23 +90,24 @@ enum QueryResult {
 }
 
 impl QueryResult {
-    async fn write(self, form: ResultForm, writer: &mut ResultWriter) -> Result<(), Failure> {
+    async fn write(self, format: ListFormat, writer: &mut ResultWriter) -> Result<(), Failure> {
         match self {
             QueryResult::Hits(hits, selection) => {
-                writer.write(hits_json(&hits, &selection, form)?.into()).await
+                writer.write(format.encode(&hits, &selection)?.into()).await
             }
             QueryResult::List(points) => points.write(writer).await,
         }
     }
 
-    /// Returns the points for a gRPC response.
-    async fn encode(self, encoder: HitsEncoder) -> Result<Vec<u8>, Failure> {
+    async fn answer(self, format: ListFormat) -> Result<Answer, Failure> {
         match self {
             QueryResult::Hits(hits, selection) => {
-                let bytes = hits.iter().map(|hit| hit.record.len()).sum();
-                schedule::process(bytes, || (encoder.points)(&hits, &selection)).await
+                if format.messages.is_some() {
+                    schedule::process(hits.iter().map(|hit| hit.record.len()).sum(), || ()).await;
+                }
+                format.encode(&hits, &selection).map(Answer::Whole)
             }
-            QueryResult::List(points) => points.encode(encoder).await,
+            QueryResult::List(points) => points.answer().await,
         }
     }
 }
@@ -123,24 +117,20 @@ async fn answer(
     call: &RestCall,
     collection: &TargetCollection,
     mut request: QueryRequest,
-    form: ResultForm,
+    format: ListFormat,
 ) -> Result<Answer, Failure> {
     admission::admit(call, collection, std::slice::from_ref(&request)).await?;
     check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
     embed_documents(call, collection, std::slice::from_mut(&mut request)).await?;
     let reader = RecordReader { backend: &call.backend, collection };
-    match (run(reader, request.plan(collection)?, form).await?, call.hits_encoder) {
-        (result, Some(encoder)) => result.encode(encoder).await.map(Answer::Encoded),
-        (QueryResult::Hits(hits, selection), None) => hits_json(&hits, &selection, form).map(Answer::of_text),
-        (QueryResult::List(points), None) => points.answer().await,
-    }
+    run(reader, request.plan(collection)?, format).await?.answer(format).await
 }
 
 /// Runs one query.
 async fn run(
     reader: RecordReader<'_>,
     plan: QueryPlan<'_>,
-    form: ResultForm,
+    format: ListFormat,
 ) -> Result<QueryResult, Failure> {
     let QueryPlan { call, scores, selection } = plan;
     let mut hits = match call {
@@ -155,9 +145,8 @@ async fn run(
             Box::pin(page_of_all_matches(reader, *stage, page, &selection)).await?
         }
         PlannedCall::List(scan, options) => {
-            let options = ListOptions { is_bare: form == ResultForm::List, ..options };
             let pages = RecordPages::new(reader.backend.clone(), *scan);
-            return Ok(QueryResult::List(Box::new(PointList::new(pages, selection, options))));
+            return Ok(QueryResult::List(Box::new(PointList { pages, selection, options, format })));
         }
     };
     scores.convert_hits(&mut hits);
@@ -169,31 +158,31 @@ async fn run_batch(
     call: RestCall,
     collection: TargetCollection,
     mut queries: Vec<QueryRequest>,
-    form: ResultForm,
+    format: ListFormat,
 ) -> Result<Answer, Failure> {
     admission::admit(&call, &collection, &queries).await?;
     check_lookups(&call.backend, &queries).await?;
     embed_documents(&call, &collection, &mut queries).await?;
     let backend = call.backend;
-    if let Some(encoder) = call.hits_encoder {
+    if let Some(encoder) = format.messages {
         let mut batch =
-            Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, form)?;
+            Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, format)?;
         let mut response = Vec::new();
         while let Some(results) = batch.next_results().await? {
             for result in results {
-                (encoder.add_to_batch)(result.encode(encoder).await?, &mut response)?;
+                (encoder.add_to_batch)(result.answer(format).await?.into_result().await?, &mut response)?;
             }
         }
-        return Ok(Answer::Encoded(response));
+        return Ok(Answer::Whole(response));
     }
     Answer::written(move |mut writer| async move {
         let mut batch =
-            Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, form)?;
+            Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, format)?;
         let mut separator = "[";
         while let Some(results) = batch.next_results().await? {
             for result in results {
                 writer.write(Bytes::from_static(separator.as_bytes())).await?;
-                result.write(form, &mut writer).await?;
+                result.write(format, &mut writer).await?;
                 separator = ",";
             }
         }
@@ -207,21 +196,21 @@ async fn run_batch(
 struct Batch<'a> {
     reader: RecordReader<'a>,
     groups: std::vec::IntoIter<Vec<QueryPlan<'a>>>,
-    form: ResultForm,
+    format: ListFormat,
 }
 
 impl<'a> Batch<'a> {
     fn new(
         reader: RecordReader<'a>,
         queries: Vec<QueryRequest>,
-        form: ResultForm,
+        format: ListFormat,
     ) -> Result<Batch<'a>, Failure> {
         let plans = queries
             .into_iter()
             .inspect(|_| meter::charge(500))
             .map(|query| query.plan(reader.collection))
             .collect::<Result<_, Failure>>()?;
-        Ok(Batch { reader, groups: split_queries(plans).into_iter(), form })
+        Ok(Batch { reader, groups: split_queries(plans).into_iter(), format })
     }
 
     /// Runs the next queries. All of them end before their first result is written. Otherwise they would keep
@@ -229,7 +218,7 @@ impl<'a> Batch<'a> {
     async fn next_results(&mut self) -> Result<Option<Vec<QueryResult>>, Failure> {
         let mut running: Vec<BoxFuture<'_, Result<Vec<QueryResult>, Failure>>> = Vec::new();
         for group in self.groups.by_ref().take(GROUPS_AT_ONCE) {
-            running.push(run_group(self.reader, group, self.form).boxed());
+            running.push(run_group(self.reader, group, self.format).boxed());
         }
         if running.is_empty() {
             return Ok(None);
@@ -242,10 +231,10 @@ impl<'a> Batch<'a> {
 async fn run_group(
     reader: RecordReader<'_>,
     mut plans: Vec<QueryPlan<'_>>,
-    form: ResultForm,
+    format: ListFormat,
 ) -> Result<Vec<QueryResult>, Failure> {
     if plans.len() == 1 {
-        return Ok(vec![run(reader, plans.remove(0), form).await?]);
+        return Ok(vec![run(reader, plans.remove(0), format).await?]);
     }
     let mut searches = Vec::with_capacity(plans.len());
     for plan in &mut plans {
@@ -284,22 +273,6 @@ fn split_queries(plans: Vec<QueryPlan<'_>>) -> Vec<Vec<QueryPlan<'_>>> {
         }
     }
     groups
-}
-
-/// Returns the JSON text of hits with converted scores.
-fn hits_json(hits: &[passed::Hit], selection: &Selection, form: ResultForm) -> Result<Vec<u8>, Failure> {
-    let (start, end) = match form {
-        ResultForm::List => ("[", "]"),
-        ResultForm::Object => ("{\"points\":[", "]}"),
-    };
-    let mut json = Vec::from(start);
-    // A decoded payload can take much more memory than its text, so only one exists at a time.
-    for (n, hit) in hits.iter().enumerate() {
-        json.extend((n > 0).then_some(b','));
-        serde_json::to_writer(&mut json, &selection.hit(hit)?).map_err(Failure::internal)?;
-    }
-    json.extend_from_slice(end.as_bytes());
-    Ok(json)
 }
 
 #[cfg(test)]

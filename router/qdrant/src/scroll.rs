@@ -20,7 +20,8 @@ use crate::failure::{Failure, at_least};
 use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::pages::{ListOptions, NextOffset, PointList, RecordPages};
+use crate::list_encoder::ListForm;
+use crate::pages::{ListOptions, PointList, RecordPages};
 use crate::selection::{OrderField, Selection, WithPayload, WithVectors};
 use crate::target::TargetCollection;
 use crate::visitor::impl_deserialize;
@@ -83,18 +84,19 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let selection =
         Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;
-    if let Some(order_by) = request.order_by {
+    let (scan, selection) = if let Some(order_by) = request.order_by {
         if request.offset.is_some() {
             return Err(Failure::bad_input("`offset` cannot be combined with `order_by`: use `start_from`"));
         }
-        let (scan, selection) = ordered_scan(&collection, filter, selection, order_by)?;
-        let options = ListOptions { limit, next_offset: NextOffset::Null, ..ListOptions::default() };
-        return PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await;
-    }
-    let mut scan = scan_request(&collection, filter, &selection)?;
-    scan.action.from_key = request.offset.map(|id| id.0);
-    let options = ListOptions { limit, next_offset: NextOffset::Id, ..ListOptions::default() };
-    PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await
+        ordered_scan(&collection, filter, selection, order_by)?
+    } else {
+        let mut scan = scan_request(&collection, filter, &selection)?;
+        scan.action.from_key = request.offset.map(|id| id.0);
+        (scan, selection)
+    };
+    let options = ListOptions { limit, ..ListOptions::default() };
+    let format = call.list_format(ListForm::Scroll);
+    PointList { pages: RecordPages::new(call.backend, scan), selection, options, format }.answer().await
 }
 
 /// Returns the request for the selected parts of all records that match, by key.

@@ -1,8 +1,9 @@
 //! The parts of points that a response contains: `with_payload` and `with_vector`.
 
-use flotilla_meter as meter;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::record::{Record, Value, Vector, visit_values};
@@ -24,7 +25,7 @@ use crate::metered::read_elements;
 use crate::names::{shown_vector, stored_vector};
 use crate::payload::{ShownPayload, ShownValue};
 use crate::settings;
-use crate::vectors::{NamedVectors, ShownVectors};
+use crate::vectors::ShownVectors;
 use crate::visitor::impl_deserialize;
 
 /// A component of a vector usually takes this number of bytes more in JSON than in a record.
@@ -302,7 +303,7 @@ pub(crate) struct ShownPoint<'a> {
 impl ShownPoint<'_> {
     /// Returns the record with only the requested parts. Its vectors have their names in Qdrant; `None`: they
     /// were not requested.
-    pub(crate) fn into_parts(mut self) -> (Record, Option<NamedVectors>) {
+    pub(crate) fn into_parts(mut self) -> (Record, Option<BTreeMap<String, Vector>>) {
         let vectors = std::mem::take(&mut self.record.vectors)
             .into_iter()
             .map(|(stored, vector)| (shown_vector(&stored).into_owned(), vector));
@@ -310,7 +311,7 @@ impl ShownPoint<'_> {
             WithVectors::All(all) => *all,
             WithVectors::Named(names) => names.contains(name),
         });
-        let vectors = NamedVectors(selected.collect());
+        let vectors = selected.collect();
         (self.record, self.selection.needs_vectors().then_some(vectors))
     }
 }

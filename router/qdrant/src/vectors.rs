@@ -226,22 +226,7 @@ pub(crate) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> Result<Vecto
     Ok(Vector::Sparse(pairs))
 }
 
-/// The vectors of a point in a response, by name. The vector without a name has an empty one.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct NamedVectors(pub(crate) BTreeMap<String, Vector>);
-
-impl<'de> Deserialize<'de> for NamedVectors {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NamedVectors, D::Error> {
-        let vectors =
-            VectorInputs::deserialize(deserializer)?.0.into_iter().map(|(name, input)| match input {
-                VectorJson::Vector(vector) => Ok((name, vector)),
-                VectorJson::Document(_) => Err(D::Error::invalid_type(Unexpected::Map, &EXPECTED_VECTOR)),
-            });
-        vectors.collect::<Result<_, _>>().map(NamedVectors)
-    }
-}
-
-/// Like [`NamedVectors`], in a request.
+/// The vectors of a point in a request, by name. The vector without a name has an empty one.
 #[derive(Debug, Default)]
 pub(crate) struct VectorInputs(pub(crate) BTreeMap<String, VectorJson>);
 
@@ -357,13 +342,14 @@ mod tests {
 
     use super::*;
 
-    fn vectors(json: &str) -> Result<BTreeMap<String, Vector>, String> {
-        serde_json::from_str::<NamedVectors>(json).map(|vectors| vectors.0).map_err(|error| error.to_string())
+    fn vectors(json: &str) -> Result<BTreeMap<String, VectorJson>, String> {
+        serde_json::from_str::<VectorInputs>(json).map(|vectors| vectors.0).map_err(|error| error.to_string())
     }
 
     #[test]
     fn all_kinds_of_vectors_are_read() {
-        let one = |name: &str, vector: Vector| Ok(BTreeMap::from([(name.to_owned(), vector)]));
+        let one =
+            |name: &str, vector: Vector| Ok(BTreeMap::from([(name.to_owned(), VectorJson::Vector(vector))]));
         for (json, expected) in [
             ("[1, -2.5, 3]", one("", vec![1.0, -2.5, 3.0].into())),
             ("[]", one("", Vector::Dense(vec![]))),
@@ -408,7 +394,7 @@ mod tests {
     fn largest_multivector_is_read() {
         let members = vec![vec![0.0; MULTI_VALUES_MAX / 4]; 4];
         let json = serde_json::to_string(&members).unwrap();
-        assert!(vectors(&json).unwrap()[""] == Vector::from(members));
+        assert!(vectors(&json).unwrap()[""] == VectorJson::Vector(members.into()));
     }
 
     #[test]

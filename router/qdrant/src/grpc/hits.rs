@@ -1,32 +1,38 @@
-//! Encodes the results of queries without JSON. The responses to queries, searches, recommendations and
-//! discoveries have the same fields.
+//! Encodes points without JSON. The responses to queries, searches, recommendations and discoveries have the
+//! same fields.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_meter as meter;
-use flotilla_model::record::{Payload, Value};
-use flotilla_proto::passed;
+use flotilla_model::record::{Key, Payload, Value, Vector};
 use prost::Message;
+use prost::encoding::message;
 
-use super::results::{id_message, vectors_message};
+use super::results::id_message;
 use crate::answer::check_result_size;
-use crate::call::HitsEncoder;
 use crate::failure::Failure;
+use crate::list_encoder::{ListForm, MessageEncoder};
 use crate::messages::group_id::Kind as GroupKind;
 use crate::messages::order_value::Variant as OrderKind;
 use crate::messages::value::Kind;
+use crate::messages::vectors_output::VectorsOptions;
 use crate::messages::{
-    self, GroupId, ListValue, PointId, QueryResponse, RetrievedPoint, Struct, VectorsOutput,
+    self, DenseVector, GroupId, ListValue, MultiDenseVector, NamedVectorsOutput, PointId, RetrievedPoint,
+    SparseVector, Struct, VectorOutput, VectorsOutput, vector_output,
 };
-use crate::selection::{OrderValue, Selection, ShownGroup, ShownPoint};
+use crate::selection::{OrderValue, ShownGroup, ShownPoint};
 
-/// Number of the field `result` of [`QueryResponse`].
+/// The fields of [`messages::QueryResponse`] and [`messages::GetResponse`].
 const RESULT_FIELD: u32 = 1;
-/// An encoded point usually exceeds its record by less than this number of bytes.
-const POINT_BYTES: usize = 32;
+const TIME_FIELD: u32 = 2;
+/// The fields of [`messages::ScrollResponse`].
+const NEXT_OFFSET_FIELD: u32 = 1;
+const SCROLL_RESULT_FIELD: u32 = 2;
+const SCROLL_TIME_FIELD: u32 = 3;
 
-pub(super) const ENCODER: HitsEncoder = HitsEncoder { points: encode, add_to_batch, groups: encode_groups };
+pub(super) const ENCODER: MessageEncoder =
+    MessageEncoder { add_point, add_next_offset, add_to_batch, groups: encode_groups };
 
 /// Has the encoding of [`messages::ScoredPoint`]. Its payload is a list, which costs less than a map.
 #[derive(Message)]
@@ -72,14 +78,16 @@ struct ListedField {
     value: messages::Value,
 }
 
-/// Returns a response with the selected parts of the hits, but without the time.
-fn encode(hits: &[passed::Hit], selection: &Selection) -> Result<Vec<u8>, Failure> {
-    // A decoded payload can take much more memory than its encoding, so only one exists at a time.
-    let mut response = Vec::with_capacity(hits.iter().map(|hit| hit.record.len() + POINT_BYTES).sum());
-    for hit in hits {
-        prost::encoding::message::encode(RESULT_FIELD, &listed_point(selection.hit(hit)?), &mut response);
+fn add_point(point: ShownPoint<'_>, form: ListForm, response: &mut Vec<u8>) {
+    match form {
+        ListForm::Query | ListForm::Search => message::encode(RESULT_FIELD, &listed_point(point), response),
+        ListForm::Retrieve => message::encode(RESULT_FIELD, &retrieved_point(point), response),
+        ListForm::Scroll => message::encode(SCROLL_RESULT_FIELD, &retrieved_point(point), response),
     }
-    Ok(response)
+}
+
+fn add_next_offset(key: Key, response: &mut Vec<u8>) {
+    message::encode(NEXT_OFFSET_FIELD, &id_message(crate::ids::PointId(key)), response);
 }
 
 /// The points of a [`messages::BatchResult`] have the same field as those of a response.
@@ -98,15 +106,18 @@ fn encode_groups(groups: Vec<ShownGroup<'_>>) -> Vec<u8> {
             Value::Text(text) => Some(GroupKind::StringValue(text.clone())),
             _ => None,
         };
-        let lookup = lookup.map(listed_point).map(|ListedPoint { id, payload, vectors, .. }| {
-            let payload = payload.into_iter().map(|field| (field.name, field.value)).collect();
-            RetrievedPoint { id, payload, vectors, order_value: None }
-        });
+        let lookup = lookup.map(retrieved_point);
         ListedGroup { id: GroupId { kind }, hits: hits.into_iter().map(listed_point).collect(), lookup }
     });
     let mut response = Vec::new();
-    prost::encoding::message::encode(RESULT_FIELD, &ListedGroups { groups: groups.collect() }, &mut response);
+    message::encode(RESULT_FIELD, &ListedGroups { groups: groups.collect() }, &mut response);
     response
+}
+
+fn retrieved_point(point: ShownPoint<'_>) -> RetrievedPoint {
+    let ListedPoint { id, payload, vectors, order_value, .. } = listed_point(point);
+    let payload = payload.into_iter().map(|field| (field.name, field.value)).collect();
+    RetrievedPoint { id, payload, vectors, order_value }
 }
 
 fn listed_point(point: ShownPoint<'_>) -> ListedPoint {
@@ -134,10 +145,40 @@ fn listed_point(point: ShownPoint<'_>) -> ListedPoint {
     }
 }
 
-/// Adds the processing time to an encoded response. Protobuf merges messages that follow each other.
-pub(super) fn with_time(mut response: Vec<u8>, time: Duration) -> Vec<u8> {
-    response.extend(QueryResponse { result: Vec::new(), time: time.as_secs_f64() }.encode_to_vec());
+/// Adds the processing time to the encoded response of a method.
+pub(super) fn with_time(method: &str, mut response: Vec<u8>, time: Duration) -> Vec<u8> {
+    let field = if method == "qdrant.Points/Scroll" { SCROLL_TIME_FIELD } else { TIME_FIELD };
+    prost::encoding::double::encode(field, &time.as_secs_f64(), &mut response);
     response
+}
+
+/// Converts the vectors of a point. One without a name is alone, or has an empty name beside the others.
+fn vectors_message(mut vectors: BTreeMap<String, Vector>) -> VectorsOutput {
+    let unnamed = if vectors.len() == 1 { vectors.remove("") } else { None };
+    let options = match unnamed {
+        Some(vector) => VectorsOptions::Vector(vector_message(vector)),
+        None => {
+            let vectors = vectors.into_iter().map(|(name, vector)| (name, vector_message(vector)));
+            VectorsOptions::Vectors(NamedVectorsOutput { vectors: vectors.collect() })
+        }
+    };
+    VectorsOutput { vectors_options: Some(options) }
+}
+
+fn vector_message(vector: Vector) -> VectorOutput {
+    let vector = match vector {
+        Vector::Dense(data) => vector_output::Vector::Dense(DenseVector { data }),
+        Vector::Passages(_) => return vector_message(vector.pooled()),
+        Vector::Multi(members) => {
+            let vectors = members.into_iter().map(|data| DenseVector { data }).collect();
+            vector_output::Vector::MultiDense(MultiDenseVector { vectors })
+        }
+        Vector::Sparse(pairs) => {
+            let (indices, values) = pairs.into_iter().unzip();
+            vector_output::Vector::Sparse(SparseVector { values, indices })
+        }
+    };
+    VectorOutput { vector: Some(vector) }
 }
 
 fn payload_fields(payload: Payload) -> BTreeMap<String, messages::Value> {
@@ -166,18 +207,96 @@ fn payload_value(value: Value) -> messages::Value {
 mod tests {
     use flotilla_model::record::Record;
     use flotilla_proto::convert::record_to_encoded;
+    use flotilla_proto::passed;
     use serde_json::json;
 
-    use super::super::results::ResponseMessage as _;
     use super::*;
+    use crate::grpc::from_json::parsed;
+    use crate::list_encoder::{ListEncoder, ListFormat};
+    use crate::messages::point_id::PointIdOptions;
     use crate::messages::{
-        GetResponse, QueryBatchResponse, QueryGroupsResponse, RecommendResponse, ScoredPoint, SearchResponse,
+        GetResponse, QueryBatchResponse, QueryGroupsResponse, RecommendResponse, ScoredPoint, ScrollResponse,
+        SearchResponse,
     };
-    use crate::payload::ShownValue;
-    use crate::selection::WithVectors;
+    use crate::payload::{PayloadJson, ShownValue};
+    use crate::selection::{Selection, WithVectors};
+
+    fn format(form: ListForm) -> ListFormat {
+        ListFormat { form, messages: Some(&ENCODER) }
+    }
+
+    fn scroll(record: &Record, next: Option<Key>) -> ScrollResponse {
+        let selection = Selection::new(None, Some(WithVectors::All(true)), true);
+        let mut point = selection.point(&record_to_encoded(record)).unwrap();
+        point.order_value = Some(OrderValue::Float(1.5));
+        let mut list = ListEncoder::new(format(ListForm::Scroll));
+        list.push(point).unwrap();
+        let encoded =
+            with_time("qdrant.Points/Scroll", list.finish(next).unwrap(), Duration::from_millis(500));
+        ScrollResponse::decode(&*encoded).unwrap()
+    }
+
+    fn kind(kind: Kind) -> messages::Value {
+        messages::Value { kind: Some(kind) }
+    }
 
     #[test]
-    fn hits_equal_those_that_are_converted_from_json() {
+    fn points_contain_all_parts() {
+        let id = "3cfb3c22-acc7-468c-a6bc-ef9bcbaaa19b";
+        let payload = json!({"n": 5, "x": [2.5, null, u64::MAX], "o": {"b": true, "t": "a"}});
+        let PayloadJson(fields) = serde_json::from_value(payload.clone()).unwrap();
+        let named = Record::new(id).vector("default", vec![1.0]).vector("w", vec![(3, 1.0), (7, 0.5)]);
+        let response = scroll(&Record { payload: fields, ..named }, None);
+        assert_eq!((response.time, &response.next_page_offset), (0.5, &None));
+        let [first] = response.result.as_slice() else { panic!("{response:?}") };
+        let keys_only = Selection::new(None, None, false);
+        let second = retrieved_point(keys_only.point(&record_to_encoded(&Record::new(7))).unwrap());
+        let uuid = messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) };
+        assert_eq!(first.id, Some(uuid));
+        let inner = BTreeMap::from([
+            ("b".to_owned(), kind(Kind::BoolValue(true))),
+            ("t".to_owned(), kind(Kind::StringValue("a".to_owned()))),
+        ]);
+        let values =
+            [Kind::DoubleValue(2.5), Kind::NullValue(0), Kind::DoubleValue(u64::MAX as f64)].map(kind);
+        let expected = BTreeMap::from([
+            ("n".to_owned(), kind(Kind::IntegerValue(5))),
+            ("o".to_owned(), kind(Kind::StructValue(Struct { fields: inner }))),
+            ("x".to_owned(), kind(Kind::ListValue(ListValue { values: values.to_vec() }))),
+        ]);
+        assert_eq!(first.payload, expected);
+        assert_eq!(parsed::<BTreeMap<String, messages::Value>>(&payload), expected);
+        let dense =
+            VectorOutput { vector: Some(vector_output::Vector::Dense(DenseVector { data: vec![1.0] })) };
+        let sparse = SparseVector { values: vec![1.0, 0.5], indices: vec![3, 7] };
+        let sparse = VectorOutput { vector: Some(vector_output::Vector::Sparse(sparse)) };
+        let vectors = BTreeMap::from([(String::new(), dense.clone()), ("w".to_owned(), sparse)]);
+        let vectors = VectorsOptions::Vectors(NamedVectorsOutput { vectors });
+        assert_eq!(first.vectors, Some(VectorsOutput { vectors_options: Some(vectors) }));
+        assert_eq!((second.payload.len(), &second.vectors), (0, &None));
+
+        let page = scroll(&Record::new(1).vector("default", vec![1.0]), Some(Key::Number(2)));
+        let next = messages::PointId { point_id_options: Some(PointIdOptions::Num(2)) };
+        assert_eq!(page.next_page_offset, Some(next));
+        let unnamed = VectorsOutput { vectors_options: Some(VectorsOptions::Vector(dense)) };
+        assert_eq!(page.result[0].vectors, Some(unnamed));
+        assert_eq!(
+            page.result[0].order_value,
+            Some(messages::OrderValue { variant: Some(OrderKind::Float(1.5)) })
+        );
+    }
+
+    #[test]
+    fn ids_keep_their_notation() {
+        let id = "3CFB3C22ACC7468CA6BCEF9BCBAAA19B";
+        let page = scroll(&Record::new(id), Some(id.into()));
+        let expected =
+            Some(messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) });
+        assert_eq!((&page.result[0].id, &page.next_page_offset), (&expected, &expected));
+    }
+
+    #[test]
+    fn hits_equal_retrieved_points() {
         let values =
             vec![Value::Null, true.into(), (-1).into(), Value::Unsigned(u64::MAX), 2.0.into(), "a".into()];
         let record = Record::new("a/b").vector("default", vec![0.1, 2.0]).vector("q--a.20b", vec![(3, 1.0)]);
@@ -191,16 +310,26 @@ mod tests {
             [WithVectors::All(false), WithVectors::All(true), WithVectors::Named(vec![String::new()])]
         {
             let selection = Selection::new(None, Some(vectors), true);
-            let shown = hits.each_ref().map(|hit| selection.hit(hit).unwrap());
-            let retrieved =
-                GetResponse::from_result(serde_json::from_str(&json!(shown).to_string()).unwrap(), 2.0)
-                    .result;
+            let retrieved = format(ListForm::Retrieve).encode(&hits, &selection).unwrap();
+            let retrieved = GetResponse::decode(&*retrieved).unwrap().result;
+            // Both APIs select the same parts.
+            let shown = json!(selection.hit(&hits[0]).unwrap());
+            assert_eq!(retrieved[0].payload, parsed(&shown["payload"]));
+            match retrieved[0].vectors.clone().and_then(|vectors| vectors.vectors_options) {
+                None => assert!(shown["vector"].is_null()),
+                Some(VectorsOptions::Vector(vector)) => {
+                    assert_eq!(vector, vector_message(Vector::Dense(parsed(&shown["vector"]))))
+                }
+                Some(VectorsOptions::Vectors(named)) => {
+                    assert!(named.vectors.keys().eq(shown["vector"].as_object().unwrap().keys()))
+                }
+            }
             let scored = retrieved.into_iter().map(|RetrievedPoint { id, payload, vectors, order_value }| {
                 ScoredPoint { id, payload, vectors, order_value, score: 0.1, version: 0 }
             });
             let expected = SearchResponse { result: scored.collect(), time: 2.0 };
-            let points = encode(&hits, &selection).unwrap();
-            let encoded = with_time(points.clone(), Duration::from_secs(2));
+            let points = format(ListForm::Search).encode(&hits, &selection).unwrap();
+            let encoded = with_time("qdrant.Points/Search", points.clone(), Duration::from_secs(2));
             assert_eq!(SearchResponse::decode(&*encoded).unwrap(), expected);
             assert_eq!(RecommendResponse::decode(&*encoded).unwrap().result, expected.result);
             let mut batch = Vec::new();

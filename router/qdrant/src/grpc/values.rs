@@ -80,7 +80,7 @@ mod tests {
     use crate::messages::point_id::PointIdOptions;
     use crate::messages::vector::Vector as VectorKind;
     use crate::messages::vectors::VectorsOptions;
-    use crate::vectors::NamedVectors as ReadVectors;
+    use crate::vectors::{VectorInputs, VectorJson};
 
     #[test]
     fn ids_and_payloads_are_read_like_json() {
@@ -136,11 +136,13 @@ mod tests {
                 [(VectorsOptions::Vector(message), ""), (VectorsOptions::Vectors(named), "a")]
             {
                 let message = Vectors { vectors_options: Some(options) };
-                let read = ReadVectors::deserialize(message.into_body());
-                let expected = expected.clone().map(|vector| BTreeMap::from([(name.to_owned(), vector)]));
+                let read = VectorInputs::deserialize(message.into_body());
+                let expected = expected
+                    .clone()
+                    .map(|vector| BTreeMap::from([(name.to_owned(), VectorJson::Vector(vector))]));
                 assert_eq!(read.ok().map(|read| read.0), expected);
             }
         }
-        assert_eq!(ReadVectors::deserialize(Vectors::default().into_body()).unwrap().0, BTreeMap::new());
+        assert_eq!(VectorInputs::deserialize(Vectors::default().into_body()).unwrap().0, BTreeMap::new());
     }
 }

@@ -78,8 +78,8 @@ pub(super) async fn answer(
             lookup: record.map(|record| lookup_selection.point(record)).transpose()?,
         });
     }
-    match call.hits_encoder {
-        Some(encoder) => Ok(Answer::Encoded((encoder.groups)(shown))),
+    match call.messages {
+        Some(encoder) => Ok(Answer::Whole((encoder.groups)(shown))),
         None => Answer::json(&BTreeMap::from([("groups", shown)])),
     }
 }

@@ -59,12 +59,7 @@ impl QueryRequest {
                 let mut scan = scan_request(collection, stage.draft.filter, &selection)?;
                 scan.action.order = scan_order_from_wire(&order_by, descending, order_from, &then_by)
                     .map_err(Failure::internal)?;
-                let options = ListOptions {
-                    offset,
-                    limit: limit as usize,
-                    score: Some(scores.convert(1.0)),
-                    ..Default::default()
-                };
+                let options = ListOptions { offset, limit: limit as usize, score: Some(scores.convert(1.0)) };
                 PlannedCall::List(Box::new(scan), options)
             }
             _ if end > LIMIT_MAX as usize => PlannedCall::AllMatches(Box::new(stage), offset..end),

@@ -101,8 +101,15 @@ fn prefetches_are_queries() {
 #[test]
 fn results_have_the_requested_form() {
     let selection = Selection::new(None, None, false);
-    assert_eq!(hits_json(&[], &selection, ResultForm::Object).unwrap(), br#"{"points":[]}"#);
-    assert_eq!(hits_json(&[], &selection, ResultForm::List).unwrap(), b"[]");
+    for (form, expected) in [
+        (ListForm::Query, r#"{"points":[]}"#),
+        (ListForm::Search, "[]"),
+        (ListForm::Retrieve, "[]"),
+        (ListForm::Scroll, r#"{"points":[],"next_page_offset":null}"#),
+    ] {
+        let format = ListFormat { form, messages: None };
+        assert_eq!(format.encode(&[], &selection).unwrap(), expected.as_bytes());
+    }
 }
 
 #[test]
