@@ -41,7 +41,7 @@ pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
-    let AliasActions { actions } = call.json().await?;
+    let AliasActions { actions } = call.body().await?.parse()?;
     let changes = actions.0.into_iter().map(AliasAction::convert).collect::<Result<_, _>>()?;
     call.backend.update_aliases(v1::UpdateAliasesRequest { changes }).await?;
     Answer::json(&true)

@@ -271,16 +271,21 @@ impl Backend {
     }
 
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {
+        let (metadata, extensions, ()) = self.empty_request(method)?.into_parts();
+        Ok(Request::from_parts(metadata, extensions, message))
+    }
+
+    fn empty_request(&self, method: &str) -> Result<Request<()>, Status> {
         meter::charge(2_000);
         let mut request = match self.deadline {
-            None => Request::new(message),
+            None => Request::new(()),
             Some(deadline) => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
                 if remaining.is_zero() {
                     let reason = "deadline exceeded before the whole request was processed";
                     return Err(ApiError::DeadlineExceeded(reason.to_owned()).into());
                 }
-                call_timeout::request(message, remaining)
+                call_timeout::request((), remaining)
             }
         };
         if let Some(Identity { authenticator, caller }) = &self.identity {

@@ -83,47 +83,28 @@ impl RestCall {
         self.state.usage.charge_read(collection, cost)
     }
 
-    /// Reads and parses the body of a call that writes no vectors.
-    pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
-        self.parse(PhantomData, MESSAGE_BYTES_MAX, JsonBody::parse_joined).await
+    /// Receives the body of a call that writes no vectors.
+    pub(crate) fn body(&mut self) -> impl Future<Output = Result<ReceivedBody, Failure>> {
+        self.body_within(MESSAGE_BYTES_MAX)
     }
 
-    /// Reads and parses a body that can be large.
-    pub(crate) async fn json_with<S, T>(&mut self, seed: S) -> Result<T, Failure>
-    where
-        S: for<'de> DeserializeSeed<'de, Value = T>,
-    {
-        self.parse(seed, usize::MAX, JsonBody::parse_blocks).await
-    }
-
-    async fn parse<S, T>(
-        &mut self,
-        seed: S,
-        bytes_max: usize,
-        parse_json: fn(JsonBody, S) -> Result<T, Failure>,
-    ) -> Result<T, Failure>
-    where
-        S: for<'de> DeserializeSeed<'de, Value = T>,
-    {
+    /// Receives a body of at most `bytes_max` bytes, and at most the configured size. Waits until the request
+    /// may parse it, so that other requests do not wait for a large body.
+    pub(crate) async fn body_within(&mut self, bytes_max: usize) -> Result<ReceivedBody, Failure> {
+        let (size, content) = match self.take_body() {
+            CallBody::Json(body) => {
+                let json = self.state.reader.read(&self.headers, body, bytes_max).await?;
+                (json.len, BodyContent::Json(json))
+            }
+            CallBody::Message(value, size) => (size, BodyContent::Message(value)),
+        };
         let (copies, reserve): (usize, fn(usize)) = if self.right == Right::Admin {
             (CATALOGUE_CHANGE_COPIES, |bytes| reserve(CATALOGUE_CHANGE_COPIES * bytes))
         } else {
             (1, reserve)
         };
-        let limit = |size| DecodingLimit::new(PARSED_BASE_BYTES / copies, size / copies);
-        // Other requests do not wait for a large body.
-        match self.take_body() {
-            CallBody::Json(body) => {
-                let body = self.state.reader.read(&self.headers, body, bytes_max).await?;
-                let size = body.len;
-                let parse = || with_reservations(limit(size), reserve, || parse_json(body, seed));
-                schedule::process(size, parse).await.map_err(Failure::bad_input)?
-            }
-            CallBody::Message(value, size) => {
-                let parse = || with_reservations(limit(size), reserve, || seed.deserialize(Metered(value)));
-                Ok(schedule::process(size, parse).await.map_err(Failure::bad_input)??)
-            }
-        }
+        let limit = DecodingLimit::new(PARSED_BASE_BYTES / copies, size / copies);
+        Ok(schedule::process(size, || ReceivedBody { content, limit, reserve }).await)
     }
 
     pub(crate) fn take_body(&mut self) -> CallBody {
@@ -138,6 +119,47 @@ impl RestCall {
     /// The result of a write.
     pub(crate) fn written(&self) -> UpdateResult {
         UpdateResult::new(self.parameters.waits)
+    }
+}
+
+/// A complete body. Parsing is a separate step, so that no async code is compiled for each type of body.
+pub(crate) struct ReceivedBody {
+    content: BodyContent,
+    limit: DecodingLimit,
+    reserve: fn(usize),
+}
+
+enum BodyContent {
+    Json(JsonBody),
+    Message(BodyValue),
+}
+
+impl ReceivedBody {
+    pub(crate) fn parse<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        self.parse_with(PhantomData, JsonBody::parse_joined)
+    }
+
+    /// Releases the memory of a large body while it is parsed.
+    pub(crate) fn parse_large<S, T>(self, seed: S) -> Result<T, Failure>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T>,
+    {
+        self.parse_with(seed, JsonBody::parse_blocks)
+    }
+
+    fn parse_with<S, T>(
+        self,
+        seed: S,
+        parse_json: fn(JsonBody, S) -> Result<T, Failure>,
+    ) -> Result<T, Failure>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T>,
+    {
+        with_reservations(self.limit, self.reserve, || match self.content {
+            BodyContent::Json(json) => parse_json(json, seed),
+            BodyContent::Message(value) => Ok(seed.deserialize(Metered(value))?),
+        })
+        .map_err(Failure::bad_input)?
     }
 }
 

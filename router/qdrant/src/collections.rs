@@ -136,7 +136,7 @@ pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
 
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
-    let (new, given) = COLLECTION.parse::<NewCollection>(call.json().await?)?;
+    let (new, given) = COLLECTION.parse::<NewCollection>(call.body().await?.parse()?)?;
     let mut spec = new.into_spec(name, given)?;
     let created =
         call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await;
@@ -169,7 +169,8 @@ pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
         sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
     }
     let collection = call.collection().await?;
-    let (SettingsChange { vectors, sparse_vectors }, given) = COLLECTION.parse(call.json().await?)?;
+    let (SettingsChange { vectors, sparse_vectors }, given) =
+        COLLECTION.parse(call.body().await?.parse()?)?;
     let mut annotations = collection_annotations(&given)?;
     for name in vectors.unwrap_or_default().keys() {
         let field = collection.vector(name)?;
@@ -250,7 +251,7 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
     let collection = call.collection().await?;
     let name = call.path_part(1).to_owned();
     let stored = stored_vector(&name).into_owned();
-    let (new, given) = ADDED_VECTOR.parse(call.json().await?)?;
+    let (new, given) = ADDED_VECTOR.parse(call.body().await?.parse()?)?;
     let is_uint8 = matches!(&new, NewVector::Dense(config) if config.datatype == Some(DatatypeName::Uint8));
     let (annotations, params) = match new {
         NewVector::Dense(config) => {

@@ -27,7 +27,10 @@ use crate::answer::Answer;
 use crate::backend::{Backend, Identity, LastCoverage};
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
-use crate::query::request::{DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest};
+use crate::points_write::ChangeKind::{
+    ClearPayload, Delete, DeletePayload, DeleteVectors, OverwritePayload, SetPayload,
+};
+use crate::query::request::{DISCOVER, QUERY, RECOMMEND, SEARCH};
 use crate::state::SharedState;
 use crate::{
     aliases, cluster, collections, description, facet, optimizations, payload_index, points_read,
@@ -65,26 +68,26 @@ impl Endpoint {
     }
 }
 
-/// Lists endpoints. Each line contains the name, the right and the function.
+/// Lists endpoints. Each line contains the name, the right, the function and its further argument, if any.
 macro_rules! endpoints {
-    ($($name:literal, $right:ident => $answer:expr;)*) => {
-        &[$(Endpoint { name: $name, right: $right, answer: |call| Box::pin($answer(call)) }),*]
+    ($($name:literal, $right:ident => $answer:expr $(, $argument:expr)?;)*) => {
+        &[$(Endpoint { name: $name, right: $right, answer: |call| Box::pin($answer(call $(, $argument)?)) }),*]
     };
 }
 
 /// All endpoints, the most frequent ones first. Of two endpoints that match a path, the first one is used.
 const ENDPOINTS: &[Endpoint] = endpoints! {
-    "POST /collections/{name}/points/query", Read => query::single::<QueryRequest>;
-    "POST /collections/{name}/points/query/batch", Read => query::batch::<QueryRequest>;
-    "POST /collections/{name}/points/search", Read => query::single::<SearchRequest>;
-    "POST /collections/{name}/points/search/batch", Read => query::batch::<SearchRequest>;
-    "POST /collections/{name}/points/query/groups", Read => query::groups::<QueryRequest>;
-    "POST /collections/{name}/points/search/groups", Read => query::groups::<SearchRequest>;
-    "POST /collections/{name}/points/recommend", Read => query::single::<RecommendRequest>;
-    "POST /collections/{name}/points/recommend/batch", Read => query::batch::<RecommendRequest>;
-    "POST /collections/{name}/points/recommend/groups", Read => query::groups::<RecommendRequest>;
-    "POST /collections/{name}/points/discover", Read => query::single::<DiscoverRequest>;
-    "POST /collections/{name}/points/discover/batch", Read => query::batch::<DiscoverRequest>;
+    "POST /collections/{name}/points/query", Read => query::single, &QUERY;
+    "POST /collections/{name}/points/query/batch", Read => query::batch, &QUERY;
+    "POST /collections/{name}/points/search", Read => query::single, &SEARCH;
+    "POST /collections/{name}/points/search/batch", Read => query::batch, &SEARCH;
+    "POST /collections/{name}/points/query/groups", Read => query::groups, &QUERY;
+    "POST /collections/{name}/points/search/groups", Read => query::groups, &SEARCH;
+    "POST /collections/{name}/points/recommend", Read => query::single, &RECOMMEND;
+    "POST /collections/{name}/points/recommend/batch", Read => query::batch, &RECOMMEND;
+    "POST /collections/{name}/points/recommend/groups", Read => query::groups, &RECOMMEND;
+    "POST /collections/{name}/points/discover", Read => query::single, &DISCOVER;
+    "POST /collections/{name}/points/discover/batch", Read => query::batch, &DISCOVER;
     "POST /collections/{name}/points/search/matrix/pairs", Read => query::matrix_pairs;
     "POST /collections/{name}/points/search/matrix/offsets", Read => query::matrix_offsets;
     "PUT /collections/{name}/points", Write => points_write::upsert;
@@ -92,14 +95,14 @@ const ENDPOINTS: &[Endpoint] = endpoints! {
     "POST /collections/{name}/points/scroll", Read => scroll::scroll;
     "POST /collections/{name}/points/count", Read => points_read::count;
     "POST /collections/{name}/facet", Read => facet::facet;
-    "POST /collections/{name}/points/delete", Write => points_write::delete;
+    "POST /collections/{name}/points/delete", Write => points_write::change, Delete;
     "POST /collections/{name}/points/batch", Write => points_write::batch;
     "PUT /collections/{name}/points/vectors", Write => points_write::update_vectors;
-    "POST /collections/{name}/points/vectors/delete", Write => points_write::delete_vectors;
-    "POST /collections/{name}/points/payload", Write => points_write::set_payload;
-    "PUT /collections/{name}/points/payload", Write => points_write::overwrite_payload;
-    "POST /collections/{name}/points/payload/delete", Write => points_write::delete_payload;
-    "POST /collections/{name}/points/payload/clear", Write => points_write::clear_payload;
+    "POST /collections/{name}/points/vectors/delete", Write => points_write::change, DeleteVectors;
+    "POST /collections/{name}/points/payload", Write => points_write::change, SetPayload;
+    "PUT /collections/{name}/points/payload", Write => points_write::change, OverwritePayload;
+    "POST /collections/{name}/points/payload/delete", Write => points_write::change, DeletePayload;
+    "POST /collections/{name}/points/payload/clear", Write => points_write::change, ClearPayload;
     "GET /collections/{name}/points/{id}", Read => points_read::get;
     "GET /collections", Read => collections::list;
     "GET /collections/{name}", Read => description::get;

@@ -36,7 +36,7 @@ struct FacetRequest {
 /// Returns the most frequent values, then by value. Works with and without a payload index. Ignores floats.
 pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: FacetRequest = call.json().await?;
+    let request: FacetRequest = call.body().await?.parse()?;
     let field = request.key.dotted();
     let field = field
         .ok_or_else(|| Failure::bad_input(format!("a facet does not support the path `{}`", request.key)))?;

@@ -36,7 +36,7 @@ use flotilla_port::schedule;
 use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::call_timeout;
 use flotilla_proto::charged_input::ChargedInput;
-use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::server::Grpc;
@@ -76,13 +76,17 @@ fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
 }
 
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
+    Ok(A::from_result(parse_result(result)?, time).encode_to_vec())
+}
+
+fn parse_result<T: DeserializeOwned>(result: &[u8]) -> Result<T, Failure> {
     // The parsed result becomes the message, which is then encoded and copied once.
     RequestAccount::reserve_for_response(result.len()).map_err(Status::from)?;
     let result = with_reservations(DecodingLimit::NONE, reserve, || {
-        A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)))
+        T::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)))
     })
     .map_err(Failure::bad_input)??;
-    Ok(A::from_result(result, time).encode_to_vec())
+    Ok(result)
 }
 
 /// Defines the methods. Each line contains the name, the endpoint, the request and the response.

@@ -68,7 +68,7 @@ enum IndexType {
 
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let NewIndex { field_name, field_schema } = call.json().await?;
+    let NewIndex { field_name, field_schema } = call.body().await?.parse()?;
     let schema = field_schema
         .ok_or_else(|| Failure::bad_input("Can't auto-detect field type, please specify `field_schema`"))?;
     let path = field_name.without_brackets();

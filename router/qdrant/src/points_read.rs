@@ -31,7 +31,7 @@ struct RetrieveRequest {
 /// Returns the points that exist. An id that occurs twice returns one point.
 pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: RetrieveRequest = call.json().await?;
+    let request: RetrieveRequest = call.body().await?.parse()?;
     let selection =
         Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;
     let (with_payload, fields) = selection.payload_request()?;
@@ -100,7 +100,7 @@ struct CountRequest {
 /// Counts are always exact.
 pub(crate) async fn count(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: CountRequest = call.json().await?;
+    let request: CountRequest = call.body().await?.parse()?;
     call.admit_read(&collection, request.filter.as_ref(), None)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let count = call.backend.count_matches(&collection.name, filter).await?;

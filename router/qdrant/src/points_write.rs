@@ -8,7 +8,6 @@ mod operation;
 use std::marker::PhantomData;
 
 use flotilla_model::payload_change::PayloadChange;
-use serde::de::DeserializeOwned;
 
 use self::encoder::UpsertSeed;
 use self::operation::{
@@ -23,13 +22,14 @@ use crate::write::{PointWrite, RecordBatch, Target};
 
 pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = open_or_create(&call).await?;
-    let points = call.json_with(UpsertSeed(collection.clone())).await??;
+    let points = call.body_within(usize::MAX).await?.parse_large(UpsertSeed(collection.clone()))??;
     apply(&call, &collection, points).await
 }
 
 pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = open_or_create(&call).await?;
-    let mut operations = call.json_with(OperationsSeed(collection.clone())).await??;
+    let mut operations =
+        call.body_within(usize::MAX).await?.parse_large(OperationsSeed(collection.clone()))??;
     admit(&call, &collection, &operations).await?;
     computed_vectors::add(&call, &collection, &mut operations).await?;
     let results: Vec<_> = operations.iter().map(|_| call.written()).collect();
@@ -50,34 +50,33 @@ async fn open_or_create(call: &RestCall) -> Result<TargetCollection, Failure> {
 
 pub(crate) async fn update_vectors(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let change = call.json_with(PhantomData::<UpdateVectorsJson>).await?;
+    let change = call.body_within(usize::MAX).await?.parse_large(PhantomData::<UpdateVectorsJson>)?;
     let write = change.prepare(&collection)?;
     apply(&call, &collection, write).await
 }
 
-pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
-    change(call, |selector: PointSelector, collection| Ok(PointWrite::Delete(selector.target(collection)?)))
-        .await
+/// The writes that select their points by ids or by a filter.
+pub(crate) enum ChangeKind {
+    Delete,
+    SetPayload,
+    OverwritePayload,
+    DeletePayload,
+    ClearPayload,
+    DeleteVectors,
 }
 
-pub(crate) async fn set_payload(call: RestCall) -> Result<Answer, Failure> {
-    change(call, SetPayloadJson::set).await
-}
-
-pub(crate) async fn overwrite_payload(call: RestCall) -> Result<Answer, Failure> {
-    change(call, SetPayloadJson::overwrite).await
-}
-
-pub(crate) async fn delete_payload(call: RestCall) -> Result<Answer, Failure> {
-    change(call, DeletePayloadJson::prepare).await
-}
-
-pub(crate) async fn clear_payload(call: RestCall) -> Result<Answer, Failure> {
-    change(call, PointSelector::clear_payload).await
-}
-
-pub(crate) async fn delete_vectors(call: RestCall) -> Result<Answer, Failure> {
-    change(call, DeleteVectorsJson::prepare).await
+pub(crate) async fn change(mut call: RestCall, kind: ChangeKind) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let body = call.body().await?;
+    let write = match kind {
+        ChangeKind::Delete => PointWrite::Delete(body.parse::<PointSelector>()?.target(&collection)?),
+        ChangeKind::SetPayload => body.parse::<SetPayloadJson>()?.set(&collection)?,
+        ChangeKind::OverwritePayload => body.parse::<SetPayloadJson>()?.overwrite(&collection)?,
+        ChangeKind::DeletePayload => body.parse::<DeletePayloadJson>()?.prepare(&collection)?,
+        ChangeKind::ClearPayload => body.parse::<PointSelector>()?.clear_payload(&collection)?,
+        ChangeKind::DeleteVectors => body.parse::<DeleteVectorsJson>()?.prepare(&collection)?,
+    };
+    apply(&call, &collection, write).await
 }
 
 /// Reads and checks the body of an upsert, or of a list of operations. Writes nothing.
@@ -90,16 +89,6 @@ pub(crate) fn check_body(is_upsert: bool, json: &[u8], collection: TargetCollect
     } else {
         OperationsSeed(collection).deserialize(reader)?.map(drop)
     }
-}
-
-/// Reads the body, checks it with `prepare`, and writes it.
-async fn change<T: DeserializeOwned>(
-    mut call: RestCall,
-    prepare: fn(T, &TargetCollection) -> Result<PointWrite, Failure>,
-) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let write = prepare(call.json().await?, &collection)?;
-    apply(&call, &collection, write).await
 }
 
 /// Applies the limits of the strict mode on batches, sizes and rates to all writes of a request.

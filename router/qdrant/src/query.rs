@@ -23,19 +23,16 @@ use flotilla_port::schedule;
 use flotilla_proto::{passed, v1};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
-use serde::de::DeserializeOwned;
 
 use self::document_examples::embed_documents;
 pub(crate) use self::matrix::{matrix_offsets, matrix_pairs};
 use self::plan::{PlannedCall, QueryPlan, page_of_all_matches, run_query};
 use self::reader::RecordReader;
-use self::request::{
-    BatchRequest, DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest, check_lookups,
-};
+use self::request::{QueryRequest, QuerySyntax, check_lookups};
 use crate::answer::{Answer, ResultWriter};
 use crate::call::RestCall;
 use crate::failure::Failure;
-use crate::list_encoder::{ListForm, ListFormat};
+use crate::list_encoder::ListFormat;
 use crate::pages::{PointList, RecordPages};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
@@ -43,36 +40,31 @@ use crate::target::TargetCollection;
 /// Number of calls for the queries of a batch that run at the same time.
 const GROUPS_AT_ONCE: usize = 4;
 
-/// The body of a query, or of one of the older searches.
-pub(crate) trait QueryBody: DeserializeOwned + Into<QueryRequest> {
-    const FORM: ListForm = ListForm::Search;
-}
-
-impl QueryBody for SearchRequest {}
-impl QueryBody for RecommendRequest {}
-impl QueryBody for DiscoverRequest {}
-impl QueryBody for QueryRequest {
-    const FORM: ListForm = ListForm::Query;
-}
-
-pub(crate) async fn single<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
+/// Answers a call with one query.
+pub(crate) async fn single(mut call: RestCall, syntax: &QuerySyntax) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request = call.json::<T>().await?.into();
-    answer(&call, &collection, request, call.list_format(T::FORM)).await
+    let mut request = (syntax.parse)(call.body().await?)?;
+    prepare(&call, &collection, std::slice::from_mut(&mut request)).await?;
+    let reader = RecordReader { backend: &call.backend, collection: &collection };
+    let format = call.list_format(syntax.form);
+    run(reader, request.plan(&collection)?, format).await?.answer(format).await
 }
 
-pub(crate) async fn batch<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
+pub(crate) async fn groups(mut call: RestCall, syntax: &QuerySyntax) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: BatchRequest<T> = call.json().await?;
-    let queries = request.searches.0.into_iter().map(T::into).collect();
-    let format = call.list_format(T::FORM);
-    run_batch(call, collection, queries, format).await
-}
-
-pub(crate) async fn groups<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request = call.json::<T>().await?.into();
+    let request = (syntax.parse)(call.body().await?)?;
     groups::answer(&call, &collection, request).await
+}
+
+/// Checks the queries of a request, and computes the vectors of their documents.
+async fn prepare(
+    call: &RestCall,
+    collection: &TargetCollection,
+    queries: &mut [QueryRequest],
+) -> Result<(), Failure> {
+    admission::admit(call, collection, queries).await?;
+    check_lookups(&call.backend, queries).await?;
+    embed_documents(call, collection, queries).await
 }
 
 /// Reads and plans a query. Does not run it.
@@ -112,20 +104,6 @@ impl QueryResult {
     }
 }
 
-/// Answers a call with one query.
-async fn answer(
-    call: &RestCall,
-    collection: &TargetCollection,
-    mut request: QueryRequest,
-    format: ListFormat,
-) -> Result<Answer, Failure> {
-    admission::admit(call, collection, std::slice::from_ref(&request)).await?;
-    check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
-    embed_documents(call, collection, std::slice::from_mut(&mut request)).await?;
-    let reader = RecordReader { backend: &call.backend, collection };
-    run(reader, request.plan(collection)?, format).await?.answer(format).await
-}
-
 /// Runs one query.
 async fn run(
     reader: RecordReader<'_>,
@@ -154,15 +132,11 @@ async fn run(
 }
 
 /// Runs a list of queries. Checks all of them first.
-async fn run_batch(
-    call: RestCall,
-    collection: TargetCollection,
-    mut queries: Vec<QueryRequest>,
-    format: ListFormat,
-) -> Result<Answer, Failure> {
-    admission::admit(&call, &collection, &queries).await?;
-    check_lookups(&call.backend, &queries).await?;
-    embed_documents(&call, &collection, &mut queries).await?;
+pub(crate) async fn batch(mut call: RestCall, syntax: &QuerySyntax) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let mut queries = (syntax.parse_batch)(call.body().await?)?;
+    prepare(&call, &collection, &mut queries).await?;
+    let format = call.list_format(syntax.form);
     let backend = call.backend;
     if let Some(encoder) = format.messages {
         let mut batch =

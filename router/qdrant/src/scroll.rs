@@ -78,7 +78,7 @@ pub(crate) enum Direction {
 
 pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: ScrollRequest = call.json().await?;
+    let request: ScrollRequest = call.body().await?.parse()?;
     let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
     call.admit_read(&collection, request.filter.as_ref(), request.limit)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;

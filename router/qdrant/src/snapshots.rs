@@ -152,7 +152,7 @@ struct RecoverRequest {
 
 pub(crate) async fn recover(mut call: RestCall) -> Result<Answer, Failure> {
     let access = SnapshotAccess::open(&call, "qdrant.Snapshots/Recover", call.path.first()).await?;
-    let RecoverRequest { location, priority, checksum } = call.json().await?;
+    let RecoverRequest { location, priority, checksum } = call.body().await?.parse()?;
     check_options(&access, priority.as_deref(), checksum.as_deref())?;
     let content = location::open(&*access.store, &location).await?;
     respond(&call, access.start_recovery(&call, content, checksum)?).await

@@ -83,7 +83,7 @@ pub(crate) async fn matrix_offsets(call: RestCall) -> Result<Answer, Failure> {
 
 async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let collection = call.collection().await?;
-    let request: MatrixRequest = call.json().await?;
+    let request: MatrixRequest = call.body().await?.parse()?;
     let sample = in_range("sample", request.sample.unwrap_or(SAMPLE_DEFAULT), 2, SAMPLE_MAX)?;
     let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
     call.admit_read(&collection, request.filter.as_ref(), Some(limit.saturating_mul(sample)))?;

@@ -6,17 +6,44 @@ use std::sync::Arc;
 use flotilla_model::filter::Filter;
 use flotilla_model::schema::CollectionSpec;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::examples::{Example, LookupLocation};
 use super::input::{ContextPair, DiscoverInput, QueryInput, RecommendInput, SearchedVector, Strategy};
 use crate::backend::Backend;
-use crate::call::{NoMisnamedFilter, NoShardKey};
+use crate::call::{NoMisnamedFilter, NoShardKey, ReceivedBody};
 use crate::failure::{Failure, at_least, in_range};
 use crate::filter::{FilterJson, OneOrMany};
 use crate::json_path::JsonPath;
+use crate::list_encoder::ListForm;
 use crate::selection::{WithPayload, WithVectors};
 use crate::target::TargetCollection;
 use crate::text_or_object::TextOrObject;
+
+pub(crate) const QUERY: QuerySyntax = QuerySyntax::of::<QueryRequest>(ListForm::Query);
+pub(crate) const SEARCH: QuerySyntax = QuerySyntax::of::<SearchRequest>(ListForm::Search);
+pub(crate) const RECOMMEND: QuerySyntax = QuerySyntax::of::<RecommendRequest>(ListForm::Search);
+pub(crate) const DISCOVER: QuerySyntax = QuerySyntax::of::<DiscoverRequest>(ListForm::Search);
+
+/// All differences between the endpoints for queries and those for the older searches.
+pub(crate) struct QuerySyntax {
+    pub(super) parse: fn(ReceivedBody) -> Result<QueryRequest, Failure>,
+    pub(super) parse_batch: fn(ReceivedBody) -> Result<Vec<QueryRequest>, Failure>,
+    pub(super) form: ListForm,
+}
+
+impl QuerySyntax {
+    const fn of<T: DeserializeOwned + Into<QueryRequest>>(form: ListForm) -> QuerySyntax {
+        QuerySyntax {
+            parse: |body| body.parse().map(T::into),
+            parse_batch: |body| {
+                let BatchRequest { searches } = body.parse()?;
+                Ok(searches.0.into_iter().map(T::into).collect())
+            },
+            form,
+        }
+    }
+}
 
 /// Defines a body with its own members and those of all queries. An older request also gets its conversion
 /// to a query. `serde(flatten)` would buffer the body, and compile each nested type for a further
@@ -246,8 +273,8 @@ fn older_lookup(mut lookup: LookupLocation) -> LookupLocation {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct BatchRequest<T> {
-    pub(super) searches: OneOrMany<T>,
+struct BatchRequest<T> {
+    searches: OneOrMany<T>,
 }
 
 /// Another collection, in which the value of each group is the id of a point.

@@ -4,8 +4,10 @@ use flotilla_proto::v1::RecommendStrategy::{AverageVector, BestScore, SumScores}
 
 use super::examples::{Example, ExampleKind};
 use super::input::{Fusion, QueryInput};
+use super::request::{DiscoverRequest, RecommendRequest, SearchRequest};
 use super::stage::ScoreForm;
 use super::*;
+use crate::list_encoder::ListForm;
 
 fn request(json: &str) -> QueryRequest {
     serde_json::from_str(json).unwrap()
