@@ -1,10 +1,11 @@
 //! Bodies that are not in JSON. They have the same structure, so the types for JSON bodies also read them.
 
 use std::borrow::Cow;
+use std::iter::FromFn;
 
 use serde::Deserializer;
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{Error, IntoDeserializer, Unexpected, Visitor};
+use serde::de::{Error, Expected, IntoDeserializer, Unexpected, Visitor};
 
 /// A value in the structure of the REST API.
 pub(crate) enum BodyValue {
@@ -17,9 +18,11 @@ pub(crate) enum BodyValue {
     /// A list of numbers. Takes less memory than the other kind of list.
     Numbers(Vec<f32>),
     /// The elements are created when they are read.
-    List(Box<dyn Iterator<Item = BodyValue> + Send>),
-    Object(Vec<(Cow<'static, str>, BodyValue)>),
+    List(FromFn<Box<dyn FnMut() -> Option<BodyValue> + Send>>),
+    Object(Members),
 }
+
+type Members = Vec<(Cow<'static, str>, BodyValue)>;
 
 /// A member of an object, if it has a value.
 pub(crate) type Member = (&'static str, Option<BodyValue>);
@@ -28,8 +31,13 @@ impl BodyValue {
     pub(crate) const EMPTY_OBJECT: BodyValue = BodyValue::Object(Vec::new());
 
     /// Creates an object with the members that have a value.
-    pub(crate) fn object(members: impl IntoIterator<Item = Member>) -> BodyValue {
-        let present = members.into_iter().filter_map(|(name, value)| Some((Cow::Borrowed(name), value?)));
+    pub(crate) fn object<const N: usize>(mut members: [Member; N]) -> BodyValue {
+        BodyValue::take_members(&mut members)
+    }
+
+    pub(crate) fn take_members(members: &mut [Member]) -> BodyValue {
+        let present =
+            members.iter_mut().filter_map(|(name, value)| Some((Cow::Borrowed(*name), value.take()?)));
         BodyValue::Object(present.collect())
     }
 
@@ -48,7 +56,36 @@ impl BodyValue {
     }
 
     pub(crate) fn list<T: Send + 'static>(items: Vec<T>, convert: fn(T) -> BodyValue) -> BodyValue {
-        BodyValue::List(Box::new(items.into_iter().map(convert)))
+        BodyValue::lazy_list(items.into_iter().map(convert))
+    }
+
+    /// Boxes only the method `next`. A boxed iterator would compile several others for each type.
+    pub(crate) fn lazy_list(mut items: impl Iterator<Item = BodyValue> + Send + 'static) -> BodyValue {
+        BodyValue::List(std::iter::from_fn(Box::new(move || items.next())))
+    }
+
+    /// Returns the members of an object. As in JSON, a list can contain the `fields` of a struct in their order.
+    fn into_members(self, fields: &[&'static str], expected: &dyn Expected) -> Result<Members, BodyError> {
+        let found = match self {
+            BodyValue::Object(members) => return Ok(members),
+            BodyValue::List(items) if !fields.is_empty() => {
+                let members: Members = fields.iter().copied().map(Cow::Borrowed).zip(items).collect();
+                let expected = match fields.len() {
+                    len if len == members.len() => return Ok(members),
+                    1 => format!("{expected} with 1 element"),
+                    len => format!("{expected} with {len} elements"),
+                };
+                return Err(BodyError::invalid_length(members.len(), &expected.as_str()));
+            }
+            BodyValue::Null => Unexpected::Unit,
+            BodyValue::Bool(boolean) => Unexpected::Bool(boolean),
+            BodyValue::Integer(integer) => Unexpected::Signed(integer),
+            BodyValue::Unsigned(integer) => Unexpected::Unsigned(integer),
+            BodyValue::Float(float) => Unexpected::Float(float),
+            BodyValue::Text(ref text) => Unexpected::Str(text),
+            BodyValue::Numbers(_) | BodyValue::List(_) => Unexpected::Seq,
+        };
+        Err(BodyError::invalid_type(found, expected))
     }
 }
 
@@ -116,6 +153,21 @@ impl<'de> Deserializer<'de> for BodyValue {
         }
     }
 
+    /// Calls only `visit_map`. With `deserialize_any`, each struct would also compile two readers of lists.
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, BodyError> {
+        let members = self.into_members(fields, &visitor)?;
+        visitor.visit_map(MapDeserializer::new(members.into_iter()))
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BodyError> {
+        self.deserialize_struct("", &[], visitor)
+    }
+
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BodyError> {
         match self {
             BodyValue::Null => visitor.visit_none(),
@@ -148,7 +200,7 @@ impl<'de> Deserializer<'de> for BodyValue {
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
-        tuple_struct map struct identifier ignored_any
+        tuple_struct identifier ignored_any
     }
 }
 
@@ -183,11 +235,11 @@ mod tests {
 
     #[test]
     fn values_are_read_like_json() {
-        let other = BodyValue::List(Box::new(
+        let other = BodyValue::lazy_list(
             [BodyValue::Null, true.into(), (-1_i64).into(), 2_i64.into(), u64::MAX.into(), 0.5_f64.into()]
                 .into_iter()
                 .chain([BodyValue::map([("ü".to_owned(), "x")], BodyValue::from)]),
-        ));
+        );
         let value = BodyValue::object([
             ("kind", Some("plain".into())),
             ("values", Some(vec![1.0, -0.25].into())),
@@ -204,6 +256,8 @@ mod tests {
     fn values_of_other_types_are_rejected() {
         for (value, expected) in [
             (BodyValue::Null, "invalid type: null"),
+            (json!([null]).into(), "invalid length 1, expected struct Sample with 3 elements"),
+            (json!(["round", [], null]).into(), "unknown variant `round`"),
             (BodyValue::object([("values", Some(true.into()))]), "expected a sequence"),
             (BodyValue::object([("kind", Some(1_u64.into()))]), "expected a text or an object"),
             (BodyValue::object([("kind", Some("round".into()))]), "unknown variant `round`"),

@@ -255,7 +255,7 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
     let is_uint8 = matches!(&new, NewVector::Dense(config) if config.datatype == Some(DatatypeName::Uint8));
     let (annotations, params) = match new {
         NewVector::Dense(config) => {
-            let hnsw = HnswConfig::deserialize(settings::section(&collection, "hnsw_config")).ok();
+            let hnsw = HnswConfig::deserialize(&settings::section(&collection, "hnsw_config")).ok();
             let quantization = settings::get(&collection, Collection, "quantization_config");
             let annotations = dense_annotations(&stored, &given["dense"], config.datatype);
             (annotations, config.into_params(&name, hnsw, Some(&quantization))?)

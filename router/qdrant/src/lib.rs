@@ -28,8 +28,9 @@
 //! filter                                  filters
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
 //! snapshot_store                          the storage of snapshots
-//! body_value, messages                    bodies of gRPC calls, the generated messages
+//! messages                                the generated messages
 //! vectors, payload, ids                   values in JSON
+//! body_value                              bodies of gRPC calls
 //! bm25_model                              sparse vectors from texts
 //! text_options                            options of that model and of text indexes
 //! text_or_object, constraints             members with a short form, valid settings of collections

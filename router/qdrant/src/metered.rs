@@ -163,11 +163,11 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Metered<V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(MeteredList { list, len: 0, capacity: 0 })
+        self.0.visit_seq(MeteredList { list, size: ListSize::default() })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(MeteredMap { map, len: 0, key_bytes: 0 })
+        self.0.visit_map(MeteredMap { map, size: MapSize::default() })
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, variants: A) -> Result<V::Value, A::Error> {
@@ -202,8 +202,28 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Metered<A> {
 /// same steps.
 struct MeteredList<A> {
     list: A,
+    size: ListSize,
+}
+
+/// Not generic, because the list has an instance for each type of element.
+#[derive(Default)]
+struct ListSize {
     len: usize,
     capacity: usize,
+}
+
+impl ListSize {
+    #[inline]
+    fn add(&mut self, is_present: bool, element_bytes: usize) {
+        self.len += 1;
+        if self.len.is_multiple_of(ELEMENTS_PER_CHARGE) {
+            meter::charge(ELEMENTS_PER_CHARGE * NUMBER_WORK);
+        }
+        if self.len > self.capacity && is_present {
+            let before = std::mem::replace(&mut self.capacity, list_capacity(self.len));
+            take_memory((self.capacity - before) * element_bytes);
+        }
+    }
 }
 
 impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for MeteredList<A> {
@@ -212,14 +232,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for MeteredList<A> {
     #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let element = self.list.next_element_seed(Metered(seed))?;
-        self.len += 1;
-        if self.len.is_multiple_of(ELEMENTS_PER_CHARGE) {
-            meter::charge(ELEMENTS_PER_CHARGE * NUMBER_WORK);
-        }
-        if self.len > self.capacity && element.is_some() {
-            let before = std::mem::replace(&mut self.capacity, list_capacity(self.len));
-            take_memory((self.capacity - before) * size_of::<S::Value>());
-        }
+        self.size.add(element.is_some(), size_of::<S::Value>());
         Ok(element)
     }
 }
@@ -227,8 +240,24 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for MeteredList<A> {
 /// Counts the nodes of a `BTreeMap` of the entries. The members of a struct take no further memory.
 struct MeteredMap<A> {
     map: A,
+    size: MapSize,
+}
+
+#[derive(Default)]
+struct MapSize {
     len: usize,
     key_bytes: usize,
+}
+
+impl MapSize {
+    fn add(&mut self, value_bytes: usize) {
+        self.len += 1;
+        let bytes = map_entry_bytes(self.len, self.key_bytes + value_bytes);
+        // Larger keys belong to serde's buffer for an untagged or flattened type. The buffer and the
+        // final map exist at once.
+        let is_buffer = self.key_bytes > size_of::<String>();
+        take_memory(if is_buffer { bytes + bytes / 2 } else { bytes });
+    }
 }
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for MeteredMap<A> {
@@ -236,18 +265,13 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for MeteredMap<A> {
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         meter::charge(NUMBER_WORK);
-        self.key_bytes = size_of::<S::Value>();
+        self.size.key_bytes = size_of::<S::Value>();
         self.map.next_key_seed(Metered(seed))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        if self.key_bytes > size_of::<MemberName>() {
-            self.len += 1;
-            let bytes = map_entry_bytes(self.len, self.key_bytes + size_of::<S::Value>());
-            // Larger keys belong to serde's buffer for an untagged or flattened type. The buffer and the
-            // final map exist at once.
-            let is_buffer = self.key_bytes > size_of::<String>();
-            take_memory(if is_buffer { bytes + bytes / 2 } else { bytes });
+        if self.size.key_bytes > size_of::<MemberName>() {
+            self.size.add(size_of::<S::Value>());
         }
         self.map.next_value_seed(Metered(seed))
     }

@@ -185,7 +185,7 @@ fn describe(spec: &CollectionSpec, path: &str, kind: &FieldType, points: u64) ->
 /// `schema` is only a type.
 fn parse_schema(schema: Value, path: &str) -> Result<(FieldType, Value), Failure> {
     let (parameters, mut given) = match schema {
-        Value::String(name) => (IndexParameters::deserialize(json!({"type": name}))?, Value::Null),
+        Value::String(name) => (IndexParameters::deserialize(&json!({"type": name}))?, Value::Null),
         schema => PAYLOAD_INDEX.parse(schema)?,
     };
     if let Value::Object(members) = &mut given {

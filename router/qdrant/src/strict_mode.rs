@@ -59,7 +59,7 @@ impl StrictMode {
         if config["enabled"] != true {
             return Ok(StrictMode::default());
         }
-        StrictMode::deserialize(config).map_err(|error| {
+        StrictMode::deserialize(&config).map_err(|error| {
             Failure::bad_input(format!("the annotations `qdrant.strict_mode_config.*` are invalid: {error}"))
         })
     }

@@ -57,7 +57,7 @@ fn named_vector(name: Option<String>, indices: Option<SparseIndices>, data: Vec<
 
 fn examples(ids: Vec<PointId>, vectors: Vec<Vector>) -> BodyValue {
     let ids = ids.into_iter().map(PointId::into_body);
-    BodyValue::List(Box::new(ids.chain(vectors.into_iter().map(Vector::into_body))))
+    BodyValue::lazy_list(ids.chain(vectors.into_iter().map(Vector::into_body)))
 }
 
 #[cfg(test)]

@@ -101,7 +101,9 @@ fn change<const N: usize>(
         Some(PointsSelectorOneOf::Points(points)) => ("points", points.ids.into_member()),
         Some(PointsSelectorOneOf::Filter(points)) => ("filter", points.into_member()),
     };
-    BodyValue::object([selected, ("shard_key", shard_keys.into_member())].into_iter().chain(members))
+    let mut all = vec![selected, ("shard_key", shard_keys.into_member())];
+    all.extend(members);
+    BodyValue::take_members(&mut all)
 }
 
 #[cfg(test)]
