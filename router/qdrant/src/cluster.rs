@@ -3,11 +3,12 @@
 
 use axum::http::StatusCode;
 use flotilla_proto::v1;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
+use crate::maps::json_object;
 
 const NODES_ONLY: v1::DescribeRequest = v1::DescribeRequest {
     with_hidden: false,
@@ -25,7 +26,7 @@ pub(crate) async fn cluster(call: RestCall) -> Result<Answer, Failure> {
     };
     let peer =
         |node: &v1::Node| (node.id.to_string(), json!({"uri": format!("http://{}/", node.peer_address)}));
-    let peers: Map<String, Value> = placement.nodes.iter().map(peer).collect();
+    let peers = json_object(placement.nodes.iter().map(peer));
     let leader = placement.meta.first().copied();
     Answer::json(&json!({
         "status": "enabled",

@@ -22,6 +22,7 @@ use crate::backend::Backend;
 use crate::call::RestCall;
 use crate::constraints::{ADDED_VECTOR, COLLECTION};
 use crate::failure::{Failure, in_range};
+use crate::maps::{inserted, json_object};
 use crate::names::{check_vector_name, shown_collection, stored_vector};
 use crate::payload::PayloadJson;
 use crate::settings;
@@ -224,7 +225,7 @@ fn collection_annotations(given: &Value) -> Result<Annotations, Failure> {
     }
     let names =
         ["params", "hnsw_config", "quantization_config", "wal_config", "strict_mode_config", "metadata"];
-    let mut stored = Value::from_iter(names.map(|name| (name, given[name].clone())));
+    let mut stored = json_object(names.map(|name| (name, given[name].clone())));
     stored["optimizer_config"] = given["optimizers_config"].clone();
     // A description has null instead of `auto`.
     if stored["optimizer_config"]["max_optimization_threads"] == "auto" {
@@ -235,7 +236,7 @@ fn collection_annotations(given: &Value) -> Result<Annotations, Failure> {
 
 fn dense_annotations(stored_name: &str, given: &Value, datatype: Option<DatatypeName>) -> Annotations {
     let names = ["hnsw_config", "quantization_config", "on_disk", "memory"];
-    let mut stored = Value::from_iter(names.map(|name| (name, given[name].clone())));
+    let mut stored = json_object(names.map(|name| (name, given[name].clone())));
     stored["datatype"] = json!(datatype);
     settings::to_annotations(Vector(stored_name), &stored)
 }
@@ -274,7 +275,7 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
             return Err(Failure::bad_input(format!("Vector `{name}` already exists with other settings")));
         }
         None => {
-            let add_vectors = BTreeMap::from([(stored, params)]);
+            let add_vectors = inserted([(stored, params)]);
             let request =
                 v1::UpdateCollectionRequest { add_vectors, annotations, ..collection.update_request() };
             call.backend.update_collection(request).await?;
@@ -321,13 +322,13 @@ impl NewCollection {
             ["sharding_method", "write_consistency_factor", "on_disk_payload", "payload", "id_tracker"];
         // The schema contains a factor that applies.
         let names = names.into_iter().chain(replication_factor.is_none().then_some("replication_factor"));
-        given["params"] = names.filter_map(|name| Some((name, given.get(name)?.clone()))).collect();
+        given["params"] = json_object(names.filter_map(|name| Some((name, given.get(name)?.clone()))));
         let mut annotations = collection_annotations(&given)?;
         let default_hnsw = self.hnsw_config;
         let default_quantization = self.quantization_config;
         let dense = match self.vectors {
             None => BTreeMap::new(),
-            Some(VectorConfigs::Unnamed(config)) => BTreeMap::from([(String::new(), config)]),
+            Some(VectorConfigs::Unnamed(config)) => inserted([(String::new(), config)]),
             Some(VectorConfigs::Named(configs)) => configs,
         };
         let mut vectors = BTreeMap::new();

@@ -10,6 +10,7 @@ use self::Constraint::{
     Vectors,
 };
 use crate::failure::{Failure, at_least, in_range};
+use crate::maps::json_object;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Constraint {
@@ -234,7 +235,7 @@ impl Constraint {
     /// name gets the empty one.
     fn retain_known(self, value: &mut Value) {
         if matches!(self, Vectors) && value["size"].is_number() {
-            *value = Value::from_iter([("", value.take())]);
+            *value = json_object([("", value.take())]);
         }
         match (self, value) {
             (Members(known) | OneOf(known), Value::Object(members)) => members.retain(|name, value| {

@@ -1,7 +1,5 @@
 //! Facets: the values of a field with the number of points that have them.
 
-use std::collections::BTreeMap;
-
 use flotilla_meter as meter;
 use flotilla_model::limits::TERMS_MAX;
 use flotilla_port::schedule;
@@ -16,6 +14,7 @@ use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::{Failure, at_least};
 use crate::filter::FilterJson;
 use crate::json_path::JsonPath;
+use crate::maps::inserted;
 
 /// The name of the aggregation.
 const VALUES: &str = "values";
@@ -59,7 +58,7 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
             kind: Some(aggregation::Kind::Terms(terms)),
             ..Default::default()
         };
-        let aggregate = Aggregate(BTreeMap::from([(VALUES.to_owned(), values)]));
+        let aggregate = Aggregate(inserted([(VALUES.to_owned(), values)]));
         let request = RecordRequest::new(&collection.name, filter.clone(), aggregate);
         let result = call.backend.aggregate(request).await?.results.remove(VALUES);
         let buckets = match result.and_then(|result| result.kind) {

@@ -16,7 +16,7 @@ use serde::{Serialize, Serializer};
 use crate::visitor::impl_deserialize;
 
 /// The id of a point.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::From)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From)]
 #[from(u64, &str)]
 pub(crate) struct PointId(pub(crate) Key);
 

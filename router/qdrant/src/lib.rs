@@ -36,7 +36,7 @@
 //! text_or_object, constraints             members with a short form, valid settings of collections
 //! metered                                 memory and work of parsed values
 //! settings                                stored settings of collections, vectors and indexes
-//! failure, names                          errors, names of collections and vectors
+//! failure, names, maps                    errors, names of collections and vectors, small maps
 //! ```
 //!
 //! Invariants:
@@ -67,6 +67,7 @@ pub mod fuzz;
 mod grpc;
 mod ids;
 mod list_encoder;
+mod maps;
 mod metered;
 mod names;
 mod optimizations;

@@ -22,6 +22,7 @@ use crate::call::RestCall;
 use crate::constraints::PAYLOAD_INDEX;
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
+use crate::maps::{inserted, json_object};
 use crate::settings;
 use crate::target::TargetCollection;
 use crate::text_options::{TextOptions, shown_options};
@@ -94,7 +95,7 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     }
     if is_new {
         request.drop_fields.extend(declared.map(|_| path.clone()));
-        let fields = fields_to_wire(&BTreeMap::from([(path, kind)]));
+        let fields = fields_to_wire(&inserted([(path, kind)]));
         request.add_fields = fields.types;
         request.analyzers = fields.analyzers;
         request.lenient = true;
@@ -171,7 +172,7 @@ fn describe(spec: &CollectionSpec, path: &str, kind: &FieldType, points: u64) ->
     {
         let options = shown_options(rules);
         let all = settings::members(&parameters).chain(settings::members(&options));
-        parameters = all.map(|(name, value)| (name, value.clone())).collect();
+        parameters = json_object(all.map(|(name, value)| (name, value.clone())));
     }
     let data_type = if kind.is_text() { "text".to_owned() } else { kind.name() };
     let mut shown = json!({"data_type": data_type, "points": points});

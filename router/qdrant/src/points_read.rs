@@ -41,7 +41,7 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     let mut requested = BTreeSet::new();
     ids.retain(|id| {
         meter::charge(100);
-        requested.insert(id.clone())
+        requested.insert(id.0.clone())
     });
     // Several notations of a UUID can lead to the same record.
     let mut shown = BTreeSet::new();

@@ -21,6 +21,7 @@ use crate::failure::Failure;
 use crate::filter::OneOrMany;
 use crate::ids::ShownId;
 use crate::json_path::{JsonPath, keep_only};
+use crate::maps::inserted;
 use crate::metered::read_elements;
 use crate::names::{shown_vector, stored_vector};
 use crate::payload::{ShownPayload, ShownValue};
@@ -311,7 +312,7 @@ impl ShownPoint<'_> {
             WithVectors::All(all) => *all,
             WithVectors::Named(names) => names.contains(name),
         });
-        let vectors = selected.collect();
+        let vectors = inserted(selected);
         (self.record, self.selection.needs_vectors().then_some(vectors))
     }
 }

@@ -3,11 +3,11 @@
 //! Each setting that a request can change alone has its own annotation with a value in JSON, such as
 //! `qdrant.hnsw_config.m`. So an update needs no read, and concurrent updates do not overwrite each other.
 
-use std::collections::BTreeMap;
-
 use flotilla_meter as meter;
 use flotilla_model::schema::{AnnotationSubject, Annotations, CollectionSpec};
 use serde_json::{Value, json};
+
+use crate::maps::json_object;
 
 const PREFIX: &str = "qdrant.";
 /// The settings with members that change independently. A new value replaces any other setting as a whole.
@@ -48,13 +48,12 @@ pub(crate) fn get(spec: &CollectionSpec, subject: AnnotationSubject<'_>, path: &
 pub(crate) fn section(spec: &CollectionSpec, name: &str) -> Value {
     let prefix = format!("{PREFIX}{name}.");
     let following = spec.annotations.range(prefix.clone()..);
-    following.map_while(|(key, text)| Some((key.strip_prefix(&prefix)?, parse(text)))).collect()
+    json_object(following.map_while(|(key, text)| Some((key.strip_prefix(&prefix)?, parse(text)))))
 }
 
 /// Returns the members of `defaults`, overridden by all settings of a subject.
 pub(crate) fn overlay(spec: &CollectionSpec, subject: AnnotationSubject<'_>, defaults: &Value) -> Value {
-    let mut all: BTreeMap<&str, Value> =
-        members(defaults).map(|(name, value)| (name.as_str(), value.clone())).collect();
+    let mut all = defaults.as_object().cloned().unwrap_or_default();
     for (key, text) in &spec.annotations {
         let (owner, label) = AnnotationSubject::split(key);
         let Some(path) = label.strip_prefix(PREFIX).filter(|_| owner == subject) else { continue };
@@ -63,10 +62,10 @@ pub(crate) fn overlay(spec: &CollectionSpec, subject: AnnotationSubject<'_>, def
                 section.insert(member.to_owned(), parse(text));
             }
         } else {
-            all.insert(path, parse(text));
+            all.insert(path.to_owned(), parse(text));
         }
     }
-    all.into_iter().collect()
+    Value::Object(all)
 }
 
 /// Returns the datatype that a vector was created with, or null.

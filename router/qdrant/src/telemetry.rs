@@ -15,6 +15,7 @@ use crate::backend::Backend;
 use crate::call::{RestCall, invalid_parameter};
 use crate::description;
 use crate::failure::Failure;
+use crate::maps::json_object;
 use crate::names::shown_collection;
 use crate::optimizations::{is_available, live_points, partitions, slowest_replica};
 use crate::target::TargetCollection;
@@ -64,7 +65,7 @@ pub(crate) async fn telemetry(call: RestCall) -> Result<Answer, Failure> {
                 result => collections.push(result?),
             }
         }
-        report["app"]["features"] = QDRANT_FEATURES.into_iter().map(|name| (name, false)).collect();
+        report["app"]["features"] = json_object(QDRANT_FEATURES.map(|name| (name, false.into())));
         report["collections"]["collections"] = collections.into();
         report["collections"]["snapshots"] = Value::Null;
         ["memory", "hardware", "search_pool"].into_iter().for_each(|member| report[member] = Value::Null);

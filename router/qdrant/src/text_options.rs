@@ -6,6 +6,7 @@ use flotilla_model::fulltext::{QdrantRules, QdrantSplit, STOP_LANGUAGES, stop_li
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::maps::inserted;
 use crate::text_or_object::TextOrObject;
 
 #[derive(Debug, Default, Deserialize)]
@@ -58,10 +59,10 @@ impl TextOptions {
         };
         match self.stopwords {
             None => rules.stop_languages.extend(language.clone()),
-            Some(TextOrObject::Text(language)) => rules.stop_languages = [language_name(&language)].into(),
+            Some(TextOrObject::Text(language)) => rules.stop_languages.extend([language_name(&language)]),
             Some(TextOrObject::Object(set)) => {
                 rules.stop_languages =
-                    set.languages.iter().flatten().map(|name| language_name(name)).collect();
+                    inserted(set.languages.iter().flatten().map(|name| language_name(name)));
                 for word in set.custom.unwrap_or_default() {
                     meter::charge(100);
                     rules.stop_words.insert(if rules.is_case_sensitive { word } else { word.to_lowercase() });

@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
 use crate::body_value::BodyValue;
 use crate::failure::INVALID_BODY;
+use crate::maps::inserted;
 use crate::metered::Metered;
 use crate::names::shown_vector;
 use crate::visitor::impl_deserialize;
@@ -243,7 +244,7 @@ impl<'de> Deserialize<'de> for VectorInputs {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorInputs, A::Error> {
-                Ok(VectorInputs(BTreeMap::from([(String::new(), VectorJson::Vector(read_list(list)?))])))
+                Ok(VectorInputs(inserted([(String::new(), VectorJson::Vector(read_list(list)?))])))
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorInputs, A::Error> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use crate::maps::inserted;
 use crate::settings::members;
 
 /// A part of a response with a counterpart in JSON.
@@ -76,7 +77,7 @@ impl<T: FromJson> FromJson for Vec<T> {
 impl<T: FromJson> FromJson for BTreeMap<String, T> {
     fn from_json(json: &Value) -> Option<Self> {
         let entries = members(json).filter_map(|(name, value)| Some((name.clone(), T::from_json(value)?)));
-        json.is_object().then(|| entries.collect())
+        json.is_object().then(|| inserted(entries))
     }
 }
 

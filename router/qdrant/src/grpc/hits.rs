@@ -13,6 +13,7 @@ use super::results::id_message;
 use crate::answer::check_result_size;
 use crate::failure::Failure;
 use crate::list_encoder::{ListForm, MessageEncoder};
+use crate::maps::inserted;
 use crate::messages::group_id::Kind as GroupKind;
 use crate::messages::order_value::Variant as OrderKind;
 use crate::messages::value::Kind;
@@ -116,7 +117,7 @@ fn encode_groups(groups: Vec<ShownGroup<'_>>) -> Vec<u8> {
 
 fn retrieved_point(point: ShownPoint<'_>) -> RetrievedPoint {
     let ListedPoint { id, payload, vectors, order_value, .. } = listed_point(point);
-    let payload = payload.into_iter().map(|field| (field.name, field.value)).collect();
+    let payload = inserted(payload.into_iter().map(|field| (field.name, field.value)));
     RetrievedPoint { id, payload, vectors, order_value }
 }
 
@@ -159,7 +160,7 @@ fn vectors_message(mut vectors: BTreeMap<String, Vector>) -> VectorsOutput {
         Some(vector) => VectorsOptions::Vector(vector_message(vector)),
         None => {
             let vectors = vectors.into_iter().map(|(name, vector)| (name, vector_message(vector)));
-            VectorsOptions::Vectors(NamedVectorsOutput { vectors: vectors.collect() })
+            VectorsOptions::Vectors(NamedVectorsOutput { vectors: inserted(vectors) })
         }
     };
     VectorsOutput { vectors_options: Some(options) }

@@ -12,6 +12,7 @@ use crate::call::NoShardKey;
 use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::{FilterJson, IndexedPaths};
 use crate::ids::PointId;
+use crate::maps::inserted;
 use crate::metered::MemberName;
 use crate::payload::{PayloadJson, written_payload};
 use crate::target::TargetCollection;
@@ -253,7 +254,7 @@ impl PointEncoder {
             }
             let vectors =
                 columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?)));
-            let vector = Some(VectorInputs(vectors.collect()));
+            let vector = Some(VectorInputs(inserted(vectors)));
             let bytes = self.add(PointJson {
                 id,
                 vector,

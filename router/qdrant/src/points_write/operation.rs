@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
+use crate::maps::inserted;
 use crate::metered::MemberName;
 use crate::payload::{PayloadJson, written_payload};
 use crate::target::TargetCollection;
@@ -155,7 +156,7 @@ impl DeleteVectorsJson {
         let target = target(self.points, self.filter, collection)?;
         let stored =
             self.vector.iter().map(|name| collection.vector(name).map(|field| field.stored.to_owned()));
-        let names = stored.collect::<Result<_, Failure>>()?;
+        let names = inserted(stored.collect::<Result<Vec<_>, Failure>>()?);
         Ok(PointWrite::DeleteVectors { target, names })
     }
 }

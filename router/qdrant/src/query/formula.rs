@@ -17,6 +17,7 @@ use super::stage::ScoreForm;
 use crate::failure::Failure;
 use crate::filter::{FilterJson, condition_count};
 use crate::json_path::{JsonPath, PathStep};
+use crate::maps::inserted;
 use crate::payload::PayloadJson;
 
 /// Maximum number of expressions in a formula, including the conditions within filters.
@@ -35,7 +36,7 @@ pub(super) fn translate(
 ) -> Result<(v1::Formula, Conditions), Failure> {
     let (score_defaults, defaults): (BTreeMap<_, _>, BTreeMap<_, _>) =
         defaults.unwrap_or_default().0.into_iter().partition(|(name, _)| name.starts_with("$score"));
-    let defaults = defaults.iter().map(|(name, value)| (name.clone(), value_to_wire(value))).collect();
+    let defaults = inserted(defaults.iter().map(|(name, value)| (name.clone(), value_to_wire(value))));
     let wire = v1::Formula { defaults, ..Default::default() };
     let mut writer =
         FormulaWriter { spec, scores, score_defaults, wire, conditions: Conditions::new(), count: 0 };

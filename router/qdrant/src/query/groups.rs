@@ -10,6 +10,7 @@ use flotilla_model::limits::GROUP_SIZE_DEFAULT;
 use flotilla_model::record::{Key, Value};
 use flotilla_proto::convert::{decode_key, value_from_wire};
 use flotilla_proto::{passed, v1};
+use serde::Serialize;
 
 use super::admission::admit;
 use super::document_examples::embed_documents;
@@ -23,12 +24,18 @@ use crate::call::RestCall;
 use crate::failure::{Failure, at_least};
 use crate::filter::restricted;
 use crate::ids::PointId;
+use crate::maps::inserted;
 use crate::payload::ShownValue;
 use crate::selection::{Selection, ShownGroup};
 use crate::target::TargetCollection;
 
 /// Maximum number of further queries for the points of incomplete groups.
 const REFILLS_MAX: usize = 5;
+
+#[derive(Serialize)]
+struct ShownGroups<'a> {
+    groups: Vec<ShownGroup<'a>>,
+}
 
 /// Answers a query with `group_by`.
 pub(super) async fn answer(
@@ -80,7 +87,7 @@ pub(super) async fn answer(
     }
     match call.messages {
         Some(encoder) => Ok(Answer::Whole((encoder.groups)(shown))),
-        None => Answer::json(&BTreeMap::from([("groups", shown)])),
+        None => Answer::json(&ShownGroups { groups: shown }),
     }
 }
 
@@ -102,7 +109,7 @@ async fn best_groups(
     let mut previous_count = usize::MAX;
     for _ in 0..REFILLS_MAX {
         let incomplete = groups.iter_mut().filter(|group| group.hits.len() < grouping.size as usize);
-        let mut incomplete: BTreeMap<_, _> = incomplete.map(|group| (encoded_value(group), group)).collect();
+        let mut incomplete: BTreeMap<_, _> = inserted(incomplete.map(|group| (encoded_value(group), group)));
         if incomplete.is_empty() || incomplete.len() == previous_count {
             break;
         }
