@@ -99,6 +99,13 @@ fn generate_qdrant(out: &Path) {
     let mut messages = generator(out);
     messages.extern_path(".qdrant.Filter", "crate::EncodedFilter");
     messages.extern_path(".qdrant.MinShould", "crate::grpc::filter::EncodedMinShould");
+    // The `Debug` of prost defines a type for each field, and is always compiled. The standard one is only
+    // compiled where it is used.
+    messages.skip_debug(["."]).type_attribute(".", "#[derive(Debug)]");
+    // These results have the same members in JSON.
+    for name in ["SearchMatrixPair", "SearchMatrixPairs", "SearchMatrixOffsets"] {
+        messages.type_attribute(format!(".qdrant.{name}"), "#[derive(serde::Deserialize)]");
+    }
     messages.compile_fds(descriptors).unwrap();
 }
 

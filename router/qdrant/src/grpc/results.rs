@@ -3,8 +3,8 @@
 
 use flotilla_model::record::Key;
 use prost::Message;
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::from_json::{FromJson, impl_parsed_objects, impl_parsed_values, parsed};
@@ -41,10 +41,12 @@ macro_rules! impl_responses {
 impl_responses! {
     CountResponse => |json: Value| { result: parsed(&json) }
     FacetResponse => |json: Value| { hits: parsed(&json["hits"]) }
-    SearchMatrixPairsResponse => |pairs: PairsResult| { result: Some(pairs.into()) }
-    SearchMatrixOffsetsResponse => |matrix: MatrixResult| { result: Some(matrix.into()) }
+    SearchMatrixPairsResponse => |pairs: SearchMatrixPairs| { result: Some(pairs) }
+    SearchMatrixOffsetsResponse => |matrix: SearchMatrixOffsets| { result: Some(matrix) }
     PointsOperationResponse => |write: WriteResult| { result: Some(write.into()) }
-    UpdateBatchResponse => |writes: Vec<WriteResult>| { result: converted(writes) }
+    UpdateBatchResponse => |writes: Vec<WriteResult>| {
+        result: writes.into_iter().map(UpdateResult::from).collect()
+    }
 
     CollectionOperationResponse => |is_changed: bool| { result: is_changed }
     CollectionExistsResponse => |json: Value| { result: parsed(&json) }
@@ -98,48 +100,10 @@ pub(super) fn id_message(PointId(key): PointId) -> messages::PointId {
     messages::PointId { point_id_options: Some(id) }
 }
 
-/// The nearest points of a sample, as pairs.
-#[derive(Deserialize)]
-pub(super) struct PairsResult {
-    pairs: Vec<PairResult>,
-}
-
-#[derive(Deserialize)]
-struct PairResult {
-    a: PointId,
-    b: PointId,
-    score: f32,
-}
-
-impl From<PairsResult> for SearchMatrixPairs {
-    fn from(PairsResult { pairs }: PairsResult) -> SearchMatrixPairs {
-        let pairs = pairs.into_iter().map(|PairResult { a, b, score }| SearchMatrixPair {
-            a: Some(id_message(a)),
-            b: Some(id_message(b)),
-            score,
-        });
-        SearchMatrixPairs { pairs: pairs.collect() }
+impl<'de> Deserialize<'de> for messages::PointId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        PointId::deserialize(deserializer).map(id_message)
     }
-}
-
-/// The nearest points of a sample, as a matrix.
-#[derive(Deserialize)]
-pub(super) struct MatrixResult {
-    offsets_row: Vec<u64>,
-    offsets_col: Vec<u64>,
-    scores: Vec<f32>,
-    ids: Vec<PointId>,
-}
-
-impl From<MatrixResult> for SearchMatrixOffsets {
-    fn from(MatrixResult { offsets_row, offsets_col, scores, ids }: MatrixResult) -> SearchMatrixOffsets {
-        let ids = ids.into_iter().map(id_message).collect();
-        SearchMatrixOffsets { offsets_row, offsets_col, scores, ids }
-    }
-}
-
-fn converted<T: Into<M>, M>(results: Vec<T>) -> Vec<M> {
-    results.into_iter().map(T::into).collect()
 }
 
 /// The result of a write.
