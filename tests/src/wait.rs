@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause grows with the wait, so that the probes do not take the CPU from the servers that they wait for.
+fn pause_after(waited: Duration) -> Duration {
+    (waited / 10).clamp(Duration::from_millis(5), Duration::from_millis(100))
+}
 
 /// Calls `probe` repeatedly until it returns a value.
 ///
@@ -15,15 +18,15 @@ pub async fn eventually<T>(
     timeout: Duration,
     mut probe: impl AsyncFnMut() -> Option<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + timeout;
+    let start = Instant::now();
     loop {
         if let Some(found) = probe().await {
             return Ok(found);
         }
-        if Instant::now() >= deadline {
+        if start.elapsed() >= timeout {
             bail!("timeout after {timeout:?}: {condition}");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause_after(start.elapsed())).await;
     }
 }
 
@@ -36,14 +39,14 @@ pub fn eventually_blocking<T>(
     timeout: Duration,
     mut probe: impl FnMut() -> Option<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + timeout;
+    let start = Instant::now();
     loop {
         if let Some(found) = probe() {
             return Ok(found);
         }
-        if Instant::now() >= deadline {
+        if start.elapsed() >= timeout {
             bail!("timeout after {timeout:?}: {condition}");
         }
-        std::thread::sleep(POLL_INTERVAL / 2);
+        std::thread::sleep(pause_after(start.elapsed()));
     }
 }
