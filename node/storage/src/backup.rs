@@ -9,14 +9,15 @@
 //! [`ContentDigest`] proves that the restored records equal the exported ones, in whichever partitions they
 //! end.
 
-mod content_digest;
 mod export;
 mod page;
 mod staged_folder;
 #[cfg(test)]
 mod tests;
 
-pub use content_digest::ContentDigest;
-pub use export::{Export, OwnedRows, PendingDigest, SealedFiles};
+pub use export::{Export, OwnedRows, PendingDigest};
 pub use page::{ChangePage, KeptKeys, PAGE_BYTES};
 pub use staged_folder::StagedFolder;
+
+pub use crate::content_digest::ContentDigest;
+pub use crate::sealed::SealedFiles;

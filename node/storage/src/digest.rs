@@ -20,7 +20,7 @@ use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128, xxh3_128_with_seed};
 
-use super::backup::SealedFiles;
+use super::sealed::SealedFiles;
 use super::{Fault, StoredRow, View};
 
 /// The sum of the rows' marks; zero without rows. See the module.

@@ -32,7 +32,6 @@ use flotilla_model::record::{Key, Payload, Vector};
 
 use super::column::{RowVisibility, VectorColumn, stored_vectors};
 use super::evaluate::{FilterNode, RowLookup};
-use super::manifest::InlineRows;
 use super::payload_filter::PayloadFilter;
 use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
@@ -41,6 +40,9 @@ use super::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats,
     SumKey, TextField, WordIndexPart, vectors,
 };
+
+/// Rows that are in no sealed segment, each with its write index, in the order of their writes.
+pub(super) type InlineRows = Vec<(LogIndex, StoredRow)>;
 
 /// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.
 const LARGE_CHUNKS_MAX: usize = 16;

@@ -23,6 +23,7 @@ pub mod backup;
 mod byte_strings;
 mod column;
 mod compression;
+mod content_digest;
 pub mod digest;
 mod evaluate;
 mod filter_cache;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Fault;
 use super::sealed::{GraphEntry, SealedSegment};
 use super::stamped_file::FileFormat;
-use crate::StoredRow;
+use crate::growing::InlineRows;
 use crate::io_context::IoContext;
 use crate::past::HistoryEntry;
 
@@ -29,9 +29,6 @@ pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version:
 /// The oldest readable version. Each later one appends a part to the body: the [`SegmentOrigin`] of each
 /// segment, the inline rows, and the history if there is one.
 const VERSION_MIN: u32 = 3;
-
-/// Rows that are in no sealed segment, each with its write index, in the order of their writes.
-pub(super) type InlineRows = Vec<(LogIndex, StoredRow)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {

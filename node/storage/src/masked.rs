@@ -9,8 +9,8 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
-use crate::backup::SealedFiles;
 use crate::payload_reader::FieldCallback;
+use crate::sealed::SealedFiles;
 use crate::{
     AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
     SparseIndex, SparseStats, StoredRow, SumKey, TextField, WordIndexPart,

@@ -98,8 +98,8 @@ use serde::{Deserialize, Serialize};
 use versions::RowVersions;
 use view::SealedView;
 
-use super::backup::ContentDigest;
 use super::column::VectorColumn;
+use super::content_digest::ContentDigest;
 use super::filter_cache::FilterCache;
 use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
@@ -172,6 +172,10 @@ pub(super) struct SealedSegment {
     /// Whether a key can have several rows, of which each state sees at most one.
     has_repeated_keys: bool,
 }
+
+/// The files of a sealed segment. Only this crate can read them.
+#[derive(Clone, Debug)]
+pub struct SealedFiles(pub(crate) Arc<SealedSegment>);
 
 impl SealedSegment {
     /// Opens the folder. Ignores graphs that cannot be opened. `verify_mode` selects when the payload index

@@ -20,6 +20,7 @@ mod node_search;
 mod output;
 mod page;
 mod passage_output;
+mod passage_page;
 mod passages;
 mod ranking;
 mod records;

@@ -1,5 +1,5 @@
 //! Finds import cycles between files. A module and its submodules form one unit, so they may import each
-//! other.
+//! other, and an import of a submodule counts as an import of the whole unit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,18 @@ pub fn cycles<'a>(files: impl Iterator<Item = &'a File>) -> Vec<String> {
             if let Some(target) =
                 target.filter(|target| !module.starts_with(target) && !target.starts_with(module))
             {
-                imports.insert((&file.path, &modules[target].path));
+                // The import connects the two units directly below the common ancestor.
+                let depth = module.iter().zip(target).take_while(|(own, other)| own == other).count();
+                imports.insert((&module[..=depth], &target[..=depth]));
             }
         }
     }
     keep_cycles(&mut imports);
-    imports.iter().map(|(from, to)| format!("{from} -> {to}")).collect()
+    imports.iter().map(|(from, to)| format!("{} -> {}", file_path(from), file_path(to))).collect()
+}
+
+fn file_path(module: &[&str]) -> String {
+    format!("{}/src/{}.rs", module[0], module[1..].join("/"))
 }
 
 /// Removes imports until each remaining module both imports another one and is imported.
@@ -102,5 +108,18 @@ fn siblings_that_import_each_other_are_found() {
     assert_eq!(
         cycles(files.iter()),
         ["a/src/read/csv.rs -> a/src/read/row.rs", "a/src/read/row.rs -> a/src/read/csv.rs"]
+    );
+}
+
+#[test]
+fn cycle_through_a_submodule_is_found() {
+    let files = [
+        File::new("a/src/run/page.rs", "use super::stage::Hits;"),
+        File::new("a/src/run/stage.rs", "mod fuse;"),
+        File::new("a/src/run/stage/fuse.rs", "use crate::run::page::Page;"),
+    ];
+    assert_eq!(
+        cycles(files.iter()),
+        ["a/src/run/page.rs -> a/src/run/stage.rs", "a/src/run/stage.rs -> a/src/run/page.rs"]
     );
 }

@@ -27,15 +27,11 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::lost_base::PendingDigest;
 use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
-use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
+use crate::sealed::{FileEntry, HEADER, SealedFiles, SealedSegment, SegmentHeader};
 use crate::{Fault, SegmentView, View, with_requests};
 
 /// Size of the parts of files that each read checks, in bytes.
 const BLOCK_BYTES: u64 = 1 << 20;
-
-/// The files of a sealed segment. Only this crate can read them.
-#[derive(Clone, Debug)]
-pub struct SealedFiles(pub(crate) Arc<SealedSegment>);
 
 /// The records of a partition: a view without the keys that belong to other partitions.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use flotilla_env::fs;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::SealedSegment;
-use crate::backup::ContentDigest;
+use crate::content_digest::ContentDigest;
 use crate::io_context::IoContext;
 use crate::{Fault, SegmentView as _};
 

@@ -506,8 +506,8 @@ impl SegmentView for SealedView {
         Some(self.sealed.number())
     }
 
-    fn sealed_files(&self) -> Option<crate::backup::SealedFiles> {
-        Some(crate::backup::SealedFiles(self.sealed.clone()))
+    fn sealed_files(&self) -> Option<super::SealedFiles> {
+        Some(super::SealedFiles(self.sealed.clone()))
     }
 
     fn is_indexed(&self, vector: &str) -> bool {
