@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use flotilla_test_env::Disk;
 
 use crate::focus::Focus;
-use crate::plan::{ALIAS_SEEDS, SELF_RUNNING_SEEDS};
+use crate::plan::ALIAS_SEEDS;
 use crate::sweep::{self, RunOutput};
 
 /// Each bug must be found by [`FINDING_SEEDS_MIN`] of this number of seeds.
@@ -33,7 +33,7 @@ const OUTER_BUGS: [(&str, u64); 5] = [
     (MANIFEST_FIRST, 1),
     (COVERAGE_HIDES_MISSING, 1),
     (ALIAS_UNBOUND, ALIAS_SEEDS.start),
-    (STOP_UNCHECKED, SELF_RUNNING_SEEDS.start),
+    (STOP_UNCHECKED, Focus::RolloutInOutage.first_seed()),
 ];
 /// See `flotilla_env::planted`.
 const NODE_BUGS: [(&str, u64); 12] = [
@@ -42,13 +42,13 @@ const NODE_BUGS: [(&str, u64); 12] = [
     ("delete-skipped", 1),
     ("local-read", 1),
     ("tombstones-dropped", 1),
-    ("boot-gate-off", Focus::Restarts.first_seed()),
+    ("boot-gate-off", Focus::NewLeaders.first_seed()),
     ("window-dropped", Focus::Restarts.first_seed()),
     ("truncate-at-bad-checksum", Focus::DamagedLog.first_seed()),
     ("epoch-unchecked", Focus::Growth.first_seed()),
     ("cut-unconfirmed", Focus::SlowCuts.first_seed()),
     ("early-deletion", Focus::LaggingObjects.first_seed()),
-    ("old-copy-votes", SELF_RUNNING_SEEDS.start),
+    ("old-copy-votes", Focus::OldCopyInOutage.first_seed()),
 ];
 
 static ACTIVE: OnceLock<&str> = OnceLock::new();

@@ -1,4 +1,4 @@
-//! Short runs that aim at one narrow window of time, which random storms hit in fewer than 3 of 100 seeds.
+//! Runs that aim at one narrow window of time, which random storms rarely hit.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 
-use crate::plan::{Fault, FaultKind, Plan};
+use crate::plan::{Fault, FaultKind, Plan, SELF_RUNNING_SEEDS};
+use crate::self_running::plan::OperationKind;
 
 const FIRST_SEED: u64 = 41_000;
 const SEEDS_PER_FOCUS: u64 = 1_000;
@@ -25,16 +26,24 @@ pub enum Focus {
     LaggingObjects,
     /// A single node closes its empty replicas between two calls, and opens them again.
     IdleReplicas,
+    /// After a blackout, slow disks delay the first commit of a leader that already has a lease.
+    NewLeaders,
+    /// Self-running clusters that begin with this operation.
+    OldCopyInOutage,
+    RolloutInOutage,
 }
 
 impl Focus {
-    const ALL: [Focus; 6] = [
+    const ALL: [Focus; 9] = [
         Focus::Restarts,
         Focus::DamagedLog,
         Focus::Growth,
         Focus::SlowCuts,
         Focus::LaggingObjects,
         Focus::IdleReplicas,
+        Focus::NewLeaders,
+        Focus::OldCopyInOutage,
+        Focus::RolloutInOutage,
     ];
 
     pub const fn first_seed(self) -> u64 {
@@ -75,6 +84,29 @@ impl Focus {
                 plan = Plan { nodes: 1, partitions: 12, keys: 8, clients: 2, has_rests: true, storm, ..plan };
                 plan.node_settings.hibernate_after_ms = 50;
             }
+            Focus::NewLeaders => {
+                // The selector of a slow disk is both the member and the duration of a sync.
+                let first: usize = rng.random_range(100..300);
+                let at = Duration::from_millis(rng.random_range(400..700));
+                let fault = |kind, member: usize| Fault {
+                    kind,
+                    at,
+                    duration: Duration::from_secs(3),
+                    selector: first + member,
+                };
+                let third = if rng.random() { FaultKind::Isolate } else { FaultKind::SlowDisk };
+                plan.faults =
+                    vec![fault(FaultKind::Blackout, 0), fault(FaultKind::SlowDisk, 0), fault(third, 1)];
+                plan = Plan {
+                    partitions: 3,
+                    clients: 16,
+                    pause: Duration::from_millis(150),
+                    storm: Duration::from_secs(3),
+                    ..plan
+                };
+            }
+            Focus::OldCopyInOutage => return self_running(seed, OperationKind::OldCopyInOutage),
+            Focus::RolloutInOutage => return self_running(seed, OperationKind::RolloutInOutage),
             Focus::SlowCuts => {
                 plan.has_backups = true;
                 plan.clients = 1;
@@ -89,4 +121,14 @@ impl Focus {
         plan.faults.sort_by_key(|fault| fault.at);
         plan
     }
+}
+
+/// Varies one of the plans of self-running clusters that begin with this operation.
+fn self_running(seed: u64, first: OperationKind) -> Plan {
+    let mut plans = SELF_RUNNING_SEEDS
+        .cycle()
+        .map(Plan::from_seed)
+        .filter(|plan| plan.self_running.as_ref().is_some_and(|own| own.operations[0].kind == first));
+    let plan = plans.nth((seed % SEEDS_PER_FOCUS) as usize);
+    Plan { seed, ..plan.unwrap_or_else(|| unreachable!("the plans repeat endlessly")) }
 }

@@ -15,6 +15,7 @@ use crate::branches::BranchChecks;
 use crate::cluster::{CALLS_AFTER_FAULTS, RECOVERY_TIMEOUT, SimulatedCluster};
 use crate::conditions;
 use crate::fault_injector::FaultInjector;
+use crate::focus::Focus;
 use crate::host::NodeRegistry;
 use crate::invariants::{self, InvariantChecker};
 use crate::object_store::{SimulatedStore, cache_folder};
@@ -173,6 +174,9 @@ impl Storm<'_> {
             let hibernating: u64 = running.iter().map(|(.., node)| node.hibernating_replicas()).sum();
             state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
             for (name, process, node) in running {
+                if matches!(Focus::of(plan.seed), Some(Focus::LaggingObjects)) {
+                    node.drop_old_views(VIEW_AGE_MAX);
+                }
                 let closed = node.closed_replicas().len();
                 let before = closed_before.insert((name, process), closed).unwrap_or(closed);
                 state.closed_replicas.fetch_add(closed.saturating_sub(before) as u64, Ordering::SeqCst);
