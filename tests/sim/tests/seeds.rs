@@ -23,21 +23,22 @@ const ALIAS_SEEDS_START: u64 = 90_000;
 const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
 /// The first seed in which all idle replicas close: see `CLOSING_SEEDS` in `src/plan.rs`.
 const CLOSING_SEEDS_START: u64 = 70_000;
-const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 100 };
+const CLOSING_SEEDS: SeedCount = SeedCount { default: 6, long: 20 };
 /// The first seed with an object store: see `OBJECT_SEEDS` in `src/plan.rs`.
 const OBJECT_SEEDS_START: u64 = 60_000;
-const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 120 };
+const OBJECT_SEEDS: SeedCount = SeedCount { default: 4, long: 20 };
 /// The first seed with branches: see `BRANCH_SEEDS` in `src/plan.rs`.
 const BRANCH_SEEDS_START: u64 = 50_000;
-const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 120 };
+const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 20 };
 /// The first seed of each workload in `src/focus.rs`. The test of the planted bugs runs further ones.
-const FOCUS_SEEDS_STARTS: [u64; 6] = [41_000, 42_000, 43_000, 44_000, 45_000, 46_000];
-const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 100 };
+const FOCUS_SEEDS_STARTS: [u64; 9] = [41_000, 42_000, 43_000, 44_000, 45_000, 46_000, 47_000, 48_000, 49_000];
+const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 30 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 2] =
     [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
 
-/// The number of seeds in a default run and in a long one.
+/// The number of seeds in a default run and in a long one. `.ci/run long` continues the most expensive
+/// ranges in steps of their own.
 struct SeedCount {
     default: u64,
     long: u64,
