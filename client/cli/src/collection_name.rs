@@ -52,6 +52,11 @@ impl<const IS_REQUIRED: bool, const IS_SOURCE: bool> CollectionArg<IS_REQUIRED, 
         self.collection.as_deref().or(self.argument.as_deref())
     }
 
+    /// Returns NAME, but not the value of `--collection`.
+    pub fn argument(&self) -> Option<&str> {
+        self.argument.as_deref()
+    }
+
     /// Returns the name, which is empty if it was omitted.
     pub fn get(&self) -> &str {
         self.given().unwrap_or_default()

@@ -62,6 +62,15 @@ impl IngestArgs {
     /// Updates the collection, and prints a summary.
     #[cfg(feature = "documents")]
     pub async fn run(self) -> anyhow::Result<()> {
+        // A pattern of the shell can expand to two folders.
+        if let Some(name) = self.collection.argument()
+            && self.folder != std::path::Path::new(name)
+            && std::path::Path::new(name).exists()
+        {
+            anyhow::bail!(
+                "ingest reads one folder, but `{name}` is a second path; for a collection, write --collection {name}"
+            );
+        }
         // A misspelled folder must not create a database.
         let listing = listing::FolderListing::read(&self.folder)?;
         let client = self.target.client_with_models(self.model.as_slice()).await?;
