@@ -64,7 +64,7 @@ impl BodyValue {
         BodyValue::List(std::iter::from_fn(Box::new(move || items.next())))
     }
 
-    /// Returns the members of an object. As in JSON, a list can contain the `fields` of a struct in their order.
+    /// Returns the members of an object. As in JSON, a list can contain the `fields` of a struct in order.
     fn into_members(self, fields: &[&'static str], expected: &dyn Expected) -> Result<Members, BodyError> {
         let found = match self {
             BodyValue::Object(members) => return Ok(members),

@@ -16,10 +16,8 @@ use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
-use crate::body_value::BodyValue;
 use crate::failure::INVALID_BODY;
 use crate::maps::inserted;
-use crate::metered::Metered;
 use crate::names::shown_vector;
 use crate::visitor::impl_deserialize;
 
@@ -275,8 +273,6 @@ fn read_named<'de, A: MapAccess<'de>>(mut map: A) -> Result<BTreeMap<String, Vec
             value => drop(vectors.insert(name, value.into_vector()?)),
         }
     }
-    // The types already have code for the deserializer of gRPC calls.
-    let options = options.map(|json| Metered(BodyValue::from(json)));
     match (text, model) {
         (None, None) => {
             let vector = options.map(VectorJson::deserialize).transpose().map_err(A::Error::custom)?;
