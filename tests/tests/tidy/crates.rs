@@ -36,7 +36,10 @@ fn violations<'a>(manifests: impl Iterator<Item = &'a File>) -> Vec<String> {
     let mut findings = Vec::new();
     for manifest in crates.values().filter(|manifest| row(top_folder(manifest)) < ROWS.len()) {
         let own = top_folder(manifest);
-        for name in dependencies(manifest) {
+        // Another test checks that the program does not enable the feature `fuzz`.
+        for name in dependencies(manifest)
+            .filter(|name| !manifest.text.contains(&format!("\nfuzz = [\"dep:{name}\"]")))
+        {
             let used = crates.get(name).map_or(own, |used| top_folder(used));
             if used != own && row(used) >= row(own) {
                 findings.push(format!("{}: {name}", manifest.path));
