@@ -3,8 +3,8 @@
 // A value that was decoded must also encode. Otherwise the target has found a bug.
 #![allow(clippy::expect_used)]
 
+use flotilla_model::schema::{CollectionSpec, Distance, IndexKind, VectorSpec};
 use flotilla_storage::row::{StoredRow, decode_payload};
-use flotilla_storage::test_data;
 
 use super::command::Command;
 use super::persisted_state::{self, PersistedState};
@@ -47,8 +47,15 @@ pub fn command(bytes: &[u8]) {
     assert_eq!(decoded.encode().ok(), Some(encoded));
 }
 
+/// Returns a schema with the vectors of the rows in the corpus.
+fn spec() -> CollectionSpec {
+    let vectors = [("a", 8), ("b", 2)]
+        .map(|(name, dims)| (name.into(), VectorSpec::new(dims, Distance::Euclidean, IndexKind::Flat)));
+    CollectionSpec { vectors: vectors.into(), strict: false, ..Default::default() }
+}
+
 fn row(row: &StoredRow) {
-    let is_valid = row.to_domain(&test_data::spec(8), 1).is_some();
+    let is_valid = row.to_domain(&spec(), 1).is_some();
     assert!(!is_valid || decode_payload(&row.payload).is_ok());
 }
 
@@ -56,12 +63,13 @@ fn row(row: &StoredRow) {
 #[cfg(test)]
 pub fn sample_entries() -> Vec<Vec<u8>> {
     use flotilla_model::ids::CollectionId;
+    use flotilla_storage::test_data;
 
     use super::request_id::RequestId;
 
     use super::command::{DeleteTarget, Operation};
 
-    let spec = test_data::spec(8);
+    let spec = spec();
     let mut rng = test_data::TestRandom::new(21);
     let records = [0.into(), "key".into()].map(|key| test_data::record(&mut rng, key, 8));
     let rows = records.iter().map(|record| StoredRow::from_domain(record, &spec).unwrap());
