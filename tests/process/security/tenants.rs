@@ -496,9 +496,11 @@ async fn storage_limit_holds_for_concurrent_writes() {
     assert!(upsert(&caller, 9 << 32).await.is_err());
     // The next measurement can still grant a few writes.
     let mut next = 10 << 32;
-    let is_final = async || {
+    let is_final = async || loop {
         next += 10;
-        upsert(&caller, next).await.err().filter(is_fixed_limit)
+        if let Err(status) = upsert(&caller, next).await {
+            return is_fixed_limit(&status).then_some(());
+        }
     };
     eventually("the error advises no retry", RELOAD_TIMEOUT, is_final).await.unwrap();
     assert!(caller.usage().await[0].storage_bytes > 0, "the usage contains records in memory");
