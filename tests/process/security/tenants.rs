@@ -448,7 +448,8 @@ async fn two_routers_enforce_one_request_limit() {
 #[ignore = "slow"]
 async fn storage_limit_holds_for_concurrent_writes() {
     const BYTES_MAX: u64 = 4_000_000;
-    const TEXT_BYTES: usize = 2_000;
+    // With 128 records, an idle partition would seal and compress them, which frees the quota.
+    const TEXT_BYTES: usize = 25_000;
     let dir = crate::folder();
     let keys = dir.path().join("keys.json");
     let large = create_key(&keys, "c", &["admin"], &["--tenant", "large", "--class", "enterprise"]);
@@ -504,7 +505,7 @@ async fn storage_limit_holds_for_concurrent_writes() {
     };
     eventually("the error advises no retry", RELOAD_TIMEOUT, is_final).await.unwrap();
     assert!(caller.usage().await[0].storage_bytes > 0, "the usage contains records in memory");
-    let filter = api::equal("text", api::text("x".repeat(TEXT_BYTES)));
+    let filter = api::exists("text");
     let target = Some(v1::delete_request::Target::Filter(filter));
     let request = v1::DeleteRequest { collection: "docs".into(), target, ..Default::default() };
     RecordsClient::new(caller.channel.clone()).delete(caller.request(request)).await.unwrap();
