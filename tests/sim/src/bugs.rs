@@ -31,7 +31,7 @@ pub const STOP_UNCHECKED: &str = "stop-unchecked";
 const OUTER_BUGS: [(&str, u64); 5] = [
     (NO_SYNC, 1),
     (MANIFEST_FIRST, 1),
-    (COVERAGE_HIDES_MISSING, 1),
+    (COVERAGE_HIDES_MISSING, Focus::NewLeaders.first_seed()),
     (ALIAS_UNBOUND, ALIAS_SEEDS.start),
     (STOP_UNCHECKED, Focus::RolloutInOutage.first_seed()),
 ];
