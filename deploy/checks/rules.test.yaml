@@ -266,6 +266,17 @@ tests:
       - {expr: 'count by (partition) (ALERTS{alertname="FlotillaLeaderChanges",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{partition="1"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaReplicaQuarantined",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}
 
+  - name: slow nodes and wrong clocks
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_node_slow{namespace="prod",release="flotilla",pod="flotilla-shard-0",part="disk"}', values: "1x20"}
+      - {series: 'flotilla_node_slow{namespace="prod",release="flotilla",pod="flotilla-shard-1",part="cpu"}', values: "0x17 1x3"}
+      - {series: 'flotilla_clock_error_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "0x20"}
+      - {series: 'flotilla_clock_error_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "-600x20"}
+    promql_expr_test:
+      - {expr: 'count by (pod, part) (ALERTS{alertname="FlotillaNodeSlow",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{pod="flotilla-shard-0",part="disk"}', value: 1}]}
+      - {expr: 'count by (pod) (ALERTS{alertname="FlotillaClockWrong",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}
+
   - name: disks
     interval: 5m
     input_series:

@@ -217,6 +217,20 @@ groups:
         annotations:
           summary: A node cannot use the object store
           description: "Requests of {{ $labels.pod }} to the object store fail, or it may not write there."
+      - alert: FlotillaNodeSlow
+        expr: max by (namespace, release, pod, part) (flotilla_node_slow{$own}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node is much slower than the others
+          description: "{{ $labels.pod }} leads nothing, because its {{ $labels.part }} is slow."
+      - alert: FlotillaClockWrong
+        expr: max by (namespace, release, pod) (abs(flotilla_clock_error_seconds{$own})) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of a node is wrong
+          description: "The wall clock of {{ $labels.pod }} differs from the time of the cluster, so nothing expires there."
       - alert: FlotillaReplicaQuarantined
         expr: max by (namespace, release, pod, partition) (flotilla_replica_quarantined{$own}) > 0
         for: 5m

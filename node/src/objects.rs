@@ -13,8 +13,8 @@ mod keys;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
@@ -33,8 +33,8 @@ use smart_default::SmartDefault;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use self::claims::Claim;
 pub(crate) use self::claims::has_marker;
+use self::claims::{Claim, ListedClaim};
 
 /// The leaders list their folders again after this number of intervals, because an abandoned upload can
 /// arrive after its deletion.
@@ -83,6 +83,10 @@ pub struct ObjectTier {
     connected: watch::Sender<Option<String>>,
     /// Whether this cluster may write and delete objects: see [`claims`].
     is_owner: AtomicBool,
+    /// Why it may not.
+    conflict: Mutex<Option<String>>,
+    /// The first listing of the claims and its time, if this is the first start after `ctl recover`.
+    recovered_claims: Option<OnceLock<(Vec<ListedClaim>, Instant)>>,
     /// [`ObjectTier::deletions`] at the last removal of the objects of deleted partitions, and its time.
     swept: Mutex<Option<((u64, usize), Instant)>>,
 }
@@ -108,6 +112,7 @@ impl ObjectTier {
         options: Options,
         meta: Arc<MetaGroup>,
         cluster: Uuid,
+        is_recovered: bool,
     ) -> Result<Arc<ObjectTier>, Fault> {
         let dir = options.cache_dir.clone().unwrap_or_else(|| data_dir.join("cache"));
         let cache_options =
@@ -123,6 +128,8 @@ impl ObjectTier {
             started: clock::now(),
             connected: watch::Sender::new(None),
             is_owner: AtomicBool::new(false),
+            conflict: Mutex::default(),
+            recovered_claims: is_recovered.then(OnceLock::new),
             swept: Mutex::default(),
         };
         let map = tier.meta.map();
@@ -182,6 +189,11 @@ impl ObjectTier {
     /// Whether the cluster may write and delete objects, as far as this node knows.
     pub fn is_owner(&self) -> bool {
         self.is_owner.load(Ordering::SeqCst)
+    }
+
+    /// Returns a present problem with the store, for the status.
+    pub fn recent_error(&self) -> Option<String> {
+        self.client()?.recent_error().or_else(|| self.conflict.lock().clone())
     }
 
     /// Whether the node has the setting, but may not write to the store.

@@ -24,6 +24,7 @@ pub mod recovery;
 mod replacements;
 mod rollback;
 mod slot_movers;
+mod speed;
 mod tenant_quotas;
 
 use std::collections::BTreeSet;
@@ -168,8 +169,10 @@ impl Node {
         let meta =
             MetaGroup::open(&folder.path().join("meta"), lanes.clone(), start, context.clone()).await?;
         let meta = Arc::new(meta);
+        let is_recovered = lost.iter().any(|node| meta.map().node(*node).is_some());
+        let objects = options.objects.clone();
         let objects =
-            ObjectTier::open(folder.path(), options.objects.clone(), meta.clone(), membership.cluster);
+            ObjectTier::open(folder.path(), objects, meta.clone(), membership.cluster, is_recovered);
         let objects = match objects.await {
             Ok(objects) => objects,
             Err(fault) => {
@@ -226,6 +229,7 @@ impl Node {
             let NodeHandles { registry, meta, peers } = handles.clone();
             let caller = ContactCaller { registry, meta, peers, heartbeat };
             tasks.push(task::spawn(caller.clone().run()));
+            tasks.push(task::spawn(speed::run(caller.peers.clone(), lanes.clone())));
             let recovery = Arc::new(RollbackRecovery::new(caller, folder.path().to_owned(), marks));
             tasks.push(task::spawn(rollback.insert(recovery).clone().run()));
             let seeds = options.cluster.as_ref().map(|cluster| cluster.seeds.clone()).unwrap_or_default();
@@ -349,6 +353,11 @@ impl Node {
         let relayed =
             guarded(relay::metered(self.own_routes()), Rights::DATA, self.trust.node_authenticator());
         relay::receiving(guarded(routes, Rights::PEER, self.trust.node_authenticator()), self.id(), relayed)
+    }
+
+    /// Keeps the other nodes from giving this one a leadership, or a vote that a majority depends on.
+    pub fn announce_stop(&self) {
+        self.peers.contacts().update(self.id(), |condition| condition.is_stopping = true);
     }
 
     /// Transfers the leaderships to other nodes, as far as possible within `timeout`.

@@ -351,7 +351,7 @@ impl WorkerState {
                     let _ =
                         tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
                 }
-                Err(Fault::Unavailable(reason)) => {
+                Err(Fault::Unavailable(reason) | Fault::ObjectStore(reason)) => {
                     tracing::warn!(reason, ?track, "background work waits for the object store");
                     *self.offloading.download_failure.lock() = Some(clock::now());
                     self.unless_stopped(clock::sleep(self.options.space_pause)).await;

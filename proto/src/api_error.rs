@@ -19,6 +19,7 @@ use crate::v1;
 const DOMAIN: &str = "flotilla";
 const TENANT_LIMIT: &str = "TENANT_LIMIT";
 const QUORUM_LOST: &str = "QUORUM_LOST";
+const OBJECT_STORE: &str = "OBJECT_STORE";
 const FAILED_PRECONDITION: &str = "FAILED_PRECONDITION";
 /// The trailer of a stale-epoch error that contains the current placement of the collection.
 pub const PLACEMENT_TRAILER: &str = "flotilla-placement-bin";
@@ -64,6 +65,8 @@ pub enum ApiError {
     /// A Raft group has lost its quorum, or a router cannot reach its cluster. Retries fail until enough of
     /// the nodes are back.
     QuorumLost(String),
+    /// The object store is down, or has lost an object. Retries fail until it is repaired.
+    ObjectStore(String),
     /// A resource is exhausted. The caller must wait before it retries.
     #[display("{what}; try again in {} ms", retry_after.as_millis())]
     Exhausted {
@@ -151,6 +154,7 @@ impl ApiError {
             ApiError::Unimplemented(_) => (Code::Unimplemented, "UNIMPLEMENTED"),
             ApiError::Unavailable(_) => (Code::Unavailable, "UNAVAILABLE"),
             ApiError::QuorumLost(_) => (Code::Unavailable, QUORUM_LOST),
+            ApiError::ObjectStore(_) => (Code::Unavailable, OBJECT_STORE),
             ApiError::Exhausted { .. } | ApiError::LimitReached(_) => {
                 (Code::ResourceExhausted, "RESOURCE_EXHAUSTED")
             }
@@ -267,6 +271,12 @@ pub fn is_quorum_lost(status: &Status) -> bool {
         && status.get_details_error_info().is_some_and(|info| info.reason == QUORUM_LOST)
 }
 
+/// Whether the status is an [`ApiError::ObjectStore`].
+pub fn is_object_store_failure(status: &Status) -> bool {
+    status.code() == Code::Unavailable
+        && status.get_details_error_info().is_some_and(|info| info.reason == OBJECT_STORE)
+}
+
 /// Whether the status is an [`ApiError::FailedPrecondition`].
 pub fn is_failed_precondition(status: &Status) -> bool {
     status.get_details_error_info().is_some_and(|info| info.reason == FAILED_PRECONDITION)
@@ -360,6 +370,7 @@ pub fn retry_action(status: &Status) -> RetryAction {
             let leader = info.and_then(|info| info.metadata.get("leader")?.parse().ok());
             RetryAction::TryNode(leader)
         }
+        OBJECT_STORE => RetryAction::Fail,
         _ if status.code() == Code::Unavailable => RetryAction::TryNode(None),
         _ => RetryAction::Fail,
     }

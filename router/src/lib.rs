@@ -45,3 +45,7 @@ pub use service::{PublicApi, server};
 
 #[cfg(test)]
 mod tests;
+
+/// If set, the router has the planted bug `retry-storm`: it sends a slow write to all replicas again.
+#[cfg(feature = "planted")]
+pub static PLANTED_RETRY_STORM: std::sync::OnceLock<()> = std::sync::OnceLock::new();

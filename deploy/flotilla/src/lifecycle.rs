@@ -87,7 +87,7 @@ fn explain_open_error(fault: &Fault, folder: &Path) -> Option<String> {
             let reason = reason.strip_prefix(&format!("{path}: ")).unwrap_or(reason);
             Some(format!("the data folder {path} cannot be used: {reason}"))
         }
-        Fault::Unavailable(reason) => Some(reason.clone()),
+        Fault::Unavailable(reason) | Fault::ObjectStore(reason) => Some(reason.clone()),
         Fault::Damaged { .. } | Fault::Cancelled => None,
     }
 }

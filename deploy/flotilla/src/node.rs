@@ -345,6 +345,7 @@ async fn serve(
         }
     }
     tracing::info!("draining");
+    node.announce_stop();
     config_watcher.abort();
     fill.abort();
     syncs.abort();

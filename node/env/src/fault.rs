@@ -38,6 +38,9 @@ pub enum Fault {
     /// Data in the object store cannot be read at present. The replica itself is intact.
     #[error("{0}")]
     Unavailable(String),
+    /// Like [`Fault::Unavailable`], but an early retry is useless: the store is down, or an object is lost.
+    #[error("{0}")]
+    ObjectStore(String),
     /// The work was cancelled.
     #[error("cancelled")]
     Cancelled,

@@ -14,6 +14,7 @@ use flotilla_platform::file::FileExt;
 
 use crate::file_op::FileOp;
 pub use crate::open_mode::OpenMode;
+use crate::steady_clock::SteadyClock;
 
 /// If set, computations and blocking loops run as tasks of the calling runtime, and use its time.
 pub static VIRTUAL_TIME: OnceLock<VirtualTime> = OnceLock::new();
@@ -29,6 +30,8 @@ type FindDisk = fn(&Path) -> Option<Arc<dyn VirtualDisk>>;
 pub struct VirtualTime {
     /// Offset of the host's wall clock, in milliseconds.
     pub clock_skew_ms: fn() -> i64,
+    /// The time of day of the host's process.
+    pub steady_clock: fn() -> &'static SteadyClock,
     /// Duration of the host's next computation.
     pub computation_time: fn() -> Duration,
     /// Duration of the next sync of the host's log.

@@ -26,6 +26,7 @@ pub mod planted;
 pub mod random;
 pub mod removal;
 pub mod segment_file;
+mod steady_clock;
 pub mod task;
 // As a dependency, this crate would attach to the hooks of the library instead of those of its tests.
 #[cfg(test)]

@@ -15,10 +15,8 @@ use crate::task::is_simulated;
 
 /// Control groups of version 1 without a limit report a number above this value.
 const UNLIMITED: u64 = 1 << 60;
-/// Mount point of the control groups, and the names of their limit files.
+/// Mount point of the control groups.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-const LIMIT_V2: &str = "memory.max";
-const LIMIT_V1: &str = "memory.limit_in_bytes";
 
 /// Returns the memory that this process uses, in bytes.
 pub fn used() -> Option<u64> {
@@ -33,9 +31,9 @@ pub fn limit() -> Option<u64> {
     if is_simulated() {
         return None;
     }
-    let groups = real::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let files = limit_files(Path::new(CGROUP_ROOT), &groups);
-    let limits = files.iter().filter_map(|file| real::read_to_string(file).ok()?.trim().parse().ok());
+    let limits = own_groups("memory").into_iter().filter_map(|folder| {
+        read(&folder, "memory.max").or_else(|| read(&folder, "memory.limit_in_bytes"))?.trim().parse().ok()
+    });
     limits.filter(|limit| *limit < UNLIMITED).chain(process::machine_memory()).min()
 }
 
@@ -52,19 +50,31 @@ pub fn processors() -> usize {
 /// Returns the CPU time per second that this process may use. Unlike [`processors`], it can be a fraction, as
 /// in the limit of a container.
 pub fn cpu_limit() -> f64 {
-    let quota = if is_simulated() { None } else { read_cpu_quota().and_then(|text| parse_quota(&text)) };
-    quota.unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
+    let quotas = own_groups("cpu").into_iter().filter_map(|folder| {
+        let version_1 = || Some(read(&folder, "cpu.cfs_quota_us")? + &read(&folder, "cpu.cfs_period_us")?);
+        parse_quota(&read(&folder, "cpu.max").or_else(version_1)?)
+    });
+    quotas.reduce(f64::min).unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
 }
 
-/// Reads the quota and the period from the files of cgroup v2, or else of v1.
-fn read_cpu_quota() -> Option<String> {
-    read_cgroup_file("cpu.max").or_else(|| {
-        Some(read_cgroup_file("cpu/cpu.cfs_quota_us")? + &read_cgroup_file("cpu/cpu.cfs_period_us")?)
-    })
+/// Returns the total time that the processors of the machine have been idle, in seconds.
+pub fn idle_cpu_seconds() -> Option<f64> {
+    if is_simulated() {
+        return None;
+    }
+    process::idle_time().map(|time| time.as_secs_f64())
 }
 
-fn read_cgroup_file(file: &str) -> Option<String> {
-    real::read_to_string(Path::new(CGROUP_ROOT).join(file)).ok()
+fn read(folder: &Path, file: &str) -> Option<String> {
+    real::read_to_string(folder.join(file)).ok()
+}
+
+fn own_groups(controller: &str) -> Vec<PathBuf> {
+    if is_simulated() {
+        return Vec::new();
+    }
+    let groups = real::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    group_folders(Path::new(CGROUP_ROOT), &groups, controller)
 }
 
 /// Parses the quota and the period of a control group. Returns `None` if there is no limit.
@@ -74,31 +84,26 @@ fn parse_quota(text: &str) -> Option<f64> {
     Some(f64::from(numbers.next()??) / f64::from(numbers.next()??))
 }
 
-/// Returns the paths of possible limit files, for each control group in `groups` (the content of
+/// Returns the folders with the limits of a controller, for each control group in `groups` (the content of
 /// `/proc/self/cgroup`) and its parents.
-fn limit_files(mount_point: &Path, groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
+fn group_folders(mount_point: &Path, groups: &str, controller: &str) -> Vec<PathBuf> {
+    let mut folders = Vec::new();
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
-        let (root, name) = match controllers {
-            "" => (mount_point.to_owned(), LIMIT_V2),
-            _ if controllers.split(',').any(|controller| controller == "memory") => {
-                (mount_point.join("memory"), LIMIT_V1)
-            }
+        let root = match controllers {
+            "" => mount_point.to_owned(),
+            _ if controllers.split(',').any(|name| name == controller) => mount_point.join(controller),
             _ => continue,
         };
         // In a container, the path may be relative to the host, while the container's own group is mounted as
         // the root.
         let own_folder = root.join(path.trim_start_matches('/'));
-        files.extend(
-            own_folder
-                .ancestors()
-                .take_while(|folder| folder.starts_with(&root))
-                .map(|folder| folder.join(name)),
+        folders.extend(
+            own_folder.ancestors().take_while(|folder| folder.starts_with(&root)).map(Path::to_owned),
         );
     }
-    files
+    folders
 }
 
 #[cfg(test)]
@@ -113,18 +118,15 @@ mod tests {
     }
 
     #[test]
-    fn limit_files_include_parent_cgroups() {
+    fn limits_of_parent_cgroups_apply() {
         let names = |groups: &str| -> Vec<String> {
-            limit_files(Path::new("/g"), groups)
+            group_folders(Path::new("/g"), groups, "memory")
                 .iter()
                 .map(|file| crate::names::with_slashes(file.to_str().unwrap()))
                 .collect()
         };
-        assert_eq!(names("0::/a/b\n"), ["/g/a/b/memory.max", "/g/a/memory.max", "/g/memory.max"]);
-        assert_eq!(
-            names("4:cpu,memory:/x\n3:cpuset:/\n"),
-            ["/g/memory/x/memory.limit_in_bytes", "/g/memory/memory.limit_in_bytes"]
-        );
-        assert_eq!(names("0::/\nnonsense\n"), ["/g/memory.max"]);
+        assert_eq!(names("0::/a/b\n"), ["/g/a/b", "/g/a", "/g"]);
+        assert_eq!(names("4:cpu,memory:/x\n3:cpuset:/\n"), ["/g/memory/x", "/g/memory"]);
+        assert_eq!(names("0::/\nnonsense\n").len(), 1);
     }
 }

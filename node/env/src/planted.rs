@@ -34,10 +34,16 @@ pub enum Bug {
     OldCopyVotes,
     /// A leader deletes an object without asking whether other replicas still use it.
     EarlyDeletion,
+    /// A leader sends entries again although their follower still receives them.
+    RetryStorm,
+    /// A lease continues after a suspension of the machine.
+    LeaseSurvivesSuspension,
+    /// A node uses its wall clock without comparing it.
+    WallClockTrusted,
 }
 
 /// All bugs with their names.
-const BUGS: [(Bug, &str); 12] = [
+const BUGS: [(Bug, &str); 15] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
     (Bug::VoteForgotten, "vote-forgotten"),
     (Bug::DeleteSkipped, "delete-skipped"),
@@ -50,6 +56,9 @@ const BUGS: [(Bug, &str); 12] = [
     (Bug::CutUnconfirmed, "cut-unconfirmed"),
     (Bug::OldCopyVotes, "old-copy-votes"),
     (Bug::EarlyDeletion, "early-deletion"),
+    (Bug::RetryStorm, "retry-storm"),
+    (Bug::LeaseSurvivesSuspension, "lease-survives-suspension"),
+    (Bug::WallClockTrusted, "wall-clock-trusted"),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

@@ -2,6 +2,7 @@
 //! machine.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
@@ -11,13 +12,20 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use openraft::{Instant as _, TokioInstant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Group;
 use super::network::AppendHead;
 use super::snapshot_sender::OfferHead;
-use super::types::{Entry, Types, Vote, decode_entry, encode};
+use super::types::{Entry, LogId, Types, Vote, decode_entry, encode};
+
+/// A heartbeat waits for the disk for this fraction (1/n) of its interval.
+const HEARTBEAT_WAIT_DIVISOR: u32 = 8;
+/// A replica with a disk that has completed nothing for this time answers no heartbeats. Its leader must not
+/// count on it.
+const DISK_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Calls that a group accepts from other nodes.
 #[flotilla_proto::async_service]
@@ -67,6 +75,33 @@ pub fn offer_end(head: &Bytes) -> Result<LogIndex, ApiError> {
         .ok_or_else(|| ApiError::Internal("the offered snapshot contains no applied entry".to_owned()))
 }
 
+impl Group {
+    /// Completes if a heartbeat can be answered although the disk still writes later entries. openraft would
+    /// wait for them, so a slow disk or a large batch would end the lease of the leader.
+    async fn confirm_heartbeat(&self, vote: Vote, previous: Option<LogId>) {
+        let received_at = TokioInstant::now();
+        clock::sleep(self.heartbeat / HEARTBEAT_WAIT_DIVISOR).await;
+        // The answer promises to reject other candidates for the time of a lease.
+        let has_promised = self.raft.with_raft_state(move |state| {
+            *state.vote_ref() == vote && state.vote_last_modified() >= Some(received_at)
+        });
+        // It also acknowledges the log up to `previous`.
+        if has_promised.await.unwrap_or(false)
+            && self.log.disk_full_reason().is_none()
+            && let Some(flushed) = self.raft.watch_log_progress().get()
+            && flushed.vote == vote
+            && flushed.last_log_id >= previous
+        {
+            let mut stall = self.disk_stall.lock();
+            stall.take_if(|(last, _)| *last != flushed.last_log_id);
+            if stall.get_or_insert((flushed.last_log_id, clock::now())).1.elapsed() < DISK_STALL_MAX {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
 #[flotilla_proto::async_service]
 impl RaftHandler for Group {
     async fn append(&self, head: Bytes, entries: Vec<Bytes>) -> Result<Bytes, ApiError> {
@@ -81,9 +116,14 @@ impl RaftHandler for Group {
             })
             .collect::<Result<_, _>>()?;
         self.join_floor.record_append(&vote, leader_commit);
+        let is_heartbeat = entries.is_empty();
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
         assert!(!self.join_floor.is_pending(), "the floor must be stored with the vote of the first append");
-        let response = self.raft.append_entries(request).await;
+        let response = tokio::select! {
+            biased;
+            response = self.raft.append_entries(request) => response,
+            () = self.confirm_heartbeat(vote, prev_log_id), if is_heartbeat => Ok(AppendEntriesResponse::Success),
+        };
         self.follow_guard();
         self.end_hibernation(!matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)));
         encode_response(&response.map_err(|error| self.raft_error(&error))?)

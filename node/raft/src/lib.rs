@@ -65,8 +65,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::Fault;
 use flotilla_env::transfer::Throttle;
+use flotilla_env::{Fault, clock};
 use flotilla_log::GroupLog;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
@@ -87,7 +87,7 @@ use self::pause::ProposalGate;
 pub use self::pause::ProposalPause;
 use self::proposals::ProposalQueue;
 use self::state_machine::StateMachine;
-use self::types::Types;
+use self::types::{LogId, Types};
 use crate::machine::{Machine, Reply};
 use crate::peers::Peers;
 
@@ -213,6 +213,8 @@ pub struct Group {
     /// Whether this replica has requested a membership change since it was opened.
     has_changed_members: AtomicBool,
     timer: Mutex<TimerState>,
+    /// The end of the durable log when a heartbeat last waited for the disk, and since when it has been there.
+    disk_stall: Mutex<Option<(Option<LogId>, clock::Instant)>>,
     /// Whether this leader has hibernated, so that its lease may have expired.
     may_lack_lease: AtomicBool,
     entries_kept: u64,
@@ -247,6 +249,8 @@ impl Group {
         context: NodeContext,
     ) -> Result<Group, Fault> {
         let node = context.peers.node();
+        // The first comparison of the clocks must precede the first lease.
+        clock::time_since_jump();
         let config = context.options.config(id).validate();
         let config = config.map_err(|e| start_fault(id, "invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
@@ -319,6 +323,7 @@ impl Group {
             transfer_term: AtomicU64::new(0),
             has_changed_members: AtomicBool::new(false),
             timer: Mutex::default(),
+            disk_stall: Mutex::default(),
             may_lack_lease: AtomicBool::new(false),
             entries_kept: context.options.entries_kept,
             has_deferred_replay,

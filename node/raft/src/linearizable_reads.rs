@@ -4,11 +4,13 @@
 //! acknowledged writes were therefore acknowledged by this leader, and it publishes a write before it
 //! acknowledges it. Such a leader serves reads from its current state, once it has applied the commit index
 //! that it sent to others. It decides this from openraft's published metrics and does not call the Raft core.
-//! The metrics may be old, but then the lease only appears shorter. Two cases need more:
+//! The metrics may be old, but then the lease only appears shorter. Three cases need more:
 //! - A leadership transfer ends the leadership before the lease expires. [`Group::transfer_leadership`]
 //!   therefore records the transfer before it starts.
 //! - A new leader may lack writes that the old leader acknowledged, until it has applied an entry of its own
 //!   term.
+//! - The monotonic clock can stop while the machine is suspended. So a jump of the wall clock also ends the
+//!   lease.
 //!
 //! Without a valid lease the replica asks the Raft core. After a hibernation it first renews the lease
 //! ([`Group::resume`]). The only voter of a group needs no lease, because no other node can become the leader
@@ -18,7 +20,9 @@
 //! (computed), and the Raft cores used 25 % of a node's CPU time (profiled).
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use flotilla_env::clock;
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
 use futures::future::BoxFuture;
@@ -58,7 +62,10 @@ impl Group {
 
     async fn confirmed_read_index(&self) -> Result<LogIndex, ApiError> {
         self.resume().await;
-        let log_id = match self.raft.get_read_log_id(ReadPolicy::LeaseRead).await {
+        // openraft measures its lease only with the monotonic clock.
+        let policy =
+            if self.reliable_lease() < self.lease { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
+        let log_id = match self.raft.get_read_log_id(policy).await {
             Ok((log_id, _)) => log_id,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 return Err(self.not_leader(forward.leader_id));
@@ -96,6 +103,15 @@ impl Group {
         self.has_lease()
     }
 
+    /// Returns the age up to which an answer of a quorum proves the leadership.
+    fn reliable_lease(&self) -> Duration {
+        #[cfg(feature = "planted")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::LeaseSurvivesSuspension) {
+            return self.lease;
+        }
+        self.lease.min(clock::time_since_jump())
+    }
+
     /// See [`Group::is_confirmed_leader`].
     pub(crate) fn has_lease(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -110,7 +126,7 @@ impl Group {
             && matches!(current.membership_config.membership().get_joint_config().as_slice(),
                 [voters] if voters.len() == 1 && voters.contains(&self.node.0));
         let has_valid_lease = is_only_voter
-            || current.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < self.lease);
+            || current.last_quorum_acked.is_some_and(|acked_at| self.reliable_lease() > acked_at.elapsed());
         has_applied_own_term
             && has_valid_lease
             && current.running_state.is_ok()

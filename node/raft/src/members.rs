@@ -201,8 +201,8 @@ impl Group {
         })
     }
 
-    /// Starts a transfer of the leadership to the most up-to-date other voter. Returns false if this node is
-    /// not the leader or no other voter responds.
+    /// Starts a transfer of the leadership to the most up-to-date other voter, if possible to one that is
+    /// neither slow nor stopping. Returns false if this node is not the leader or no other voter responds.
     pub async fn transfer_to_best_follower(&self) -> Result<bool, ApiError> {
         if !self.is_leader() {
             return Ok(false);
@@ -214,7 +214,8 @@ impl Group {
             .voters()
             .into_iter()
             .filter(|node| *node != self.node && self.is_responsive(*node));
-        match others.min_by_key(|node| self.lag_of(*node).unwrap_or(u64::MAX)) {
+        let contacts = self.peers.contacts();
+        match others.min_by_key(|node| (contacts.is_unfit(*node), self.lag_of(*node).unwrap_or(u64::MAX))) {
             Some(next) => self.transfer_leadership(next).await.map(|()| true),
             None => Ok(false),
         }

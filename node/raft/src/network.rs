@@ -35,6 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Replaces [`RETRY_PAUSE`] for a silent node. Its first answer ends the pause
 /// ([`Group::retry_replication`](crate::Group)).
 const SILENT_RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// Timeout of an append to a node that answers other calls.
+const SLOW_APPEND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Header of an append: vote, previous log id, commit index.
 pub(super) type AppendHead = (Vote, Option<LogId>, Option<LogId>);
@@ -65,6 +67,8 @@ pub struct Connection {
     acknowledged_index: LogIndex,
     /// Time of the last append.
     sent_at: Option<clock::Instant>,
+    /// Whether the connection has carried entries. openraft has separate ones for its heartbeats.
+    sends_entries: bool,
     /// Whether the connection transfers a Raft snapshot. Each transfer has its own connection.
     sends_snapshot: bool,
 }
@@ -79,6 +83,7 @@ impl RaftNetworkFactory<Types> for Network {
             received_commit: None,
             acknowledged_index: 0,
             sent_at: None,
+            sends_entries: false,
             sends_snapshot: false,
         }
     }
@@ -147,7 +152,7 @@ impl Connection {
         self.network.peers.raft(self.target).map_err(unreachable)
     }
 
-    /// Limits a call to openraft's timeout.
+    /// Limits a call without entries to openraft's timeout.
     async fn with_timeout<T>(
         &self,
         kind: RPCTypes,
@@ -163,6 +168,24 @@ impl Connection {
                 target: self.target.0,
                 timeout,
             })),
+        }
+    }
+
+    /// Completes when an append counts as lost. A slow node or link still carries it, and a second copy would
+    /// only queue up behind the first one.
+    async fn wait_until_lost(&self, check_interval: Duration) {
+        let started = clock::now();
+        loop {
+            clock::sleep(check_interval).await;
+            #[cfg(feature = "planted")]
+            if flotilla_env::planted::has(flotilla_env::planted::Bug::RetryStorm) {
+                return;
+            }
+            if self.network.peers.contacts().is_silent(self.target)
+                || started.elapsed() >= SLOW_APPEND_TIMEOUT
+            {
+                return;
+            }
         }
     }
 
@@ -215,15 +238,20 @@ impl RaftNetworkV2<Types> for Connection {
         let delay_max = if has_news || is_first { Duration::ZERO } else { *heartbeat / 10 };
         self.sent_at = Some(clock::now());
         let bytes = entries.iter().map(Bytes::len).sum();
-        let client =
-            peers.append_client(self.target, has_news.then_some(*group), bytes).map_err(unreachable)?;
+        self.sends_entries |= !entries.is_empty();
+        // A heartbeat never waits behind entries, also if it has a new commit index.
+        let data_group = (has_news && self.sends_entries).then_some(*group);
+        let client = peers.append_client(self.target, data_group, bytes).map_err(unreachable)?;
         // Store it before sending: a reader on the target may see these entries first, and reads here must
         // then include them.
         let committed = request.leader_commit.map_or(0, |committed| committed.index);
         self.network.sent_commit_index.fetch_max(committed, Ordering::SeqCst);
         let append = Append { group: *group, head: encode_body(&head)?, entries, delay_max };
-        let response =
-            self.with_timeout(RPCTypes::AppendEntries, option.soft_ttl(), client.append(append)).await?;
+        let response = tokio::select! {
+            biased;
+            response = client.append(append) => response.map_err(|status| failed(&status))?,
+            () = self.wait_until_lost(option.soft_ttl()) => return Err(unreachable("no answer to an append")),
+        };
         self.received_commit = request.leader_commit;
         let response = decode_body(&response)?;
         self.track_response(&request, &response);

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use flotilla_env::clock;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::{Node, PlacementMap};
@@ -230,7 +231,7 @@ impl Peers {
         });
         let mut connections = self.connections.write();
         connections.retain(|id, _| map.node(*id).is_some());
-        self.contacts.retain(|id| map.node(id).is_some());
+        self.contacts.retain(|id| id == self.node || map.node(id).is_some());
         // Ids are never reused. The map can be too old to contain the highest ones.
         let highest = map.nodes.iter().map(|node| node.id).max();
         self.guard.retain(|id| map.node(id).is_some() || Some(id) > highest);
@@ -326,6 +327,12 @@ impl Peers {
             Some(group) => 2 + group.0 as usize % (CONNECTIONS - 2),
         };
         self.with_peer(node, |peer| peer.append_queues[index].client())
+    }
+
+    /// Whether `node` has answered an append or a heartbeat after this time.
+    pub fn has_answered_since(&self, node: NodeId, time: clock::Instant) -> bool {
+        let is_later = |queue: &AppendQueue| queue.answered_at() > Some(time);
+        self.with_peer(node, |peer| peer.append_queues.iter().any(is_later)).unwrap_or(false)
     }
 
     /// Returns the reason to refuse a node from before 0.2.0, if one responds within `timeout`.

@@ -5,12 +5,16 @@
 //! [`BATCH_BYTES_MIN`]) or the previous one has completed. This is Nagle's algorithm for TCP segments (RFC
 //! 896). Large batches do not wait for each other.
 //!
+//! A submitted proposal cannot be withdrawn. So only [`UNAPPLIED_BYTES_MAX`] are in progress. Further ones wait
+//! with their callers, and cost nothing if these leave.
+//!
 //! A traced proposal has a span "replicate". It starts when the batch is submitted, and ends when a majority
 //! has stored the proposal and this node has applied it.
 //!
 //! Measured on 2026-11-21: with 64 clients that write one record each, batching saves 10 % of the syncs per
 //! record. The throughput did not change measurably.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +26,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tracing::Span;
 use tracing::field::Empty;
 
@@ -37,8 +41,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Minimum number of proposals, or bytes, for a batch to be submitted while another one is in progress.
 const BATCH_MIN: usize = 64;
 const BATCH_BYTES_MIN: usize = 64 << 10;
-/// Maximum number of queued proposals. If the queue is full, callers wait.
+/// Maximum number of proposals in progress, and their size in bytes. A larger one runs alone.
 const QUEUE_MAX: usize = 1_024;
+const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
 /// Maximum wait for the cause after a group has stopped.
 const STOP_CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,12 +52,15 @@ struct QueuedProposal {
     reply: oneshot::Sender<Result<Reply, ApiError>>,
     /// The span of the caller.
     span: Span,
+    /// Its part of [`UNAPPLIED_BYTES_MAX`].
+    share: OwnedSemaphorePermit,
 }
 
 /// The proposal queue of one group.
 pub(super) struct ProposalQueue {
     group: PartitionId,
     queue: mpsc::Sender<QueuedProposal>,
+    unapplied: Arc<Semaphore>,
     task: task::JoinHandle<()>,
 }
 
@@ -63,15 +71,17 @@ impl ProposalQueue {
     pub fn start(group: PartitionId, raft: Raft, log: GroupLog) -> ProposalQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let task = task::spawn(run(group, raft, log, receiver));
-        ProposalQueue { group, queue, task }
+        ProposalQueue { group, queue, unapplied: Arc::new(Semaphore::new(UNAPPLIED_BYTES_MAX)), task }
     }
 
     /// See [`super::Group::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
         let (reply, receiver) = oneshot::channel();
-        self.queue.send(QueuedProposal { command, reply, span: Span::current() }).await.map_err(|_| {
-            ApiError::Unavailable(format!("partition {} is closing on this node", self.group))
-        })?;
+        let closing = || ApiError::Unavailable(format!("partition {} is closing on this node", self.group));
+        let bytes = command.len().clamp(UNAPPLIED_BYTES_MAX / QUEUE_MAX, UNAPPLIED_BYTES_MAX);
+        let share = self.unapplied.clone().acquire_many_owned(bytes as u32).await.map_err(|_| closing())?;
+        let proposal = QueuedProposal { command, reply, span: Span::current(), share };
+        self.queue.send(proposal).await.map_err(|_| closing())?;
         receiver.await.map_err(|_| {
             let reason = "the group stopped; it is unknown whether the write was applied, so retry it with the same request id";
             ApiError::Unavailable(format!("partition {}: {reason}", self.group))
@@ -104,13 +114,14 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
                 }
             }
         }
+        queued.retain(|proposal| !proposal.reply.is_closed());
         while !queued.is_empty() && (in_flight.is_empty() || is_large_enough(&queued)) {
             let batch: Vec<QueuedProposal> = queued.drain(..next_batch_len(&queued)).collect();
             let proposals = batch.len();
             assert!(proposals > 0, "the first proposal fits into a batch, whatever its size");
             let started = batch.into_iter().map(|proposal| {
                 let span = proposal.span.in_scope(|| replicate_span(group, proposals));
-                (Proposal(proposal.command), (proposal.reply, span))
+                (Proposal(proposal.command), (proposal.reply, span, proposal.share))
             });
             let (commands, replies): (Vec<Proposal>, Vec<_>) = started.unzip();
             match raft.client_write_many(commands).await {
@@ -118,7 +129,7 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
                     let log = &log;
                     let raft = &raft;
                     in_flight.push(async move {
-                        for (reply, span) in replies {
+                        for (reply, span, _share) in replies {
                             let Some(result) = results.next().await else { return };
                             let result = match result {
                                 Ok(written) => {
@@ -134,7 +145,7 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
                 }
                 Err(error) => {
                     let cause = stop_cause(&raft, error).await;
-                    for (reply, _) in replies {
+                    for (reply, ..) in replies {
                         let _ = reply.send(Err(stop_error(group, &log, &cause)));
                     }
                 }

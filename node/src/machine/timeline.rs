@@ -209,6 +209,12 @@ impl Timeline {
         times.filter(|time_ms| *time_ms < before_ms).max().unwrap_or(0)
     }
 
+    /// Whether the history has provided this time, so that it selects the right state with any clock.
+    pub fn has_time(&self, time_ms: u64) -> bool {
+        self.moments.iter().any(|moment| moment.time_ms == time_ms)
+            || self.events.iter().any(|event| event.time_ms.saturating_sub(1) == time_ms)
+    }
+
     /// Whether [`Timeline::new_keys`] accepts the keys of another write.
     pub fn collects_new_keys(&self) -> bool {
         self.forked_at != 0 && self.new_keys.len() < NEW_KEYS_MAX

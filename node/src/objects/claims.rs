@@ -8,6 +8,9 @@
 //!
 //! This needs no conditional write. If two histories write a claim at once, both see the other one, and stop.
 //!
+//! `ctl recover` can lose the last changes of the catalogue, so that the cluster's own claim looks foreign.
+//! The meta leader then replaces it, unless it changes within three intervals.
+//!
 //! A **marker** precedes the first claim, and stays. A path without it, such as the folder of a share that is
 //! not mounted, receives no objects: they would be lost when the real one returns.
 
@@ -15,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::objects::{ObjectClient, ObjectError, PARTITIONS_FOLDER};
-use flotilla_env::random;
+use flotilla_env::{clock, random};
 use flotilla_meta::catalogue::objects::CLAIM_ENTRY;
 use flotilla_model::placement::PlacementMap;
 use serde::{Deserialize, Serialize};
@@ -44,8 +47,8 @@ impl Claim {
 }
 
 /// A claim in the store.
-#[derive(Clone, Copy, Debug)]
-struct ListedClaim {
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct ListedClaim {
     cluster: Uuid,
     sequence: u64,
     random: u64,
@@ -135,7 +138,11 @@ impl ObjectTier {
         let map = self.meta.read_map(CHANGE_TIMEOUT).await.map_err(|error| error.to_string())?;
         let own = Claim::of(&map);
         let mut conflict = self.check_cluster(&url, own.as_ref(), &listed).err();
-        if listed.iter().any(|claim| claim.is_foreign(own.as_ref())) {
+        let is_abandoned = self.recovered_claims.as_ref().is_some_and(|first| {
+            let (first, at) = first.get_or_init(|| (listed.clone(), clock::now()));
+            *first == listed && at.elapsed() >= self.options.interval * (START_INTERVALS + 1)
+        });
+        if listed.iter().any(|claim| claim.is_foreign(own.as_ref())) && !is_abandoned {
             conflict.get_or_insert(format!(
                 "another copy of this cluster has used {url}; if it has stopped for good, delete {url}/{CLAIMS_FOLDER}"
             ));
@@ -152,6 +159,7 @@ impl ObjectTier {
         // Without any claim, this node may see another store than the meta leader.
         let is_owner = conflict.is_none() && has_waited && is_current && !listed.is_empty();
         self.is_owner.store(is_owner, Ordering::SeqCst);
+        *self.conflict.lock() = conflict.as_ref().map(|reason| format!("uploads have stopped: {reason}"));
         if let Some(reason) = conflict {
             tracing::error!(reason, "this node neither writes nor deletes objects");
             return Ok(());
@@ -165,7 +173,8 @@ impl ObjectTier {
         if !is_in_use {
             client.put(MARKER, self.cluster.to_string().into()).await.map_err(|error| error.to_string())?;
         }
-        let sequence = own.map_or(1, |own| own.sequence + 1);
+        let sequence =
+            listed.iter().map(|claim| claim.sequence).fold(own.map_or(0, |own| own.sequence), u64::max) + 1;
         let next = Claim { url, sequence, random: random::u64(), is_drained };
         self.write_claim(client, &map, &next, &listed).await
     }

@@ -62,6 +62,9 @@ impl Replica {
             Fault::Unavailable(reason) => {
                 return ApiError::Unavailable(format!("partition {}: {reason}", self.id));
             }
+            Fault::ObjectStore(reason) => {
+                return ApiError::ObjectStore(format!("partition {}: {reason}", self.id));
+            }
             Fault::Damaged { file, .. } if self.store.abandon_past_file(file) => {
                 tracing::warn!(partition = self.id.0, %fault, "a past segment is damaged: the history now starts after it");
                 return self.outside_history();

@@ -337,7 +337,7 @@ impl Cuts {
         done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
             Fault::Cancelled => ApiError::Aborted("the read of the cut was cancelled".to_owned()),
             // The caller would repeat the read for minutes, without a message.
-            Fault::Unavailable(reason) => ApiError::Aborted(reason),
+            Fault::Unavailable(reason) | Fault::ObjectStore(reason) => ApiError::Aborted(reason),
             // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the
             // files shows the cause.
             fault => ApiError::DataLoss(fault.to_string()),

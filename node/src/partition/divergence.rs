@@ -261,7 +261,9 @@ impl Replica {
             Fault::Cancelled => {
                 ApiError::Unavailable(format!("partition {} has stopped on this node; retry", self.id))
             }
-            Fault::Unavailable(reason) => ApiError::Unavailable(format!("partition {}: {reason}", self.id)),
+            Fault::Unavailable(reason) | Fault::ObjectStore(reason) => {
+                ApiError::Unavailable(format!("partition {}: {reason}", self.id))
+            }
             fault => ApiError::Internal(format!("cannot repair the files of partition {}: {fault}", self.id)),
         })
     }

@@ -22,6 +22,8 @@ use crate::machine::{Rejection, Reply, RequestId};
 
 /// Maximum size of a caller's name in the history, in characters.
 const CALLER_CHARS_MAX: usize = 100;
+/// A write that is further ahead, in milliseconds, had a wrong clock.
+const FUTURE_MS_MAX: u64 = 10_000;
 
 /// Returns the number that identifies a call in all partitions.
 pub fn call_of(request: RequestId) -> u64 {
@@ -81,10 +83,11 @@ impl Replica {
         if kind.is_some_and(EventKind::is_server_work) {
             self.shared.work_permits.request_moment(self.collection, &self.spec());
         }
+        let now = clock::read();
         Stamp {
-            time_ms: clock::unix_millis().max(ownership.after_ms.saturating_add(1)),
+            time_ms: now.now_ms.max(ownership.after_ms.saturating_add(1)),
             epoch: ownership.epoch,
-            keep_ms: ownership.history.as_millis() as u64,
+            keep_ms: clock::steady().history_length_ms(ownership.history.as_millis() as u64, now),
             caller: ownership.caller.chars().take(CALLER_CHARS_MAX).collect(),
             kind,
             call,
@@ -217,11 +220,26 @@ impl Replica {
 
     /// Ends the history that is older than the collection keeps it.
     pub(crate) async fn expire_history(&self) {
-        let now_ms = clock::unix_millis();
+        let now = clock::read();
         let keep_ms = self.spec().history().as_millis() as u64;
-        let start = self.timeline().start_at(now_ms.saturating_sub(keep_ms));
+        if !now.is_trusted && keep_ms > 0 {
+            return;
+        }
+        let oldest_ms = now.now_ms.saturating_sub(clock::steady().history_length_ms(keep_ms, now));
+        let start = {
+            let timeline = self.timeline();
+            // An earlier process has written with a wrong clock, at some time after the last plausible write.
+            if timeline.last_write_ms > now.now_ms + FUTURE_MS_MAX && now.is_trusted {
+                let start_ms =
+                    timeline.written_before(now.now_ms).max(now.now_ms.saturating_sub(keep_ms)) + 1;
+                let jump = clock::ClockJump { start_ms, end_ms: timeline.last_write_ms, skipped_ms: 0 };
+                clock::steady().merge_jumps(&[jump]);
+            }
+            timeline.start_at(oldest_ms)
+        };
         self.store.raise_history_start(start);
-        while self.history_due_ms().is_some_and(|due_ms| due_ms <= now_ms) && self.forget_oldest().await {}
+        let is_due = |due_ms| due_ms <= oldest_ms + keep_ms;
+        while self.history_due_ms().is_some_and(is_due) && self.forget_oldest().await {}
     }
 
     /// Ends the oldest part of the history that needs space. Returns false if there is none, or after a

@@ -174,6 +174,8 @@ impl ReplicaLag {
     pub fn with_lag<T>(&self, applied: LogIndex, read: impl FnOnce(&Lag) -> T) -> T {
         let mut lag = self.lag.lock();
         lag.record_applied(applied);
+        // The monotonic clock omits a suspension of the machine.
+        lag.caught_up.take_if(|sent_at| sent_at.elapsed() > clock::time_since_jump());
         read(&lag)
     }
 }

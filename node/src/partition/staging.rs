@@ -152,7 +152,7 @@ impl Staging {
                 what: format!("the disk of node {} is full: {fault}", self.node),
                 retry_after: Duration::from_secs(60),
             },
-            Fault::Io { .. } | Fault::Unavailable(_) | Fault::Cancelled => {
+            Fault::Io { .. } | Fault::Unavailable(_) | Fault::ObjectStore(_) | Fault::Cancelled => {
                 ApiError::Aborted(fault.to_string())
             }
             Fault::Damaged { .. } | Fault::OtherFormat { .. } => {

@@ -18,7 +18,7 @@ use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
-use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
+use crate::machine::command::{Command, DeleteTarget, Operation, PatchTarget, UpsertConditions};
 use crate::machine::log_format::encoded_size;
 use crate::machine::timeline::Stamp;
 use crate::machine::{RejectedRecord, Rejection, Reply, RequestId, rejection_bytes_max};
@@ -125,6 +125,9 @@ impl Replica {
         } else if self.group.check_disk_space().is_err() {
             Box::pin(self.wait_for_log_space()).await;
         }
+        if !self.published_state.replaces.borrow().staged.is_empty() && self.store.has_stubs() {
+            Box::pin(self.load_overwritten(&body)).await?;
+        }
         // Held until the reply. By then the store contains the bytes, or never will.
         let _reservation = self.reserve_quota(&body).await?;
         let stamp = Some(self.stamp(&body, request, ownership));
@@ -144,6 +147,27 @@ impl Replica {
             Reply::Rejected(Rejection::Moved) => Err(ownership.stale()),
             other => Err(self.reply_to_error(other)),
         }
+    }
+
+    /// Loads the rows that a write may copy to an open replacement. The state machine cannot fail, so all
+    /// writes of the partition would wait with it for the object store.
+    async fn load_overwritten(&self, body: &Operation) -> Result<(), ApiError> {
+        let keys: Vec<Vec<u8>> = match body {
+            Operation::Delete(DeleteTarget::Keys(keys)) => keys.iter().map(Key::to_bytes).collect(),
+            Operation::Delete(DeleteTarget::Matching { .. }) => {
+                let checked = self
+                    .shared
+                    .work_permits
+                    .objects
+                    .iter()
+                    .try_for_each(|tier| tier.cache.check_outage(true));
+                return checked.map_err(|fault| self.read_failed(&fault));
+            }
+            Operation::Upsert(upsert) => upsert.rows.iter().map(|row| row.key.to_vec()).collect(),
+            _ => return Ok(()),
+        };
+        let store = self.store.clone();
+        self.compute(move || keys.iter().try_for_each(|key| store.row_of(key).map(drop))).await
     }
 
     /// Reserves the bytes of the operation in the tenant's quota, if the collection has a tenant and this

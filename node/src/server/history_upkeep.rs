@@ -35,11 +35,14 @@ const SETTINGS_PART_BYTES: usize = 64 << 10;
 /// number.
 const BATCH_MAX: usize = 64;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The entry of the catalogue with the known jumps of the clock.
+const JUMPS_ENTRY: &str = "clock/jumps";
 
 /// Runs until the task is aborted.
 pub(super) async fn run(registry: Arc<Registry>, meta: Arc<MetaGroup>) {
     let mut batch = 1;
     loop {
+        share_jumps(&meta).await;
         clock::sleep(INTERVAL).await;
         let replicas = registry.serving_by_id();
         for replica in replicas.values() {
@@ -50,6 +53,21 @@ pub(super) async fn run(registry: Arc<Registry>, meta: Arc<MetaGroup>) {
         }
         let is_short = relieve_pressure(&registry, &meta, &replicas, batch).await;
         batch = if is_short { (2 * batch).min(BATCH_MAX) } else { 1 };
+    }
+}
+
+/// Exchanges the jumps of the clock with the catalogue, so that all nodes and later processes have them.
+async fn share_jumps(meta: &MetaGroup) {
+    let expected = meta.map().entries.get(JUMPS_ENTRY).cloned();
+    let stored: Vec<clock::ClockJump> =
+        expected.as_ref().and_then(|entry| postcard::from_bytes(entry).ok()).unwrap_or_default();
+    let jumps = clock::steady().merge_jumps(&stored);
+    if jumps != stored
+        && let Ok(value) = postcard::to_stdvec(&jumps)
+    {
+        let change = Change::SwapEntry { name: JUMPS_ENTRY.to_owned(), expected, value: value.into() };
+        // The next pass repeats it.
+        let _ = meta.submit(change, INTERVAL).await;
     }
 }
 
@@ -65,6 +83,7 @@ fn removed_collections(map: &PlacementMap) -> Vec<(u64, &CollectionPlacement)> {
 
 async fn remove_expired(meta: &MetaGroup) {
     let map = meta.map();
+    let now = clock::read();
     let mut kept = 0;
     let mut kept_by_tenant = BTreeMap::new();
     for (time_ms, collection) in removed_collections(&map).into_iter().rev() {
@@ -75,7 +94,8 @@ async fn remove_expired(meta: &MetaGroup) {
             *kept += count;
             *kept > TENANT_REMOVED_COLLECTIONS_MAX
         });
-        let is_expired = time_ms + spec.history().as_millis() as u64 <= clock::unix_millis();
+        let keep_ms = clock::steady().history_length_ms(spec.history().as_millis() as u64, now);
+        let is_expired = now.is_trusted && time_ms + keep_ms <= now.now_ms;
         if !is_expired && !exceeds_tenant_limit && kept < REMOVED_COLLECTIONS_MAX {
             kept += count;
         } else if !remove(meta, collection).await {

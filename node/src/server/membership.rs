@@ -76,15 +76,15 @@ impl MembershipReconciler {
     pub async fn run(self) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Groups that match this map, with these silent nodes.
+        // Groups that match this map, with these unfit nodes.
         let mut settled = HashSet::<PartitionId>::new();
         let mut settled_for = (self.node.meta.map(), Vec::new());
         let mut pause = ScanPause::default();
         for tick in 0_u64.. {
             ticks.tick().await;
             let map = self.node.meta.map();
-            let silent = self.node.peers.contacts().silent();
-            let state = (self.node.peers.wakeups(), map.epoch, silent.clone());
+            let unfit = self.node.peers.contacts().unfit();
+            let state = (self.node.peers.wakeups(), map.epoch, unfit.clone());
             if pause.continues(&state) {
                 continue;
             }
@@ -95,8 +95,8 @@ impl MembershipReconciler {
             self.history.lock().retain(|id, _| led_ids.contains(id));
             self.replaces.retain(|id| led_ids.contains(&id));
             let is_moving = self.slots.reconcile(&led).await;
-            let (former, former_silent) = std::mem::replace(&mut settled_for, (map.clone(), silent.clone()));
-            if former.nodes != map.nodes || former_silent != silent {
+            let (former, former_unfit) = std::mem::replace(&mut settled_for, (map.clone(), unfit.clone()));
+            if former.nodes != map.nodes || former_unfit != unfit {
                 settled.clear();
             }
             for changed in map.collections.changes_since(&former.collections).filter_map(|(_, new)| new) {
@@ -173,7 +173,7 @@ impl MembershipReconciler {
         let leads_since = self.leader_since(replica.id());
         let is_up_to_date = step == MembershipStep::UpToDate && partition.change.is_none();
         let preferred = partition.replicas.first().filter(|node| **node != group.node());
-        if !is_up_to_date || preferred.is_some_and(|node| !self.node.peers.contacts().is_silent(*node)) {
+        if !is_up_to_date || preferred.is_some_and(|node| !self.node.peers.contacts().is_unfit(*node)) {
             // The next step and the return of the leadership require that the other members respond.
             group.wake();
         }
@@ -214,8 +214,9 @@ impl MembershipReconciler {
         since: clock::Instant,
     ) -> Result<(), ApiError> {
         let Some(preferred) = partition.replicas.first().copied() else { return Ok(()) };
-        let is_ready =
-            group.is_responsive(preferred) && group.lag_of(preferred).is_some_and(|lag| lag < LAG_MAX);
+        let is_ready = !self.node.peers.contacts().is_unfit(preferred)
+            && group.is_responsive(preferred)
+            && group.lag_of(preferred).is_some_and(|lag| lag < LAG_MAX);
         if preferred != group.node() && is_ready && since.elapsed() > LEADERSHIP_TIME_MIN {
             tracing::info!(
                 partition = group.id().0,

@@ -11,16 +11,23 @@
 //! All voters change in one step, by joint consensus. This step requires that a majority of the present
 //! voters and a majority of the new ones respond. Without both, the group could not commit the change, and
 //! would accept no other change either.
+//!
+//! A [slow](super::speed) leader of a group with its target members transfers the leadership.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::{Group, Members};
+use futures::future::join_all;
+
+use super::contacts::contact;
 
 /// Maximum log lag, in entries, of a learner that becomes a voter, and of a new leader.
 pub(super) const LAG_MAX: u64 = 100;
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next step for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +51,13 @@ impl MembershipStep {
             lag_of: &|node| group.lag_of(node),
             is_responsive: &|node| group.is_responsive(node),
         };
-        next_step(target, members, &observation)
+        let step = next_step(target, members, &observation);
+        let contacts = group.peers().contacts();
+        if step != MembershipStep::UpToDate || target.change.is_some() || !contacts.is_unfit(group.node()) {
+            return step;
+        }
+        let is_ready = |node: &NodeId| !contacts.is_unfit(*node) && observation.obstacle(*node).is_none();
+        target.replicas.iter().copied().find(is_ready).map_or(step, MembershipStep::TransferLeadership)
     }
 
     /// Performs the step, if it changes the group. With `keeps_removed`, removed voters stay in the group as
@@ -54,10 +67,29 @@ impl MembershipStep {
             MembershipStep::UpToDate | MembershipStep::Wait(_) => Ok(()),
             MembershipStep::AddLearner(node) => group.add_learner(*node).await,
             MembershipStep::RemoveLearner(node) => group.remove_learner(*node).await,
-            MembershipStep::SetVoters(voters) => group.set_voters(voters, keeps_removed).await,
+            MembershipStep::SetVoters(voters) => {
+                check_staying_majority(group, voters).await?;
+                group.set_voters(voters, keeps_removed).await
+            }
             MembershipStep::TransferLeadership(node) => group.transfer_leadership(*node).await,
         }
     }
+}
+
+/// Asks the next voters whether they are stopping. A node may stop as long as it has no vote, and it still
+/// responds for a while. Its vote could then be needed before it returns.
+async fn check_staying_majority(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), ApiError> {
+    let stays = voters.iter().map(async |node| {
+        let answers = *node == group.node()
+            || group.is_responsive(*node)
+                && contact(group.peers(), *node, false, CONTACT_TIMEOUT).await.is_ok();
+        answers && !group.peers().contacts().condition(*node).is_stopping
+    });
+    let staying = join_all(stays).await.into_iter().filter(|stays| *stays).count();
+    if staying * 2 > voters.len() {
+        return Ok(());
+    }
+    Err(ApiError::Unavailable(format!("only {staying} of {} next voters keep running", voters.len())))
 }
 
 /// Observations of the leader, besides the membership.

@@ -86,6 +86,7 @@ impl Collector for NodeMetrics {
         self.read_log(&mut scrape);
         self.read_memory(&mut scrape);
         self.read_usage(&mut scrape);
+        self.read_condition(&mut scrape);
         self.read_caches(&mut scrape);
         self.read_copies(&mut scrape);
         read_builds(&mut scrape, &self.registry.work_permits().builders.counters);
@@ -264,6 +265,25 @@ impl NodeMetrics {
         let help = "Bytes stored on this node by tenant; tenants beyond the 100 largest are summed up";
         for (tenant, bytes) in largest_tenants(self.registry.stored_by_tenant()) {
             scrape.gauge("tenant_storage_bytes", help, &[("tenant", &tenant)], bytes as f64);
+        }
+    }
+
+    fn read_condition(&self, scrape: &mut Scrape) {
+        let help =
+            "How far the wall clock is ahead of the time of the cluster; 0 up to 2 s in both directions";
+        scrape.gauge(
+            "clock_error_seconds",
+            help,
+            &[],
+            flotilla_env::clock::read().wall_error_ms as f64 / 1e3,
+        );
+        let group = self.meta.group();
+        let reason = group.peers().contacts().condition(group.node()).speed.slow_reason;
+        let help =
+            "1 if this part of the node is much slower than that of most others, so that it leads nothing";
+        for part in ["CPU", "disk", "network"] {
+            let is_slow = u8::from(reason.contains(part));
+            scrape.gauge("node_slow", help, &[("part", &part.to_lowercase())], is_slow.into());
         }
     }
 

@@ -78,6 +78,7 @@ pub(super) async fn timeline(
         wait_ms,
         only_steps,
         with_inserts,
+        selected_ms,
         ..
     } = request;
     if wait_ms > 0 {
@@ -105,6 +106,13 @@ pub(super) async fn timeline(
         last_write_ms: timeline.last_write_ms,
         new_keys: if with_inserts { timeline.new_keys.clone() } else { Default::default() },
         history_start,
+        now_ms: clock::unix_millis(),
+        is_ambiguous: selected_ms > 0
+            && clock::steady()
+                .merge_jumps(&[])
+                .iter()
+                .any(|jump| (jump.start_ms..=jump.end_ms).contains(&selected_ms)),
+        is_exact: selected_ms > 0 && timeline.has_time(selected_ms),
         events: events.map(event_to_wire).collect(),
         ..Default::default()
     };

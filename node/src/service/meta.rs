@@ -402,7 +402,11 @@ impl meta_server::Meta for MetaService {
     }
 
     async fn node(&self, request: Request<shard::NodeRequest>) -> RpcResult<shard::NodeResponse> {
-        let shard::NodeRequest { cluster, marks } = request.into_inner();
+        let shard::NodeRequest { cluster, marks, only_time } = request.into_inner();
+        if only_time {
+            let time_ms = flotilla_env::clock::unix_millis();
+            return Ok(Response::new(shard::NodeResponse { time_ms, ..Default::default() }));
+        }
         if cluster == self.node.peers.cluster().to_string() {
             marks
                 .into_iter()

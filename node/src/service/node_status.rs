@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::{fs, memory};
+use flotilla_env::{clock, fs, memory};
 use flotilla_meta::plan::PlanInput;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::{peer, shard, v1};
@@ -215,6 +215,7 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         replicas_behind.insert(peers.node(), registry.serving().len().max(1) as u64);
     }
     let closed = registry.closed_totals();
+    let conditions = peers.contacts().conditions().into_iter();
     shard::NodeResponse {
         leads,
         leaderless,
@@ -229,6 +230,11 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         node: peers.node().0,
         unreachable: peers.contacts().unanswered().into_iter().map(|node| node.0).collect(),
         mark: Some(registry.folder_mark()),
+        time_ms: clock::unix_millis(),
+        slow: conditions
+            .map(|(node, condition)| (node.0, condition.speed.slow_reason))
+            .filter(|(_, reason)| !reason.is_empty())
+            .collect(),
     }
 }
 

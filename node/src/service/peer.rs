@@ -133,7 +133,11 @@ impl peer_server::Peer for PeerService {
         check_target(&self.node.peers, to.as_ref())?;
         let guard = self.node.peers.guard();
         seen.into_iter().for_each(|mark| guard.record(mark));
+        let condition = self.node.peers.contacts().condition(self.node.peers.node());
         let mut response = peer::ContactResponse {
+            wall_ms: flotilla_env::clock::wall_millis(),
+            is_stopping: condition.is_stopping,
+            speed: Some(condition.speed),
             mark: Some(self.node.registry.folder_mark()),
             seen: to.and_then(|to| guard.seen(NodeId(to.from))),
             ..Default::default()

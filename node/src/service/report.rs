@@ -98,7 +98,8 @@ impl NodeReporter {
             disk,
             is_memory_full: limits.pressure_step() >= PressureStep::RefuseWrites,
             is_disk_full: space.is_low,
-            object_store_error: objects.and_then(|tier| tier.client()?.recent_error()).unwrap_or_default(),
+            object_store_error: objects.and_then(|tier| tier.recent_error()).unwrap_or_default(),
+            clock_error_ms: clock::read().wall_error_ms,
         }
     }
 

@@ -39,7 +39,7 @@ fn condition(mode: WriteMode, record: &Record) -> WriteCondition {
 fn set_expiry(records: &mut [Record], ttl_ms: u64) -> Result<(), Violation> {
     check_ttl(ttl_ms)?;
     if ttl_ms > 0 {
-        let expires_at_ms = clock::unix_millis().saturating_add(ttl_ms).min(EXPIRES_AT_MS_MAX);
+        let expires_at_ms = clock::read().latest_ms.saturating_add(ttl_ms).min(EXPIRES_AT_MS_MAX);
         for record in records.iter_mut().filter(|record| record.expires_at_ms.is_none()) {
             record.expires_at_ms = Some(expires_at_ms);
         }

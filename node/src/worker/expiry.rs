@@ -49,6 +49,7 @@ impl WorkerState {
             }
             if self.group.is_leader()
                 && self.store.next_expiry().is_some()
+                && clock::read().is_trusted
                 && let Err(fault) = self.expire_due().await
             {
                 tracing::error!(%fault, "could not search for expired records");
@@ -76,9 +77,10 @@ impl WorkerState {
             return command.encode();
         }
         let spec = self.store.spec();
+        let now = clock::read();
         let stamp = Stamp {
-            time_ms: clock::unix_millis(),
-            keep_ms: spec.history().as_millis() as u64,
+            time_ms: now.now_ms,
+            keep_ms: clock::steady().history_length_ms(spec.history().as_millis() as u64, now),
             kind: Some(EventKind::Expire),
             is_only_partition: spec.partitions == 1,
             ..Stamp::default()

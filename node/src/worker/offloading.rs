@@ -478,7 +478,7 @@ impl Offloader {
 fn is_pending_after(result: Result<bool, Fault>) -> Result<bool, Fault> {
     match result {
         Err(Fault::Cancelled) => Ok(true),
-        Err(fault @ (Fault::Unavailable(_) | Fault::Io { is_full: true, .. })) => {
+        Err(fault @ (Fault::Unavailable(_) | Fault::ObjectStore(_) | Fault::Io { is_full: true, .. })) => {
             tracing::warn!(%fault, "work with the object store is postponed");
             Ok(true)
         }

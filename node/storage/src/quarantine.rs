@@ -58,7 +58,10 @@ impl Quarantine {
     /// object store, which are not damage.
     pub fn enter_for_fault(&self, fault: &Fault) {
         match fault {
-            Fault::Cancelled | Fault::Unavailable(_) | Fault::Io { is_full: true, .. } => {}
+            Fault::Cancelled
+            | Fault::Unavailable(_)
+            | Fault::ObjectStore(_)
+            | Fault::Io { is_full: true, .. } => {}
             fault => self.enter(&fault.to_string()),
         }
     }

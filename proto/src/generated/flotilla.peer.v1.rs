@@ -266,6 +266,32 @@ pub struct ContactResponse {
     /// with `wants_logs`: the placement map of the called node, without collections
     #[prost(message, optional, tag = "4")]
     pub members: ::core::option::Option<super::super::v1::PlacementMap>,
+    /// the wall clock of the called node, in milliseconds since 1970; 0: unknown
+    #[prost(uint64, tag = "5")]
+    pub wall_ms: u64,
+    /// the process will end soon
+    #[prost(bool, tag = "6")]
+    pub is_stopping: bool,
+    #[prost(message, optional, tag = "7")]
+    pub speed: ::core::option::Option<NodeSpeed>,
+}
+/// The recent measurements of a node, which the others compare with their own. 0: unknown.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeSpeed {
+    /// CPU time per second that the process can get
+    #[prost(double, tag = "1")]
+    pub cpus: f64,
+    /// duration of a sync of the log
+    #[prost(uint64, tag = "2")]
+    pub sync_micros: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_bytes_per_second: u64,
+    /// to the nearest node
+    #[prost(uint64, tag = "4")]
+    pub round_trip_micros: u64,
+    /// why the node hands over its leaderships; empty: it does not
+    #[prost(string, tag = "5")]
+    pub slow_reason: ::prost::alloc::string::String,
 }
 /// The vote and the last log id of a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

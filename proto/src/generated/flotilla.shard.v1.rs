@@ -162,6 +162,9 @@ pub struct TimelineRequest {
     pub only_steps: bool,
     #[prost(bool, tag = "8")]
     pub with_inserts: bool,
+    /// a time that a caller has selected; 0: none
+    #[prost(uint64, tag = "9")]
+    pub selected_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TimelineResponse {
@@ -195,6 +198,15 @@ pub struct TimelineResponse {
     /// the hashes of some keys that a branch has added, each with its log index
     #[prost(btree_map = "fixed64, uint64", tag = "11")]
     pub new_keys: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// the time of the cluster; 0: unknown
+    #[prost(uint64, tag = "12")]
+    pub now_ms: u64,
+    /// a clock has jumped around `selected_ms`, so the times of the writes near it are unreliable
+    #[prost(bool, tag = "13")]
+    pub is_ambiguous: bool,
+    /// `selected_ms` is the time of a moment, or the millisecond before an event
+    #[prost(bool, tag = "14")]
+    pub is_exact: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimelineEvent {
@@ -1271,6 +1283,9 @@ pub struct NodeRequest {
     /// the latest state of each node that the router has seen
     #[prost(message, repeated, tag = "2")]
     pub marks: ::prost::alloc::vec::Vec<super::super::peer::v1::FolderMark>,
+    /// the response contains only `time_ms`
+    #[prost(bool, tag = "3")]
+    pub only_time: bool,
 }
 /// The identity of a node, the Raft groups that it leads, and their followers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1303,6 +1318,12 @@ pub struct NodeResponse {
     /// absent if the node keeps its replicas open
     #[prost(message, optional, tag = "10")]
     pub closed: ::core::option::Option<ClosedPartitions>,
+    /// the time of the cluster, in milliseconds since 1970; 0: unknown
+    #[prost(uint64, tag = "11")]
+    pub time_ms: u64,
+    /// the slow nodes, each with its reason
+    #[prost(btree_map = "uint64, string", tag = "12")]
+    pub slow: ::prost::alloc::collections::BTreeMap<u64, ::prost::alloc::string::String>,
 }
 /// The sums over the closed partitions that a node has led last, or will lead first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5517,6 +5517,9 @@ pub struct NodeStatus {
     /// why the node must not be restarted now; empty: it may
     #[prost(string, tag = "6")]
     pub stop_blocked_by: ::prost::alloc::string::String,
+    /// why the node counts as much slower than the others, and leads nothing; empty: it does not
+    #[prost(string, tag = "7")]
+    pub slow_reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScaleRequest {
@@ -5863,9 +5866,12 @@ pub struct NodeResources {
     /// the node rejects writes for lack of disk space
     #[prost(bool, tag = "13")]
     pub is_disk_full: bool,
-    /// the last call has failed, or an object was missing or damaged in the last 10 minutes
+    /// the last call has failed, the node may not write, or an object was missing or damaged in the last 10 minutes
     #[prost(string, tag = "14")]
     pub object_store_error: ::prost::alloc::string::String,
+    /// how far the wall clock is ahead of the time of the cluster; 0 up to 2 s in both directions
+    #[prost(int64, tag = "15")]
+    pub clock_error_ms: i64,
 }
 /// The memory or the disk space of one purpose. All nodes list the same purposes in the same order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,7 +30,7 @@ use super::cluster::current_map;
 use super::lineage;
 use super::moments::{self, CollectionState};
 use crate::Router;
-use crate::nodes::deadline::{Deadline, now_ms};
+use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, ResendPolicy, run_all, run_all_or_fail};
 use crate::nodes::node_client::{CallContext, rpc};
 use crate::nodes::placement::PinnedPlacement;
@@ -181,7 +181,7 @@ async fn try_create(
         first_index: partitions.first().map_or(0, |start| start.log_index),
         time_ms: match &displaced {
             Some(displaced) => displaced.time_ms,
-            None if moment.time_ms == 0 => now_ms(),
+            None if moment.time_ms == 0 => router.fanout.cluster_time(deadline).await?,
             None => moment.time_ms,
         },
     };
@@ -298,8 +298,8 @@ impl Fork<'_> {
         let linked =
             run_all(candidates.iter().map(|replica| self.call(*replica, None, deadline)).collect()).await;
         let log_index = linked.iter().flatten().map(|response| response.log_index_min).max().unwrap_or(0);
-        let start =
-            shard::ForkStart { log_index, time_ms: now_ms(), caller: current_caller(), ..Default::default() };
+        let time_ms = self.router.fanout.cluster_time(deadline).await?;
+        let start = shard::ForkStart { log_index, time_ms, caller: current_caller(), ..Default::default() };
         let mut partitions = vec![start; self.moment.partitions.len()];
         let mut replicas = Vec::new();
         let mut errors = BTreeMap::new();
@@ -377,7 +377,7 @@ async fn fence(
     if fenced.is_err() {
         lift_fence(router, placement.id).await;
     }
-    Ok(fenced?.into_iter().flatten().fold(now_ms(), u64::max) + 1)
+    Ok(fenced?.into_iter().flatten().fold(router.fanout.cluster_time(deadline).await?, u64::max) + 1)
 }
 
 /// Makes all partitions reject the writes that are under way. Their routers check and send them again.
@@ -507,7 +507,10 @@ pub(crate) async fn promote(
         if let Some(predecessor) = lineage::parent(map, branch.id) {
             origin = lineage::succeeding(map, predecessor.id, origin);
         }
-        origin.time_ms = displaced.as_ref().map_or_else(now_ms, |displaced| displaced.time_ms);
+        origin.time_ms = match &displaced {
+            Some(displaced) => displaced.time_ms,
+            None => router.fanout.cluster_time(deadline).await?,
+        };
         let change = shard::SetNameRequest {
             collection_id: branch.id.to_string(),
             name: name.to_owned(),
@@ -539,8 +542,9 @@ pub(super) async fn hide(
     {
         return Ok(None);
     }
+    let time_ms = router.fanout.cluster_time(deadline).await? + 1;
     let displaced =
-        Some(shard::Displacement { epoch: 0, ..displacement(placement, "delete_collection", now_ms() + 1) });
+        Some(shard::Displacement { epoch: 0, ..displacement(placement, "delete_collection", time_ms) });
     match set_name(router, shard::SetNameRequest { displaced, ..Default::default() }, None, deadline).await {
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         result => result.map(|()| Some(moment_before_removal(router, Some(placement.id)))),
@@ -561,7 +565,7 @@ pub(crate) async fn restore_over(
     else {
         return Ok(());
     };
-    let time_ms = now_ms() + 1;
+    let time_ms = router.fanout.cluster_time(deadline).await? + 1;
     let partitions =
         restore.nodes.iter().map(|node| shard::ForkStart { voters: vec![*node], ..Default::default() });
     let request = shard::CommitBranchRequest {

@@ -27,7 +27,7 @@ use super::backups::brief_cut;
 use super::lineage::{aliased_at_ms, is_covered, named_at_ms};
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
-use crate::nodes::deadline::{Deadline, now_ms};
+use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, run_all_or_fail};
 use crate::nodes::placement::{MomentResolver, PinnedPlacement};
 use crate::request::moment_queue::MomentCause;
@@ -35,7 +35,7 @@ use crate::request::scope::current_caller;
 
 /// A write waits at most this long for the moment before it.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A time may be this far ahead of the router's clock and of the last write, in milliseconds.
+/// A time may be this far ahead of the time of the cluster and of the last write, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// A time rounds down by at most this number of milliseconds.
 const ROUNDING_MS_MAX: u64 = 4_000;
@@ -138,7 +138,10 @@ async fn store_cut(
 ) -> Result<shard::Moment, CallError> {
     let mut moment = present_cut(router, placement, deadline).await?;
     // Without a recorded write, the state is known only from now on.
-    let time_ms = if moment.time_ms == 0 { now_ms() } else { moment.time_ms.max(time_ms_min) };
+    let time_ms = match moment.time_ms {
+        0 => router.fanout.cluster_time(deadline).await?,
+        time_ms => time_ms.max(time_ms_min),
+    };
     let stored = Step::Moment(shard::Moment { time_ms, partitions: moment.partitions.clone(), schema: None });
     moment.time_ms = step(router, placement, placement.partitions[0].id, stored, deadline).await?;
     Ok(moment)
@@ -380,12 +383,24 @@ async fn moment_at(
     }
     // A time must not round down to a state that the alias has never shown.
     let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX).max(aliased_ms);
-    let request = shard::TimelineRequest { before_ms, ..Default::default() };
+    let request = shard::TimelineRequest { before_ms, selected_ms: time_ms, ..Default::default() };
     let partitions = timelines(router, placement, &request, deadline).await?;
-    let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms(), u64::max);
+    let now_ms = match partitions.iter().map(|partition| partition.value.now_ms).max() {
+        None | Some(0) => router.fanout.cluster_time(deadline).await?,
+        Some(now_ms) => now_ms,
+    };
+    let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms, u64::max);
     if time_ms > now + CLOCK_SKEW_MS_MAX {
         let reason = format!("is in the future: it is now {}", format_time(now));
         return Err(CallError::Failed(invalid(Violation::new("moment", reason))));
+    }
+    let is_ambiguous = partitions.iter().any(|partition| partition.value.is_ambiguous);
+    if is_ambiguous && !partitions.iter().any(|partition| partition.value.is_exact) {
+        return Err(refusal(format!(
+            "the history of collection `{name}` cannot place {}, because a clock was wrong at that time: use a \
+             moment that `flotilla history {name}` lists",
+            format_time(time_ms)
+        )));
     }
     let mut found = find_moment(router, placement, &partitions, time_ms + 1, deadline).await?;
     let is_latest = partitions.iter().all(|partition| partition.value.last_write_ms <= time_ms);
@@ -414,7 +429,7 @@ async fn moment_at(
         )));
     }
     found.moment.ok_or_else(|| {
-        let oldest = if found.oldest_ms == 0 { now_ms() } else { found.oldest_ms };
+        let oldest = if found.oldest_ms == 0 { now_ms } else { found.oldest_ms };
         let [time, oldest] = [time_ms, oldest].map(format_time);
         refusal(format!(
             "the history of collection `{name}` does not contain {time}: its oldest moment is {oldest}"

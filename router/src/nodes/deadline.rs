@@ -76,6 +76,17 @@ pub fn with_unknown_outcome(status: Status) -> Status {
     api_error::rewrite_status(&status, |text| format!("{text}; {hint}"), "", str::to_owned)
 }
 
+/// Adds to the temporary refusal of one partition that others may have applied their parts of the write.
+pub(crate) fn with_partial_outcome(status: Status) -> Status {
+    if !matches!(status.code(), Code::ResourceExhausted | Code::Unavailable)
+        || api_error::is_quorum_lost(&status)
+    {
+        return status;
+    }
+    let hint = "other partitions may have applied their parts of the write";
+    api_error::rewrite_status(&status, |text| format!("{text}; {hint}"), "", str::to_owned)
+}
+
 /// Returns `time` without the part that a hop keeps for its response.
 pub(crate) fn subtract_margin(time: Duration) -> Duration {
     time - (time / MARGIN_DIVISOR).min(MARGIN_MAX)

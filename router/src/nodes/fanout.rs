@@ -16,6 +16,10 @@
 //! - A read from any replica that takes longer than most: a hedge ([`hedge`](crate::nodes::hedge)).
 //! - Any other error is returned to the caller.
 //!
+//! Retries must not add to an overload. After its first attempt, a write is only sent to a replica that has
+//! just confirmed its leadership, and to the same one again only within a budget. While a node answers other
+//! calls, it is slow and not dead: a second read then counts as a hedge.
+//!
 //! If a partition has lost its quorum, the call fails after one round
 //! ([`node_monitor`](crate::nodes::node_monitor)).
 //!
@@ -49,12 +53,12 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 
 pub(crate) use self::meta::ResendPolicy;
-use self::retry_decision::is_partition_unavailable;
-use self::retry_state::RetryState;
+use self::retry_decision::{RetryDecision, is_partition_unavailable};
+use self::retry_state::{AttemptKind, RetryState};
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::health::Health;
-use crate::nodes::hedge::Hedges;
+use crate::nodes::hedge::{Hedges, ResendBudget};
 use crate::nodes::metrics::Metrics;
 use crate::nodes::node_channel::INPROC;
 use crate::nodes::node_client::{CallContext, NodeClient};
@@ -176,6 +180,15 @@ impl<'a> PartitionCall<'a> {
         }
     }
 
+    /// Whether the request can be large.
+    fn carries_records(&self) -> bool {
+        #[cfg(feature = "planted")]
+        if crate::PLANTED_RETRY_STORM.get().is_some() {
+            return false;
+        }
+        self.operation == "write"
+    }
+
     /// Returns the replica of the partition if there is only one.
     fn only_replica(&self) -> Option<NodeId> {
         let partition = self.placement.partition(self.partition)?;
@@ -220,6 +233,7 @@ pub struct Fanout {
     metrics: Metrics,
     health: Health,
     hedges: Hedges,
+    resends: ResendBudget,
     random: Arc<RandomSource>,
     attempt_timeout_max: Duration,
     zone: String,
@@ -246,6 +260,7 @@ impl Fanout {
             health: Health::new(random.clone(), metrics.clone()),
             metrics,
             hedges: Hedges::default(),
+            resends: ResendBudget::default(),
             random,
             attempt_timeout_max,
             zone,
@@ -289,11 +304,16 @@ impl Fanout {
         }
         let mut attempts = FuturesUnordered::new();
         loop {
-            if let Some(node) = state.next()? {
+            if let Some((node, kind)) = state.next()? {
                 let started = Instant::now();
                 let call = &call;
-
-                attempts.push(async move { (node, started, self.send(call, node, send).await) });
+                attempts.push(async move {
+                    let result = match kind {
+                        AttemptKind::Direct => self.send(call, node, send).await,
+                        _ => Box::pin(self.resend(call, node, kind, send)).await,
+                    };
+                    (node, started, result)
+                });
             }
             match next_ended(&mut attempts, state.timer_at()).await {
                 Some((node, started, Ok(()))) => {
@@ -307,6 +327,37 @@ impl Fanout {
                 None => state.on_timer(),
             }
         }
+    }
+
+    /// Sends a write again, if an empty read shows that `node` leads.
+    async fn resend(
+        &self,
+        call: &PartitionCall<'_>,
+        node: NodeId,
+        kind: AttemptKind,
+        send: &StartAttempt<'_>,
+    ) -> Result<(), Status> {
+        let slot = ResponseSlot::new();
+        let probe = self
+            .send(call, node, &|client, context| slot.fill(client.get(context, Default::default())))
+            .await;
+        if let Err(status) = probe
+            && matches!(
+                RetryDecision::from_status(&status),
+                RetryDecision::NotLeader(_) | RetryDecision::TryOtherReplica
+            )
+        {
+            return Err(status);
+        }
+        if kind == AttemptKind::SameLeader {
+            self.resends.take(call.partition).await;
+        }
+        self.metrics.retries.inc();
+        self.send(call, node, send).await?;
+        if kind == AttemptKind::SameLeader {
+            self.resends.refund(call.partition);
+        }
+        Ok(())
     }
 
     /// Makes one attempt. The result does not affect the recorded health of the node.

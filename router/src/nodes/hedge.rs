@@ -1,12 +1,14 @@
 //! Hedged reads: when to call a second replica although the first may still answer. A hedge is sent after the
 //! 95th percentile of the operation's latency, and only for 5 % of the calls, so that hedges do not overload
-//! a slow cluster.
+//! a slow cluster. Also the budget for writes that are sent to the same leader again.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use flotilla_model::ids::PartitionId;
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
+use tokio::time::Instant;
 
 /// Shortest delay of a hedge.
 const DELAY_MIN: Duration = Duration::from_millis(10);
@@ -17,6 +19,8 @@ const CALLS_MIN: u32 = 20;
 /// Fraction of calls that may be hedged, and the largest burst of hedges.
 const HEDGED_SHARE: f64 = 0.05;
 const BURST: f64 = 10.0;
+/// After a burst, one write per partition may be resent in vain in each such interval.
+const RESEND_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Latencies of each operation, and the hedge budget.
 #[derive(Debug, Default)]
@@ -40,6 +44,35 @@ impl Hedges {
     /// Takes one hedge from the budget. Returns false if the budget is used up.
     pub(crate) fn take(&self) -> bool {
         self.budget.lock().take()
+    }
+}
+
+/// For each partition with recent resends, the time at which its budget is full again.
+#[derive(Debug, Default)]
+pub(crate) struct ResendBudget(Mutex<HashMap<PartitionId, Instant>>);
+
+impl ResendBudget {
+    /// Waits until the budget of the partition allows a resend, and takes it.
+    pub(crate) async fn take(&self, partition: PartitionId) {
+        while !self.try_take(partition, Instant::now()) {
+            tokio::time::sleep(RESEND_INTERVAL).await;
+        }
+    }
+
+    fn try_take(&self, partition: PartitionId, now: Instant) -> bool {
+        let mut partitions = self.0.lock();
+        partitions.retain(|_, full_at| *full_at > now);
+        let full_at = partitions.entry(partition).or_insert(now);
+        let is_enough = *full_at - now < RESEND_INTERVAL.mul_f64(BURST);
+        if is_enough {
+            *full_at += RESEND_INTERVAL;
+        }
+        is_enough
+    }
+
+    /// Returns a resend that has succeeded to the budget.
+    pub(crate) fn refund(&self, partition: PartitionId) {
+        self.0.lock().entry(partition).and_modify(|full_at| *full_at -= RESEND_INTERVAL);
     }
 }
 
@@ -142,5 +175,16 @@ mod tests {
             budget.take()
         });
         assert!((49..=50).contains(&hedged.count()));
+    }
+
+    #[test]
+    fn only_failed_resends_use_up_the_budget_of_their_partition() {
+        let budget = ResendBudget::default();
+        let start = Instant::now();
+        let granted =
+            |partition, now| (0..100).filter(|_| budget.try_take(PartitionId(partition), now)).count();
+        assert_eq!([granted(1, start), granted(2, start)], [10, 10]);
+        budget.refund(PartitionId(1));
+        assert_eq!([granted(1, start), granted(1, start + 2 * RESEND_INTERVAL)], [1, 2]);
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct NodeMonitor {
 
 #[derive(Debug, Default)]
 struct NodeContact {
-    /// Time of the last answer.
+    /// Time of the last answer to a poll or to another call.
     answered_at: Option<Instant>,
     /// The first poll without an answer since then. After a pause of this process, the last answer is old,
     /// but the node may work.
@@ -125,6 +125,7 @@ impl NodeMonitor {
     pub(crate) async fn poll(&self) {
         let Some(map) = self.placement.map() else { return };
         let request = self.request();
+        let started = Instant::now();
         let calls = map
             .nodes
             .iter()
@@ -135,6 +136,10 @@ impl NodeMonitor {
                 if answer.is_some() {
                     self.pool.remove_relay(&node.address);
                     return answer.clone();
+                }
+                // The node is only slow. A relay would receive its running calls once more.
+                if self.has_answered_since(node.id, started) && self.pool.relay(&node.address).is_none() {
+                    return Some(self.nodes.lock().get(&node.id)?.answer.clone().unwrap_or_default());
                 }
                 self.find_relay(node, &direct, &request).await
             })
@@ -161,6 +166,7 @@ impl NodeMonitor {
         shard::NodeRequest {
             marks: marks.filter(|(id, _)| *id == cluster).map(|(_, mark)| *mark).collect(),
             cluster,
+            only_time: false,
         }
     }
 
@@ -201,7 +207,7 @@ impl NodeMonitor {
         request: &shard::NodeRequest,
     ) -> Option<shard::NodeResponse> {
         let address = node.address.as_str();
-        let mut meta = MetaClient::new(self.pool.connection(address).ok()?);
+        let mut meta = MetaClient::new(self.pool.poll_connection(address).ok()?);
         match Deadline::after(RESPONSE_TIMEOUT).enforce(meta.node(request.clone())).await {
             Ok(response) => {
                 let answer = response.into_inner();
@@ -225,9 +231,15 @@ impl NodeMonitor {
     /// Records that a replica on this node has answered a call. The node is then no longer down, also before
     /// the next poll. Otherwise, an election right after its return would count as a lost quorum.
     pub(crate) fn record_replica_answer(&self, node: NodeId) {
-        if let Some(contact) = self.nodes.lock().get_mut(&node) {
-            contact.silent_since = None;
-        }
+        let mut contacts = self.nodes.lock();
+        let contact = contacts.entry(node).or_default();
+        contact.answered_at = Some(Instant::now());
+        contact.silent_since = None;
+    }
+
+    /// Whether the node has answered a poll or another call after this time.
+    pub(crate) fn has_answered_since(&self, node: NodeId, time: Instant) -> bool {
+        self.nodes.lock().get(&node).is_some_and(|contact| contact.answered_at > Some(time))
     }
 
     /// Returns the number of voting replicas of `collection` that are missing, or on nodes that are down.
@@ -314,6 +326,7 @@ impl NodeMonitor {
         let contacts = self.nodes.lock();
         let now = Instant::now();
         let answers = contacts.iter().filter_map(|(node, contact)| Some((*node, contact.answer.as_ref()?)));
+        let slow: BTreeMap<_, _> = answers.clone().flat_map(|(_, answer)| &answer.slow).collect();
         let health = ReplicationHealth::new(&map, &answers.collect());
         let nodes = map.nodes.iter().map(|node| node.id).map(|id| {
             let contact = contacts.get(&id);
@@ -326,6 +339,7 @@ impl NodeMonitor {
                 last_contact_ms: answered_at.map(|at| {
                     u64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
                 }),
+                slow_reason: slow.get(&id.0).map(ToString::to_string).unwrap_or_default(),
                 stop_blocked_by: health.stop_blocked_by(id).unwrap_or_default(),
                 replicas_behind: health.replicas_behind.get(&id).copied().unwrap_or(0),
                 leaders: led_groups.filter(|group| **group != META_GROUP.0).count() as u64,

@@ -56,6 +56,8 @@ pub struct Pool {
     inproc: Option<NodeChannel>,
     trust: ClusterTrust,
     channels: Mutex<HashMap<String, NodeChannel>>,
+    /// On their own connections, polls never wait behind data.
+    poll_channels: Mutex<HashMap<String, NodeChannel>>,
     /// By the address of the node that the router does not reach.
     relays: RwLock<HashMap<String, Relay>>,
     /// Addresses where a node of another cluster answers.
@@ -101,17 +103,34 @@ impl Pool {
 
     /// Sends the calls to `address` over its own connection again.
     pub(crate) fn remove_relay(&self, address: &str) {
-        self.relays.write().remove(address);
+        // After its retransmissions, the former connection can stay silent for a long time.
+        if self.relays.write().remove(address).is_some() {
+            self.channels.lock().remove(address);
+        }
     }
 
     /// Lets the next call resolve `address` again. Running calls keep their connection.
     pub(crate) fn reconnect(&self, address: &str) {
         self.channels.lock().remove(address);
+        self.poll_channels.lock().remove(address);
     }
 
     /// Returns the connection to `address`. Has the errors of [`Pool::channel`].
     pub(crate) fn connection(&self, address: &str) -> Result<NodeChannel, Status> {
-        let mut channels = self.channels.lock();
+        self.cached(&self.channels, address)
+    }
+
+    /// Like [`Pool::connection`], for polls.
+    pub(crate) fn poll_connection(&self, address: &str) -> Result<NodeChannel, Status> {
+        self.cached(&self.poll_channels, address)
+    }
+
+    fn cached(
+        &self,
+        channels: &Mutex<HashMap<String, NodeChannel>>,
+        address: &str,
+    ) -> Result<NodeChannel, Status> {
+        let mut channels = channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }

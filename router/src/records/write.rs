@@ -44,7 +44,7 @@ use self::restricted::ConflictRules;
 use crate::Router;
 use crate::admin::moments;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
-use crate::nodes::deadline::Deadline;
+use crate::nodes::deadline::{Deadline, with_partial_outcome};
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
@@ -417,6 +417,7 @@ impl WriteContext<'_> {
         });
         let outcomes = run_all(turns::limit(calls.collect(), placement)).await;
         drop(memory);
+        let is_divided = parts.len() > 1;
         let mut stale = Vec::new();
         for (part, outcome) in parts.into_iter().zip(outcomes) {
             match outcome {
@@ -424,7 +425,7 @@ impl WriteContext<'_> {
                 Err(CallError::StalePlacement) => stale.push(part),
                 Err(CallError::Failed(status)) => {
                     if !Box::pin(self.is_caused_by_drop(placement, &status)).await {
-                        return Err(status);
+                        return Err(if is_divided { with_partial_outcome(status) } else { status });
                     }
                     stale.push(part);
                 }

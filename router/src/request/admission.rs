@@ -12,7 +12,10 @@
 //! oldest request of the owner with the fewest permits.
 //!
 //! The deadline is the caller's (`grpc-timeout`) less a margin for the response, or the default. It is
-//! checked before the work starts, so a request that timed out in the queue costs no work.
+//! checked before the work starts, so a request that timed out in the queue costs no work. Under overload,
+//! the [`forecast`] refuses reads and writes before they wait.
+
+pub(super) mod forecast;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -37,6 +37,7 @@ use crate::nodes::reports::ReportCollector;
 use crate::nodes::running_requests::RunningRequests;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::traffic::Traffic;
+use crate::request::admission::forecast::{ForecastEntry, Forecasts};
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
 use crate::request::model_budget::{Payer, paid_by};
 use crate::request::request_ids::RequestIds;
@@ -95,6 +96,7 @@ pub struct Router {
     pub(crate) placement: Arc<Placement>,
     pub(crate) fanout: Fanout,
     pub(crate) admission: Admission,
+    forecasts: Forecasts,
     pub(crate) ports: Ports,
     pub(crate) metrics: Metrics,
     pub(crate) tenants: Tenants,
@@ -118,6 +120,7 @@ pub struct Router {
 
 struct AdmittedRequest<'a> {
     permit: Option<Permit<'a>>,
+    forecast: Option<ForecastEntry<'a>>,
     query: ObservedQuery<'a>,
     /// The collection of a read or a write.
     collection: Option<String>,
@@ -181,6 +184,7 @@ impl Router {
             monitor,
             placement,
             admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
+            forecasts: Forecasts::default(),
             ports,
             metrics,
             tenants: Tenants::new(options.hub, tenant_metrics),
@@ -238,7 +242,13 @@ impl Router {
 
     /// Counts a call against the rate limit of its tenant, and waits for its permit. Limits reject only a
     /// new request, not its further steps.
-    async fn admit(&self, scope: &Scope, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
+    async fn admit(
+        &self,
+        scope: &Scope,
+        operation: Operation,
+        collection: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<(Permit<'_>, Option<ForecastEntry<'_>>), Status> {
         let mut pending = None;
         let mut arrival = Arrival::New;
         if let Some(steps) = scope.steps() {
@@ -254,7 +264,12 @@ impl Router {
             if let member @ Some(_) = scope.member() {
                 self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
             }
-            self.admission.acquire_as(arrival, class, deadline).await
+            let forecast = collection.map(|collection| {
+                let kind = (RequestAccount::current_owner(), operation.name, collection);
+                self.forecasts.start(kind, deadline.remaining(), arrival == Arrival::New)
+            });
+            let forecast = forecast.transpose()?;
+            Ok((self.admission.acquire_as(arrival, operation.class, deadline).await?, forecast))
         };
         let permit: Result<_, Status> = permit.await;
         if let Some(mut pending) = pending {
@@ -424,9 +439,10 @@ impl Router {
             _ => None,
         };
         let mut query = self.slow_queries.observe(scope.label_request(operation.name, message), started);
-        let permit = Some(query.check(self.admit(scope, operation.class, deadline).await)?);
+        let (permit, forecast) =
+            query.check(self.admit(scope, operation, collection.as_deref(), deadline).await)?;
         RequestAccount::set_stage("decode");
-        Ok(AdmittedRequest { permit, query, collection })
+        Ok(AdmittedRequest { permit: Some(permit), forecast, query, collection })
     }
 
     /// The steps between the decoding and the work.
@@ -438,7 +454,7 @@ impl Router {
         request: &mut dyn ScopedRequest,
         deadline: Deadline,
     ) -> Result<(), Status> {
-        let AdmittedRequest { permit, query, .. } = admitted;
+        let AdmittedRequest { permit, forecast, query, .. } = admitted;
         query.set_request(request);
         RequestAccount::set_stage("execute");
         query.check(self.bind(scope, request, deadline).await)?;
@@ -446,6 +462,7 @@ impl Router {
         if let Some((name, position)) = request.awaited_position() {
             // Other requests must not wait for a sync that lags.
             *permit = None;
+            *forecast = None;
             query.check(Box::pin(self.await_position(name, position, deadline)).await)?;
             *permit = Some(query.check(self.admission.acquire_as(Arrival::Admitted, class, deadline).await)?);
         }

@@ -1,7 +1,7 @@
 //! Planted bugs that the simulator must find.
 //!
-//! Most are inside the node, and need the feature `planted`. The others are in the simulated disk, or change
-//! the calls to a router as a bug inside it would, so that the router needs no second build.
+//! Most are inside the node or the router, and need the feature `planted`. The others are in the simulated
+//! disk, or change the calls to a router as a bug inside it would.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -36,7 +36,7 @@ const OUTER_BUGS: [(&str, u64); 5] = [
     (STOP_UNCHECKED, Focus::RolloutInOutage.first_seed()),
 ];
 /// See `flotilla_env::planted`.
-const NODE_BUGS: [(&str, u64); 12] = [
+const NODE_BUGS: [(&str, u64); 15] = [
     ("ack-before-commit", 1),
     ("vote-forgotten", 1),
     ("delete-skipped", 1),
@@ -49,6 +49,9 @@ const NODE_BUGS: [(&str, u64); 12] = [
     ("cut-unconfirmed", Focus::SlowCuts.first_seed()),
     ("early-deletion", Focus::LaggingObjects.first_seed()),
     ("old-copy-votes", Focus::OldCopyInOutage.first_seed()),
+    ("retry-storm", Focus::SlowImport.first_seed()),
+    ("lease-survives-suspension", Focus::Suspensions.first_seed()),
+    ("wall-clock-trusted", Focus::WrongClocks.first_seed()),
 ];
 
 static ACTIVE: OnceLock<&str> = OnceLock::new();
@@ -103,6 +106,10 @@ pub fn activate(bug: Option<PlantedBug>) {
     ACTIVE.get_or_init(|| name);
     #[cfg(feature = "planted")]
     flotilla_node::env::planted::plant(name);
+    #[cfg(feature = "planted")]
+    if name == "retry-storm" {
+        flotilla_router::PLANTED_RETRY_STORM.get_or_init(|| ());
+    }
 }
 
 /// Whether this bug is active.

@@ -50,6 +50,7 @@ impl SimulatedCluster {
         invariants::record_panics();
         VIRTUAL_TIME.get_or_init(|| VirtualTime {
             clock_skew_ms: conditions::clock_skew_ms,
+            steady_clock: conditions::steady_clock,
             computation_time: conditions::computation_time,
             sync_time: conditions::sync_duration,
         });

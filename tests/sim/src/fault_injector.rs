@@ -21,6 +21,8 @@ use crate::{conditions, net};
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// Duration of the recovery before a process is killed again, in milliseconds.
 const RECOVERY_MS: std::ops::Range<u64> = 1..80;
+/// Longer than an election timeout.
+const SUSPENSION: Duration = Duration::from_secs(4);
 
 /// The action that ends a fault, executed at a later time.
 #[derive(Clone, Debug)]
@@ -33,6 +35,9 @@ enum FaultEnd {
     ResetLatency(usize),
     RepairDisk(usize),
     ResetSyncTime(usize),
+    ResetLink(usize),
+    ResetCpu(usize),
+    ResetClock(usize),
 }
 
 /// Injects the faults of a plan into a cluster.
@@ -371,6 +376,34 @@ impl<'a> FaultInjector<'a> {
                         .insert(self.members[index].clone(), times * SKEW_STEP.as_millis() as i64);
                 });
             }
+            FaultKind::SlowLink => {
+                let rate = 400_000 + selector as u64 % 400_000;
+                conditions::change(|conditions| {
+                    _ = conditions.link.insert(self.members[index].clone(), rate)
+                });
+                self.pending_ends.push((until, FaultEnd::ResetLink(index)));
+            }
+            FaultKind::SlowCpu => {
+                let factor = 10 + (selector % 40) as u32;
+                conditions::change(|conditions| {
+                    _ = conditions.cpu.insert(self.members[index].clone(), factor)
+                });
+                self.pending_ends.push((until, FaultEnd::ResetCpu(index)));
+            }
+            FaultKind::Suspend => {
+                // After the suspension, the messages of the others arrive late.
+                for other in (0..count).filter(|other| *other != index) {
+                    self.hold(sim, index, other, until);
+                }
+                conditions::suspend(&self.members[index], SUSPENSION);
+            }
+            FaultKind::ClockJump => {
+                let skew = [-1, 1, 3][selector / 3 % 3] * SKEW_STEP.as_millis() as i64;
+                conditions::change(|conditions| {
+                    _ = conditions.skew.insert(self.members[index].clone(), skew)
+                });
+                self.pending_ends.push((until, FaultEnd::ResetClock(index)));
+            }
             FaultKind::TransferLeadership => self.registry.transfer_leaderships(&self.members[index]),
             FaultKind::MoveReplica => has_effect = self.move_replica(index, selector),
             FaultKind::AddPartitions => {
@@ -437,6 +470,15 @@ impl<'a> FaultInjector<'a> {
             FaultEnd::RepairDisk(index) => {
                 self.disks[index].set_fault_rates(FaultRates::default());
                 self.disks[index].set_free_bytes(None);
+            }
+            FaultEnd::ResetLink(index) => {
+                conditions::change(|conditions| _ = conditions.link.remove(name(index)))
+            }
+            FaultEnd::ResetCpu(index) => {
+                conditions::change(|conditions| _ = conditions.cpu.remove(name(index)))
+            }
+            FaultEnd::ResetClock(index) => {
+                conditions::change(|conditions| _ = conditions.skew.remove(name(index)))
             }
             FaultEnd::ResetSyncTime(index) => conditions::change(|conditions| {
                 let _ = conditions.sync.remove(name(index));

@@ -9,13 +9,19 @@ use rand::rngs::SmallRng;
 use crate::plan::{Fault, FaultKind, Plan, SELF_RUNNING_SEEDS};
 use crate::self_running::plan::OperationKind;
 
-const FIRST_SEED: u64 = 41_000;
 const SEEDS_PER_FOCUS: u64 = 1_000;
 
+/// The value is the first seed, in thousands.
 #[derive(Clone, Copy, Debug)]
 pub enum Focus {
+    /// An import crosses a slow link, while parts of the nodes are slow.
+    SlowImport = 37,
+    /// Slow nodes, and leaders that wake from a suspension.
+    Suspensions,
+    /// A clock is wrong for a while, and an undo follows.
+    WrongClocks,
     /// Nodes return before the others elect a new leader, while clients retry their calls.
-    Restarts,
+    Restarts = 41,
     /// Bits flip in the middle of a log.
     DamagedLog,
     /// Writes wait for slow disks while their slots are handed over.
@@ -34,7 +40,10 @@ pub enum Focus {
 }
 
 impl Focus {
-    const ALL: [Focus; 9] = [
+    const ALL: [Focus; 12] = [
+        Focus::SlowImport,
+        Focus::Suspensions,
+        Focus::WrongClocks,
         Focus::Restarts,
         Focus::DamagedLog,
         Focus::Growth,
@@ -47,11 +56,11 @@ impl Focus {
     ];
 
     pub const fn first_seed(self) -> u64 {
-        FIRST_SEED + self as u64 * SEEDS_PER_FOCUS
+        self as u64 * SEEDS_PER_FOCUS
     }
 
     pub fn of(seed: u64) -> Option<Focus> {
-        Focus::ALL.get((seed.checked_sub(FIRST_SEED)? / SEEDS_PER_FOCUS) as usize).copied()
+        Focus::ALL.into_iter().find(|focus| *focus as u64 == seed / SEEDS_PER_FOCUS)
     }
 
     pub fn plan(self, seed: u64, rng: &mut SmallRng) -> Plan {
@@ -65,6 +74,38 @@ impl Focus {
             }));
         };
         match self {
+            Focus::SlowImport => {
+                let kind = [FaultKind::SlowLink, FaultKind::SlowCpu, FaultKind::SlowDisk][seed as usize % 3];
+                add(1, kind, 200..1_000, 4_000..9_000);
+                plan = Plan {
+                    clients: 1,
+                    pause: Duration::from_millis(100),
+                    storm: Duration::from_secs(10),
+                    ..plan
+                };
+            }
+            Focus::Suspensions => {
+                add(3, FaultKind::Suspend, 200..3_000, 200..800);
+                add(1, FaultKind::SlowLink, 200..2_000, 500..2_000);
+                add(1, FaultKind::SlowCpu, 200..2_000, 500..2_000);
+                plan = Plan { partitions: 3, storm: Duration::from_millis(3_500), ..plan };
+            }
+            Focus::WrongClocks => {
+                add(
+                    1,
+                    FaultKind::ClockJump,
+                    3_500..4_500,
+                    if seed % 4 < 2 { 300..2_500 } else { 3_500..4_500 },
+                );
+                let nodes = if seed.is_multiple_of(2) { 1 } else { 3 };
+                plan = Plan {
+                    nodes,
+                    clients: 1,
+                    pause: Duration::from_millis(100),
+                    storm: Duration::from_secs(13),
+                    ..plan
+                };
+            }
             Focus::Restarts => {
                 add(8, FaultKind::PowerCut, 200..1_400, 1..30);
                 add(3, FaultKind::SlowDisk, 200..1_400, 50..300);

@@ -11,6 +11,7 @@ use flotilla_node::env::objects::{ObjectFile, ObjectId, stub_path};
 use flotilla_node::raft::DurableProgress;
 use flotilla_test_env::Disk;
 
+use crate::conditions;
 use crate::host::NodeRegistry;
 
 /// The location and the message of the first panic.
@@ -70,7 +71,7 @@ impl InvariantChecker {
         }
         let mut leaders: BTreeMap<PartitionId, Arc<str>> = BTreeMap::new();
         for (name, process, node) in registry.running() {
-            for group in node.groups_led_with_lease() {
+            for group in conditions::on_host(&name, || node.groups_led_with_lease()) {
                 if let Some(other) = leaders.insert(group, name.clone()) {
                     return Err(format!(
                         "invariant one-lease: {other} and {name} hold the lease of group {group}"

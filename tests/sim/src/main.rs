@@ -20,6 +20,7 @@ mod object_store;
 mod plan;
 mod run;
 mod self_running;
+mod slowness;
 mod sweep;
 mod system_calls;
 mod workload;

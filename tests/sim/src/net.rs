@@ -4,21 +4,31 @@
 //! link was cut and repaired, its connections are therefore [reset](reset), like real connections that time
 //! out.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
 
 use flotilla_test_env::Disk;
 use futures::Stream;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::conditions;
+
+/// The connections of a slow link take turns with packets of this size.
+const PACKET_BYTES: usize = 1_500;
+
+/// For each slow host and direction (true: outgoing), when its link is free, and the bytes so far.
+static SLOW_LINKS: Mutex<BTreeMap<(String, bool), (Instant, u64)>> = Mutex::new(BTreeMap::new());
 /// Open connections, registered by the connecting and the accepting side.
 static OPEN: Mutex<Vec<Arc<Connection>>> = Mutex::new(Vec::new());
 /// A host that stops sending as soon as its disk has stopped.
@@ -67,12 +77,19 @@ fn is_silent(host: &str) -> bool {
     SILENCED.lock().as_ref().is_some_and(|(name, disk)| name == host && disk.stopped_at().is_some())
 }
 
+/// Returns the number of bytes that a host has sent while its link was slow.
+pub fn slowly_sent(host: &str) -> u64 {
+    SLOW_LINKS.lock().get(&(host.to_owned(), true)).map_or(0, |(_, bytes)| *bytes)
+}
+
 /// A turmoil connection that can be reset.
 pub struct ResettableStream {
     stream: TcpStream,
     connection: Arc<Connection>,
     /// The host at this end.
     host: String,
+    /// The end and the size of a packet on a slow link.
+    packet: Option<(Pin<Box<Sleep>>, usize)>,
 }
 
 impl ResettableStream {
@@ -81,7 +98,23 @@ impl ResettableStream {
         let connection = Arc::new(connection);
         OPEN.lock().push(connection.clone());
         CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-        ResettableStream { stream, connection, host }
+        ResettableStream { stream, connection, host, packet: None }
+    }
+
+    /// Queues a packet with a part of `bytes`, if one of the hosts has a slow link.
+    fn queue_packet(&self, bytes: usize) -> Option<(Pin<Box<Sleep>>, usize)> {
+        let ends = [&self.connection.from, &self.connection.to];
+        let (host, rate) = ends.into_iter().find_map(|host| Some((host, conditions::link_rate(host)?)))?;
+        if ends.iter().any(|host| *host == "clients") {
+            return None;
+        }
+        let bytes = bytes.min(PACKET_BYTES);
+        let now = Instant::now();
+        let mut links = SLOW_LINKS.lock();
+        let (free_at, total) = links.entry((host.clone(), *host == self.host)).or_insert((now, 0));
+        *free_at = now.max(*free_at) + Duration::from_micros(bytes as u64 * 1_000_000 / rate);
+        *total += bytes as u64;
+        Some((Box::pin(tokio::time::sleep(*free_at - now)), bytes))
     }
 
     fn check_open(&self, context: &Context<'_>) -> io::Result<()> {
@@ -117,7 +150,12 @@ impl AsyncWrite for ResettableStream {
         if is_silent(&self.host) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        self.packet = self.packet.take().or_else(|| self.queue_packet(bytes.len()));
+        if let Some((end, _)) = &mut self.packet {
+            ready!(end.as_mut().poll(context));
+        }
+        let size = self.packet.take().map_or(usize::MAX, |(_, size)| size);
+        Pin::new(&mut self.stream).poll_write(context, &bytes[..size.min(bytes.len())])
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

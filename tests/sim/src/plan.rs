@@ -66,6 +66,14 @@ pub enum FaultKind {
     AddPartitions,
     /// In clusters of five, drains the last nodes, or cancels this.
     ScaleIn,
+    /// A member's link has little bandwidth. Only [`Focus`] runs have this kind and the next ones.
+    SlowLink,
+    /// Computations are slow.
+    SlowCpu,
+    /// A member's machine sleeps: it misses some seconds, and so does its monotonic clock.
+    Suspend,
+    /// A member's wall clock jumps, and later returns.
+    ClockJump,
 }
 
 pub const KINDS: [FaultKind; 23] = [
@@ -416,7 +424,8 @@ impl Plan {
 
     /// Returns the maximum error of a member's wall clock.
     pub fn clock_error_max(&self) -> Duration {
-        let is_skewed = self.faults.iter().any(|fault| fault.kind == FaultKind::ClockSkew);
+        let is_skewed =
+            self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::ClockSkew | FaultKind::ClockJump));
         if is_skewed { SKEW_STEP * SKEW_STEPS_MAX } else { Duration::ZERO }
     }
 

@@ -98,6 +98,7 @@ pub fn run(seed: u64) -> Report {
     backups.extend(counts);
     let outcome =
         violation.map_or(outcome, |violation| Err(format!("a state differs from the model: {violation}")));
+    let outcome = cluster.state.violation.lock().take().map_or(outcome, Err);
     let verdict = cluster.check_history(outcome).and_then(|summary| {
         if let Some(violation) = cluster.state.crossed_values.lock().take() {
             return Err(format!("a value crosses collections: {violation}"));

@@ -18,9 +18,10 @@ use tonic::transport::Endpoint;
 
 use crate::backups::{self, BackupHistory, BackupOperator};
 use crate::branches::{self, BranchChecks};
+use crate::focus::Focus;
 use crate::host::DATA;
 use crate::plan::Plan;
-use crate::{aliases, bugs, net};
+use crate::{aliases, bugs, net, slowness};
 
 /// The collection that all clients use.
 pub const COLLECTION: &str = "sim";
@@ -63,6 +64,8 @@ pub struct RunState {
     pub alias_switches: AtomicU64,
     /// The first value that has crossed from one collection to another.
     pub crossed_values: Mutex<Option<String>>,
+    /// The error of an oracle in [`slowness`].
+    pub violation: Mutex<Option<String>>,
     /// The replication factor that [`COLLECTION`] should have.
     pub replication_factor: AtomicU32,
     /// The goal that a self-running cluster has not reached after the faults.
@@ -134,6 +137,13 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     }
     if plan.has_aliases {
         clients.push(tokio::spawn(aliases::run(routers.clone(), state.clone())));
+    }
+    match Focus::of(plan.seed) {
+        Some(Focus::SlowImport) => clients.push(tokio::spawn(slowness::import(api(1), state.clone()))),
+        Some(Focus::WrongClocks) => {
+            clients.push(tokio::spawn(slowness::undo_to_true_times(plan.clone(), api(1), state.clone())));
+        }
+        _ => {}
     }
     let operator = tokio::spawn(execute_admin_requests(routers.clone(), state.clone()));
     let clients = async {

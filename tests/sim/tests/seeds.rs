@@ -32,10 +32,17 @@ const BRANCH_SEEDS_START: u64 = 50_000;
 const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 20 };
 /// The first seed of each workload in `src/focus.rs`. The test of the planted bugs runs further ones.
 const FOCUS_SEEDS_STARTS: [u64; 9] = [41_000, 42_000, 43_000, 44_000, 45_000, 46_000, 47_000, 48_000, 49_000];
+/// The same for slow links, suspensions and wrong clocks. Four seeds cover the variants of each.
+const SLOWNESS_SEEDS_STARTS: [u64; 3] = [37_000, 38_000, 39_000];
+const SLOWNESS_SEEDS: SeedCount = SeedCount { default: 4, long: 40 };
 const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 30 };
 /// Planted bugs that only one check can find, with a part of its error.
-const EXPECTED_ERRORS: [(&str, &str); 2] =
-    [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
+const EXPECTED_ERRORS: [(&str, &str); 4] = [
+    ("alias-unbound", "a value crosses collections"),
+    ("stop-unchecked", "invariant quorum-stays"),
+    ("retry-storm", "invariant progress"),
+    ("wall-clock-trusted", "invariant true-times"),
+];
 
 /// The number of seeds in a default run and in a long one. `.ci/run long` continues the most expensive
 /// ranges in steps of their own.
@@ -141,6 +148,12 @@ fn short_run_passes() {
 #[ignore = "slow"]
 fn focused_seeds_pass() {
     FOCUS_SEEDS_STARTS.into_iter().for_each(|first| sweep(first, FOCUS_SEEDS.get(), &[]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_parts_and_wrong_clocks_break_no_promise() {
+    SLOWNESS_SEEDS_STARTS.into_iter().for_each(|first| sweep(first, SLOWNESS_SEEDS.get(), &[]));
 }
 
 #[test]

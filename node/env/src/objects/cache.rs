@@ -47,8 +47,8 @@ const FREE_BYTES_MAX: u64 = 8 << 30;
 const WAIT_STEP: Duration = Duration::from_millis(10);
 /// Number of steps before a patient reader repeats a failed fetch.
 const RETRY_STEPS: usize = 100;
-/// Number of steps that other readers wait for a store that has failed in its last call.
-const FAILING_STEPS_MAX: usize = 100;
+/// Number of steps that other readers wait for a store that may be back after an outage.
+const OUTAGE_STEPS_MAX: usize = 100;
 const UNAVAILABLE: &str = "the object store is not available";
 
 /// The cache for the stubs below each data folder. The simulator has several in one process.
@@ -279,7 +279,8 @@ impl ObjectCache {
         let bytes = object.layout.bytes_of(claim.blocks.len() as u32);
         self.make_room(bytes);
         if let Err(error) = claim.write(first, content) {
-            claim.fail(format!("cannot write the cache in {}: {error}", self.options.dir.display()));
+            let dir = self.options.dir.display();
+            claim.fail(Fault::Unavailable(format!("cannot write the cache in {dir}: {error}")));
             return Err(error);
         }
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -347,9 +348,10 @@ impl ObjectCache {
             // After an error, the claim has passed its reason to the readers.
             Ok(content) => _ = self.insert(claim, span.start, &content, true),
             Err(error @ (ObjectError::Missing(_) | ObjectError::Damaged(_))) => {
-                claim.fail(format!("{error}; `flotilla verify --deep` restores it if a cache has it"));
+                let advice = "`flotilla verify --deep` restores it if a cache has it";
+                claim.fail(Fault::ObjectStore(format!("{error}; {advice}")));
             }
-            Err(error) => claim.fail(format!("{UNAVAILABLE}: {error}")),
+            Err(error) => claim.fail(Fault::Unavailable(format!("{UNAVAILABLE}: {error}"))),
         }
     }
 
@@ -397,9 +399,9 @@ impl ObjectCache {
             }
             if has_retried && object.failures() > failures {
                 if !pins::is_patient() {
-                    return Err(Fault::Unavailable(object.last_failure()));
+                    return self.check_outage(false).and(Err(object.last_failure()));
                 }
-                tracing::warn!(reason = object.last_failure(), "a write waits for the object store");
+                tracing::warn!(reason = %object.last_failure(), "a write waits for the object store");
                 self.pause_before_retry();
             }
             has_retried = true;
@@ -407,21 +409,27 @@ impl ObjectCache {
         }
     }
 
-    /// While the store fails, it does not wait for all retries: the caller needs the reason before its
-    /// deadline.
+    /// During an outage, it does not wait for the fetches: the reader would keep its thread and its permit
+    /// from reads of other data. The fetches continue, and the first success ends the outage.
     fn wait_for_claims(&self, object: &CachedObject, blocks: &Range<u32>) -> Result<(), Fault> {
         let mut steps = 0;
         while object.wait_for_claims(blocks, WAIT_STEP) {
             meter::wait();
             steps += 1;
-            if steps >= FAILING_STEPS_MAX
-                && !pins::is_patient()
-                && let Some(reason) = self.client().and_then(ObjectClient::failure)
-            {
-                return Err(Fault::Unavailable(format!("{UNAVAILABLE}: {reason}")));
+            if !pins::is_patient() {
+                self.check_outage(steps >= OUTAGE_STEPS_MAX)?;
             }
         }
         Ok(())
+    }
+
+    /// Fails during a confirmed outage of the store, or with `is_overdue` during any.
+    pub fn check_outage(&self, is_overdue: bool) -> Result<(), Fault> {
+        match self.client().and_then(ObjectClient::outage).filter(|outage| outage.is_confirmed || is_overdue)
+        {
+            Some(outage) => Err(Fault::ObjectStore(format!("{UNAVAILABLE}: {}", outage.reason))),
+            None => Ok(()),
+        }
     }
 
     fn pause_before_retry(&self) {

@@ -19,6 +19,7 @@ use flotilla_platform::file::{FileExt as _, punch_hole};
 use parking_lot::{Condvar, Mutex};
 
 use super::location::ObjectLayout;
+use crate::Fault;
 
 const PRESENT: u32 = 1;
 const CLAIMED: u32 = 2;
@@ -37,7 +38,7 @@ pub(super) struct CachedObject {
     pub path: PathBuf,
     states: Box<[AtomicU32]>,
     /// The number of failed fetches, and the reason of the last one.
-    failures: Mutex<(u64, String)>,
+    failures: Mutex<(u64, Option<Fault>)>,
     claim_ended: Condvar,
 }
 
@@ -137,8 +138,8 @@ impl CachedObject {
     }
 
     /// Returns the reason of the last failed fetch.
-    pub fn last_failure(&self) -> String {
-        self.failures.lock().1.clone()
+    pub fn last_failure(&self) -> Fault {
+        self.failures.lock().1.clone().unwrap_or(Fault::Cancelled)
     }
 
     /// Waits for at most `timeout` while the blocks are incomplete, and claims cover the missing ones.
@@ -228,9 +229,9 @@ impl BlockClaim {
     }
 
     /// Ends the claim with a reason for the readers that wait.
-    pub fn fail(self, reason: String) {
+    pub fn fail(self, reason: Fault) {
         let mut failures = self.object.failures.lock();
-        *failures = (failures.0 + 1, reason);
+        *failures = (failures.0 + 1, Some(reason));
     }
 }
 

@@ -26,6 +26,10 @@ const BYTES_PER_MICROSECOND: u64 = 50;
 const INITIAL_LATENCY_MICROS: u64 = 100_000;
 /// A missing or damaged object is reported for this time after its last read.
 const DAMAGE_REPORT_TIME: Duration = Duration::from_secs(600);
+/// The store is down if all calls have failed for this time.
+const OUTAGE_TIME_MIN: Duration = Duration::from_secs(2);
+/// For this time after a failed call, an outage is assumed to continue.
+const OUTAGE_EVIDENCE_TIME: Duration = Duration::from_secs(2);
 
 /// Returns the key with a name, or the reason why it is not available.
 pub type KeyLookup = Box<dyn Fn(&str) -> Result<ObjectKey, String> + Send + Sync>;
@@ -54,12 +58,31 @@ pub struct ObjectClient {
     store: Arc<dyn ObjectStore>,
     keys: KeyLookup,
     counters: ObjectCounters,
-    /// The error of the last call, if it has received no useful answer.
-    failure: Mutex<Option<String>>,
+    health: Mutex<StoreHealth>,
     /// The last read that has found a missing or damaged chunk.
     damage: Mutex<Option<(Instant, ObjectError)>>,
     /// Moving average of the duration of reads.
     latency_micros: AtomicU64,
+}
+
+#[derive(Default)]
+struct StoreHealth {
+    answered_at: Option<Instant>,
+    /// The calls since the last useful answer.
+    failures: Option<FailedCalls>,
+}
+
+struct FailedCalls {
+    first_start: Instant,
+    last_end: Instant,
+    last_error: String,
+}
+
+/// A store that has failed in all calls for some time.
+pub(super) struct StoreOutage {
+    pub reason: String,
+    /// Whether a call has just confirmed it. Otherwise the store may be back.
+    pub is_confirmed: bool,
 }
 
 impl fmt::Debug for ObjectClient {
@@ -76,7 +99,7 @@ impl ObjectClient {
             store,
             keys,
             counters: ObjectCounters::default(),
-            failure: Mutex::default(),
+            health: Mutex::default(),
             damage: Mutex::default(),
             latency_micros,
         }
@@ -89,24 +112,39 @@ impl ObjectClient {
 
     /// Whether the last call has received no useful answer.
     pub fn is_failing(&self) -> bool {
-        self.failure.lock().is_some()
+        self.health.lock().failures.is_some()
     }
 
-    /// Returns the reason of [`ObjectClient::is_failing`].
-    pub(super) fn failure(&self) -> Option<String> {
-        self.failure.lock().clone()
+    pub(super) fn outage(&self) -> Option<StoreOutage> {
+        let health = self.health.lock();
+        let calls =
+            health.failures.as_ref().filter(|calls| calls.last_end - calls.first_start >= OUTAGE_TIME_MIN)?;
+        let is_confirmed = calls.last_end.elapsed() < OUTAGE_EVIDENCE_TIME;
+        Some(StoreOutage { reason: calls.last_error.clone(), is_confirmed })
     }
 
     /// Returns why the last call has failed, or else the error of a recent read of a lost chunk.
     pub fn recent_error(&self) -> Option<String> {
         let damage = self.damage.lock().clone().filter(|(at, _)| at.elapsed() < DAMAGE_REPORT_TIME);
-        self.failure().or(damage.map(|(_, error)| error.to_string()))
+        let failure = self.health.lock().failures.as_ref().map(|calls| calls.last_error.clone());
+        failure.or(damage.map(|(_, error)| error.to_string()))
     }
 
     async fn counted<T>(&self, call: ObjectResult<'_, T>) -> Result<T, ObjectError> {
+        let started = clock::now();
         let result = call.await;
         let has_failed = matches!(result, Err(ObjectError::Denied(_) | ObjectError::Unavailable(_)));
-        *self.failure.lock() = result.as_ref().err().filter(|_| has_failed).map(ToString::to_string);
+        let mut health = self.health.lock();
+        match result.as_ref().err().filter(|_| has_failed) {
+            None => *health = StoreHealth { answered_at: Some(clock::now()), failures: None },
+            // The calls from an outage can still time out after its end.
+            Some(_) if health.answered_at > Some(started) => {}
+            Some(error) => {
+                let first_start = health.failures.as_ref().map_or(started, |calls| calls.first_start);
+                let last_error = error.to_string();
+                health.failures = Some(FailedCalls { first_start, last_end: clock::now(), last_error });
+            }
+        }
         let counter = if has_failed { &self.counters.failed } else { &self.counters.succeeded };
         counter.fetch_add(1, Ordering::Relaxed);
         result

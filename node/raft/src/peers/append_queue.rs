@@ -40,11 +40,18 @@ const PENDING_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct AppendQueue {
     queue: mpsc::Sender<QueuedAppend>,
-    command_set: SharedCommandSet,
+    last_response: SharedResponse,
 }
 
-/// The supported and the locked command set in the last response of the other node.
-type SharedCommandSet = Arc<Mutex<Option<(u32, u32)>>>;
+/// The last response of the other node.
+#[derive(Clone, Copy, Debug)]
+struct LastResponse {
+    command_set: u32,
+    locked_command_set: u32,
+    received_at: clock::Instant,
+}
+
+type SharedResponse = Arc<Mutex<Option<LastResponse>>>;
 
 /// Log entries or a heartbeat of one group.
 #[derive(Debug)]
@@ -76,20 +83,24 @@ impl AppendQueue {
         version: Arc<ClusterVersion>,
     ) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
-        let command_set = SharedCommandSet::default();
-        task::spawn(run(channel, to, receiver, command_set.clone(), guard, version));
-        AppendQueue { queue, command_set }
+        let last_response = SharedResponse::default();
+        task::spawn(run(channel, to, receiver, last_response.clone(), guard, version));
+        AppendQueue { queue, last_response }
     }
 
     /// Returns the newest set of commands that the other node can apply, or `None` if it has not responded
     /// yet.
     pub fn command_set(&self) -> Option<u32> {
-        self.command_set.lock().map(|(supported, _)| supported)
+        self.last_response.lock().map(|response| response.command_set)
     }
 
     /// Returns the [locked](super::ClusterVersion::locked) command set of the other node; 0 if it is unknown.
     pub fn locked_command_set(&self) -> u32 {
-        self.command_set.lock().map_or(0, |(_, locked)| locked)
+        self.last_response.lock().map_or(0, |response| response.locked_command_set)
+    }
+
+    pub(super) fn answered_at(&self) -> Option<clock::Instant> {
+        self.last_response.lock().map(|response| response.received_at)
     }
 
     /// Returns a handle for appends. It remains valid after the queue is dropped.
@@ -141,7 +152,7 @@ async fn run(
     channel: AuthenticatedChannel,
     to: peer::To,
     mut queue: mpsc::Receiver<QueuedAppend>,
-    command_set: SharedCommandSet,
+    last_response: SharedResponse,
     guard: Arc<RollbackGuard>,
     version: Arc<ClusterVersion>,
 ) {
@@ -159,8 +170,11 @@ async fn run(
             }
             continue;
         }
-        let mut stream =
-            OpenStream { waiting: vec![first], command_set: command_set.clone(), ..OpenStream::default() };
+        let mut stream = OpenStream {
+            waiting: vec![first],
+            last_response: last_response.clone(),
+            ..OpenStream::default()
+        };
         let status = stream.run_stream(client.clone(), to.clone(), &mut queue, &guard).await;
         for queued in stream.waiting {
             let _ = queued.response.send(Err(status.clone()));
@@ -176,7 +190,7 @@ struct OpenStream {
     waiting: Vec<QueuedAppend>,
     pending: HashMap<u64, oneshot::Sender<Result<Bytes, Status>>>,
     last_ticket: u64,
-    command_set: SharedCommandSet,
+    last_response: SharedResponse,
 }
 
 impl OpenStream {
@@ -258,7 +272,9 @@ impl OpenStream {
     }
 
     fn deliver_responses(&mut self, appended: peer::Appended) {
-        *self.command_set.lock() = Some((appended.command_set, appended.locked_command_set));
+        let peer::Appended { command_set, locked_command_set, .. } = appended;
+        *self.last_response.lock() =
+            Some(LastResponse { command_set, locked_command_set, received_at: clock::now() });
         for result in appended.answers {
             if let Some(response) = self.pending.remove(&result.ticket) {
                 let _ = response.send(match Code::from_i32(result.code) {

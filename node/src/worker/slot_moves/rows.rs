@@ -27,7 +27,9 @@ pub(super) async fn run_on_cpu<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     match task::spawn_cpu(|| flotilla_env::objects::reading(work)).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(Fault::Unavailable(reason))) => Err(ApiError::Unavailable(reason)),
+        Ok(Err(Fault::Unavailable(reason) | Fault::ObjectStore(reason))) => {
+            Err(ApiError::Unavailable(reason))
+        }
         Ok(Err(fault)) => Err(ApiError::DataLoss(fault.to_string())),
         Err(error) => Err(ApiError::Internal(error.to_string())),
     }

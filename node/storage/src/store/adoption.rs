@@ -124,7 +124,9 @@ impl From<Fault> for AdoptionError {
     fn from(fault: Fault) -> AdoptionError {
         match fault {
             Fault::Damaged { .. } | Fault::OtherFormat { .. } => AdoptionError::Rejected(fault.to_string()),
-            Fault::Io { .. } | Fault::Unavailable(_) | Fault::Cancelled => AdoptionError::Failed(fault),
+            Fault::Io { .. } | Fault::Unavailable(_) | Fault::ObjectStore(_) | Fault::Cancelled => {
+                AdoptionError::Failed(fault)
+            }
         }
     }
 }

@@ -119,6 +119,11 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
             format!("Start it, or check its network. If it is lost, run `flotilla ctl replace {id}`.");
         return vec![Notice { node: id, ..notice(Warning, "node_silent", &text, &remedy) }];
     }
+    if !status.slow_reason.is_empty() {
+        let text = format!("Node {id} hands over its leaderships, because {}.", status.slow_reason);
+        let remedy = format!("Check its machine and its limits, or run `flotilla ctl drain {id}`.");
+        notices.push(notice(Warning, "node_slow", &text, &remedy));
+    }
     if status.replicas_behind > 0 {
         let text = format!("Node {id} lags behind the leader in {} of its replicas.", status.replicas_behind);
         let remedy =
@@ -137,6 +142,13 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
                 format!("Node {id} has a problem with the object store: {}.", resources.object_store_error);
             let remedy = "Check the store. `flotilla verify --deep` lists the lost objects, and restores the cached ones.";
             notices.push(notice(Warning, "object_store_failing", &text, remedy));
+        }
+        if resources.clock_error_ms != 0 {
+            let seconds = resources.clock_error_ms.unsigned_abs() / 1_000;
+            let direction = if resources.clock_error_ms > 0 { "ahead" } else { "behind" };
+            let text =
+                format!("The clock of node {id} is {seconds} s {direction}, so nothing expires there.");
+            notices.push(notice(Warning, "clock_wrong", &text, "Check its time synchronization."));
         }
         if resources.version != summary.version {
             let text =

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::call_timeout;
 use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::{call_timeout, shard};
 use tonic::{Response, Status};
 
 use super::retry_decision::{RetryDecision, is_not_received, is_unresponsive, status_for_caller};
 use super::{Attempt, Fanout, ROUND_PAUSE, ResponseSlot};
 use crate::nodes::backoff::Backoff;
-use crate::nodes::deadline::Deadline;
+use crate::nodes::deadline::{Deadline, now_ms};
 use crate::nodes::node_channel::NodeChannel;
 
 /// Whether a call may be sent again when the outcome of the first attempt is unknown.
@@ -43,6 +43,15 @@ impl Fanout {
         slot.take()
     }
 
+    /// Returns the time of the cluster in milliseconds since 1970. The router's own clock can be wrong.
+    pub(crate) async fn cluster_time(&self, deadline: Deadline) -> Result<u64, Status> {
+        let request = shard::NodeRequest { only_time: true, ..Default::default() };
+        let call = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
+        let time_ms = self.meta(deadline, ResendPolicy::Always, request, call).await?.time_ms;
+        // Nodes of version 0.2.0 do not report it.
+        Ok(if time_ms == 0 { now_ms() } else { time_ms })
+    }
+
     async fn call_meta_leader<'a>(
         &self,
         deadline: Deadline,
@@ -55,12 +64,13 @@ impl Fanout {
         }
         let mut backoff = Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1);
         let mut addresses = self.meta_addresses();
+        let mut attempt_timeout = self.attempt_timeout(deadline);
         loop {
             let address = addresses.pop().ok_or_else(|| {
                 Status::unavailable("all nodes of the placement map belong to another cluster")
             })?;
             let attempt = send(self.pool.meta(&address)?);
-            let status = match self.await_attempt(resend, deadline, attempt).await {
+            let status = match self.await_attempt(resend, &mut attempt_timeout, attempt).await {
                 Ok(()) => {
                     *self.meta_leader.lock() = Some(address);
                     return Ok(());
@@ -108,14 +118,13 @@ impl Fanout {
     async fn await_attempt(
         &self,
         resend: ResendPolicy,
-        deadline: Deadline,
+        attempt_timeout: &mut Duration,
         mut attempt: Attempt<'_>,
     ) -> Result<(), Status> {
-        let attempt_timeout = self.attempt_timeout(deadline);
         match resend {
             ResendPolicy::IfNotReceived => {
                 // Shortly before the deadline, the timeout is close to zero.
-                let check_interval = attempt_timeout.max(ROUND_PAUSE.1);
+                let check_interval = (*attempt_timeout).max(ROUND_PAUSE.1);
                 loop {
                     if let Ok(result) = tokio::time::timeout(check_interval, &mut attempt).await {
                         return result;
@@ -126,7 +135,9 @@ impl Fanout {
                 }
             }
             ResendPolicy::Always => {
-                tokio::time::timeout(attempt_timeout, attempt).await.unwrap_or_else(|_| {
+                tokio::time::timeout(*attempt_timeout, attempt).await.unwrap_or_else(|_| {
+                    // A slow leader must get enough time in the end.
+                    *attempt_timeout = attempt_timeout.mul_f64(1.5);
                     Err(ApiError::Unavailable("a node of the meta group did not respond in time".into())
                         .into())
                 })

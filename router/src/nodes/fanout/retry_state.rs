@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::v1;
+use flotilla_proto::{api_error, v1};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -18,6 +18,8 @@ use crate::nodes::backoff::Backoff;
 
 /// A leader with damaged data resigns. For this long, other replicas may still name it as the leader.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
+/// A working node answers at least a poll within this time.
+const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The action to take when no attempt has ended by a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,19 @@ enum RetryTimer {
     Unresponsive,
     /// Start the next round.
     NextRound,
+    /// Continue the round.
+    NextReplica,
+}
+
+/// How to call a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AttemptKind {
+    /// Send the request.
+    Direct,
+    /// Send the write only if the replica leads.
+    NewLeader,
+    /// The same, within the budget, because the replica has already failed.
+    SameLeader,
 }
 
 /// The retry state of one call; see the module.
@@ -50,6 +65,8 @@ pub(super) struct RetryState<'a> {
     failed: Vec<NodeId>,
     last_error: Option<Status>,
     damage: Option<Status>,
+    /// Another replica may have the data in its cache, but a second round would not help.
+    store_failure: Option<Status>,
 }
 
 impl<'a> RetryState<'a> {
@@ -70,6 +87,7 @@ impl<'a> RetryState<'a> {
             failed: Vec::new(),
             last_error: None,
             damage: None,
+            store_failure: None,
         }
     }
 
@@ -78,18 +96,17 @@ impl<'a> RetryState<'a> {
     /// # Errors
     /// If no attempt is running and the remaining time is too short for another round, or if the partition
     /// has lost its quorum.
-    pub(super) fn next(&mut self) -> Result<Option<NodeId>, Status> {
+    pub(super) fn next(&mut self) -> Result<Option<(NodeId, AttemptKind)>, Status> {
         if !std::mem::take(&mut self.should_call) {
             return Ok(None);
         }
         let now = Instant::now();
         let health = &self.fanout.health;
-        let next = self.queue.next(|node| health.is_available(node, now));
-        match next {
-            Some(node) => self.start_attempt(node, now),
+        match self.queue.next(|node| health.is_available(node, now)) {
+            Some(node) => return Ok(Some((node, self.start_attempt(node, now)))),
             None if self.queue.is_exhausted() && !self.queue.is_idle() => self.timer = None,
             None => {
-                if let Some(error) = self.quorum_error() {
+                if let Some(error) = self.store_failure.take().or_else(|| self.quorum_error()) {
                     return Err(error);
                 }
                 let pause = self.backoff.next_pause(&self.fanout.random);
@@ -99,14 +116,20 @@ impl<'a> RetryState<'a> {
                 self.timer = Some((now + pause, RetryTimer::NextRound));
             }
         }
-        Ok(next)
+        Ok(None)
     }
 
-    fn start_attempt(&mut self, node: NodeId, now: Instant) {
+    fn start_attempt(&mut self, node: NodeId, now: Instant) -> AttemptKind {
         self.fanout.health.record_call(node, now);
-        if std::mem::replace(&mut self.has_begun, true) {
-            self.fanout.metrics.retries.inc();
-        }
+        let kind = match std::mem::replace(&mut self.has_begun, true) {
+            false => AttemptKind::Direct,
+            true if !self.call.carries_records() => {
+                self.fanout.metrics.retries.inc();
+                AttemptKind::Direct
+            }
+            true if self.failed.contains(&node) => AttemptKind::SameLeader,
+            true => AttemptKind::NewLeader,
+        };
         if self.is_hedged
             && self.hedge.is_none()
             && self.timer.is_some_and(|(_, kind)| kind == RetryTimer::Hedge)
@@ -121,6 +144,18 @@ impl<'a> RetryState<'a> {
             }
             _ => Some((now + attempt_timeout, RetryTimer::Unresponsive)),
         };
+        kind
+    }
+
+    /// Whether an attempt is running on a node that answers other calls.
+    fn is_working(&self, node: NodeId) -> bool {
+        #[cfg(feature = "planted")]
+        if crate::PLANTED_RETRY_STORM.get().is_some() {
+            return false;
+        }
+        let recently = Instant::now().checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began);
+        self.queue.running.contains(&node)
+            && self.fanout.monitor.has_answered_since(node, self.began.max(recently))
     }
 
     /// Returns how long to wait for a replica before the next one is called as well.
@@ -155,9 +190,18 @@ impl<'a> RetryState<'a> {
                     self.timer = Some((now + self.attempt_timeout(), RetryTimer::Unresponsive));
                 }
             }
-            Some(RetryTimer::Unresponsive) => self.mark_unresponsive(now),
+            Some(RetryTimer::Unresponsive) => {
+                self.mark_unresponsive(now);
+                let is_hedge = !self.call.replicas.is_leader()
+                    && self.queue.running.iter().any(|node| self.is_working(*node));
+                if is_hedge && !self.fanout.hedges.take() {
+                    self.should_call = false;
+                    self.timer =
+                        Some((now + self.attempt_timeout().max(ROUND_PAUSE.1), RetryTimer::Unresponsive));
+                }
+            }
             Some(RetryTimer::NextRound) => self.queue.restart(),
-            None => {}
+            Some(RetryTimer::NextReplica) | None => {}
         }
     }
 
@@ -167,7 +211,9 @@ impl<'a> RetryState<'a> {
             if !self.unresponsive.contains(node) {
                 self.unresponsive.push(*node);
                 // The calls of one tenant or key can be slow on a node that answers all others at once.
-                if RequestAccount::forwarded_owner().is_none() || self.fanout.monitor.is_silent(*node) {
+                if !self.is_working(*node)
+                    && (RequestAccount::forwarded_owner().is_none() || self.fanout.monitor.is_silent(*node))
+                {
                     self.fanout.health.record_failure(*node, now);
                 }
             }
@@ -179,6 +225,7 @@ impl<'a> RetryState<'a> {
         let now = Instant::now();
         self.queue.mark_ended(node);
         self.fanout.health.record_response(node, Some(time), now);
+        self.fanout.monitor.record_replica_answer(node);
         self.fanout.hedges.record_latency(self.call.operation, time);
         if self.hedge == Some(node) {
             self.fanout.metrics.hedges_won.with_label_values(&[self.call.operation]).inc();
@@ -206,6 +253,11 @@ impl<'a> RetryState<'a> {
             {
                 return Err(CallError::Failed(self.final_error()));
             }
+            RetryDecision::Fail
+                if api_error::is_object_store_failure(&status) && !self.call.replicas.is_leader() =>
+            {
+                self.store_failure = Some(status_for_caller(status.clone()));
+            }
             RetryDecision::Fail => return Err(CallError::Failed(status_for_caller(status))),
             // Restarting the request with the same placement would select this node again, without an end.
             RetryDecision::Stale(Some(known)) if !self.is_newer(&known) => {}
@@ -231,7 +283,13 @@ impl<'a> RetryState<'a> {
         if !self.failed.contains(&node) {
             self.failed.push(node);
         }
-        self.should_call = true;
+        // The followers would only name the slow leader again.
+        self.should_call = !self.call.replicas.is_leader()
+            || !self.queue.named_leader.is_some_and(|leader| self.is_working(leader));
+        if !self.should_call {
+            self.timer =
+                Some((now + (self.attempt_timeout() / 2).max(ROUND_PAUSE.1), RetryTimer::NextReplica));
+        }
         Ok(())
     }
 

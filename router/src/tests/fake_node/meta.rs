@@ -78,6 +78,7 @@ impl Meta for FakeNode {
     }
 
     async fn node(&self, _: Request<shard::NodeRequest>) -> Result<Response<shard::NodeResponse>, Status> {
+        let _ = self.0.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
         let cluster = self.0.common.id.lock().clone();
         let node = if cluster.is_empty() { 0 } else { self.0.id.0 };
         Ok(Response::new(shard::NodeResponse { cluster, node, ..Default::default() }))

@@ -237,6 +237,7 @@ impl StatefulSet {
         pod.stops_at = Some(self.now + TERMINATION_TIME);
         members.registry.transfer_leaderships(&members.names[ordinal as usize]);
         let Some(node) = members.running().remove(&(ordinal as usize)) else { return Ok(()) };
+        node.announce_stop();
         oracle.check_stop(kind, node.id(), self.round_began_at, self.now + TERMINATION_TIME)
     }
 

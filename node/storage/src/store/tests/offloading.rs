@@ -162,7 +162,11 @@ fn searches_of_remote_clusters_load_all_bytes_that_they_read() {
     assert_eq!(cases.clone().map(|case| search(case).unwrap()).collect::<Vec<_>>(), expected);
     offloader.objects.objects.lock().clear();
     offloader.cache.evict_unused(1);
-    assert!(cases.into_iter().all(|case| matches!(search(case), Err(Fault::Unavailable(_)))));
+    assert!(
+        cases
+            .into_iter()
+            .all(|case| matches!(search(case), Err(Fault::Unavailable(_) | Fault::ObjectStore(_))))
+    );
 }
 
 #[test]

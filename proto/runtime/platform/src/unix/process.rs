@@ -98,6 +98,25 @@ pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
+/// Returns the time since a fixed point. It never jumps, and unlike `Instant` it includes the time during
+/// which the machine sleeps.
+pub fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = libc::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    let clock = libc::CLOCK_MONOTONIC;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the result is writable. The simulator replaces this function of the C library, but not rustix.
+    unsafe { libc::clock_gettime(clock, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Returns the total time that the processors of the machine have been idle. Only Linux reports it.
+pub fn idle_time() -> Option<Duration> {
+    let text = std::fs::read_to_string("/proc/uptime").ok()?;
+    Duration::try_from_secs_f64(text.split_whitespace().nth(1)?.parse().ok()?).ok()
+}
+
 /// Lowers the priority of a process that has not started further threads.
 pub fn lower_priority() -> io::Result<()> {
     Ok(rustix::process::nice(10).map(drop)?)

@@ -96,6 +96,17 @@ pub fn thread_cpu_time() -> Duration {
     duration(kernel) + duration(user)
 }
 
+/// Here, `Instant` includes the time during which the machine sleeps.
+pub fn uptime() -> Duration {
+    static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    START.elapsed()
+}
+
+/// Always `None`.
+pub fn idle_time() -> Option<Duration> {
+    None
+}
+
 /// Applies to all threads.
 pub fn lower_priority() -> io::Result<()> {
     // SAFETY: the calls have no requirements.

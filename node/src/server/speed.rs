@@ -1,0 +1,206 @@
+//! Decides whether this node is much slower than most others. It then hands over its leaderships, so that it
+//! only follows, which delays no write.
+//!
+//! Each node measures its CPU, its disk and its network, and the [contacts](super::contacts) exchange the
+//! results. Only a comparison counts: under overload all nodes are slow, and a new leader would not help.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::clock::{self, Instant};
+use flotilla_env::memory;
+use flotilla_log::{Lanes, LogStats};
+use flotilla_proto::peer::NodeSpeed;
+use flotilla_raft::peers::Peers;
+
+/// No multiple of 100 ms, the period in which a CPU limit pauses a process.
+const TICK: Duration = Duration::from_millis(470);
+/// Weight of the newest measurement.
+const SMOOTHING_FACTOR: f64 = 0.3;
+/// A node is slow if the others are faster by this factor.
+const SLOWDOWN_MIN: f64 = 4.0;
+/// A process lacks CPU time if its timers are this late on average, in seconds.
+const LATENESS_MIN: f64 = 0.015;
+/// Nodes with less CPU time per second are too slow to relieve another one.
+const CPUS_MIN: f64 = 0.1;
+/// Shorter syncs and round trips are never slow, in microseconds.
+const SLOW_MICROS_MIN: u64 = 10_000;
+/// The number of ticks with a symptom must exceed that of the others by this number.
+const EVIDENCE_MIN: u32 = 10;
+/// A node stays slow for this time after its last symptom: the first time, and at most.
+const HOLD: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1_920));
+
+/// Returns why `own` is much slower than most of the `others`. `is_late`: the process lacks CPU time.
+fn find_symptom(own: &NodeSpeed, is_late: bool, others: &[NodeSpeed]) -> Option<String> {
+    let most = |is_faster: &dyn Fn(&NodeSpeed) -> bool| {
+        others.iter().filter(|other| is_faster(other)).count() * 2 > others.len()
+    };
+    let is_shorter = |other: u64, own: u64| {
+        other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + SLOW_MICROS_MIN as f64 && !is_late
+    };
+    // The syncs of a node with much more data take longer on the same disk.
+    let writes_as_much = |other: &NodeSpeed| other.log_bytes_per_second * 2 >= own.log_bytes_per_second;
+    let symptom = if is_late && most(&|other| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN)) {
+        format!("its CPU is slow: it gets {:.2} cores", own.cpus)
+    } else if most(&|other| is_shorter(other.sync_micros, own.sync_micros) && writes_as_much(other)) {
+        format!("its disk is slow: a sync of the log takes {} ms", own.sync_micros / 1_000)
+    } else if most(&|other| is_shorter(other.round_trip_micros, own.round_trip_micros)) {
+        format!("its network is slow: a call to the nearest node takes {} ms", own.round_trip_micros / 1_000)
+    } else {
+        return None;
+    };
+    Some(symptom)
+}
+
+/// Turns symptoms into a state that does not flap.
+#[derive(Debug, Default)]
+struct SlowState {
+    evidence: u32,
+    /// Empty: the node is not slow.
+    reason: String,
+    /// The time of the last symptom of a slow node, and how long it counts.
+    hold: Option<(Instant, Duration)>,
+}
+
+impl SlowState {
+    fn update(&mut self, symptom: Option<String>, now: Instant) {
+        let Some(symptom) = symptom else {
+            self.evidence = self.evidence.saturating_sub(1);
+            if self.hold.is_some_and(|(at, hold)| now - at > hold) {
+                self.reason.clear();
+            }
+            return;
+        };
+        self.evidence = EVIDENCE_MIN.min(self.evidence + 1);
+        if self.evidence < EVIDENCE_MIN {
+            return;
+        }
+        // A follower can be free of the symptoms that return with the leaderships.
+        let hold = match self.hold {
+            Some((_, hold)) if !self.reason.is_empty() => hold,
+            Some((at, hold)) if now - at < hold + HOLD.1 => HOLD.1.min(hold * 2),
+            _ => HOLD.0,
+        };
+        self.hold = Some((now, hold));
+        self.reason = symptom;
+    }
+}
+
+/// The counters of the process at one time.
+struct SpeedSample {
+    at: Instant,
+    cpu_seconds: f64,
+    idle_seconds: Option<f64>,
+    log: LogStats,
+}
+
+impl SpeedSample {
+    fn take(lanes: &Lanes) -> SpeedSample {
+        SpeedSample {
+            at: clock::now(),
+            cpu_seconds: memory::cpu_seconds(),
+            idle_seconds: memory::idle_cpu_seconds(),
+            log: lanes.stats(),
+        }
+    }
+}
+
+fn smooth(mean: &mut f64, value: f64) -> f64 {
+    *mean += (value - *mean) * SMOOTHING_FACTOR;
+    *mean
+}
+
+/// Runs until the task is aborted.
+pub(super) async fn run(peers: Arc<Peers>, lanes: Arc<Lanes>) {
+    let [mut lateness, mut used, mut idle, mut syncs, mut sync_micros, mut bytes, mut round_trip] = [0.0; 7];
+    let mut state = SlowState::default();
+    let mut last = SpeedSample::take(&lanes);
+    let mut limit = memory::cpu_limit();
+    for tick in 1_u64.. {
+        clock::sleep(TICK).await;
+        let sample = SpeedSample::take(&lanes);
+        let seconds = (sample.at - last.at).max(TICK).as_secs_f64();
+        if tick.is_multiple_of(8) {
+            limit = memory::cpu_limit();
+        }
+        // One long pause of the process must not count for many ticks.
+        let is_late = smooth(&mut lateness, (seconds - TICK.as_secs_f64()).min(0.2)) > LATENESS_MIN;
+        smooth(&mut used, (sample.cpu_seconds - last.cpu_seconds) / seconds);
+        let idle_seconds = sample.idle_seconds.zip(last.idle_seconds);
+        smooth(&mut idle, idle_seconds.map_or(limit, |(now, before)| (now - before) / seconds));
+        smooth(&mut syncs, (sample.log.syncs - last.log.syncs) as f64);
+        smooth(&mut sync_micros, (sample.log.sync_micros - last.log.sync_micros) as f64);
+        let mut others = peers.contacts().conditions();
+        others.remove(&peers.node());
+        let nearest = others.values().map(|other| other.round_trip_micros).min().unwrap_or(0);
+        let mut own = NodeSpeed {
+            cpus: if is_late { used } else { limit.min(used + idle) },
+            sync_micros: if syncs < 0.1 { 0 } else { 1.max((sync_micros / syncs) as u64) },
+            log_bytes_per_second: smooth(&mut bytes, (sample.log.bytes - last.log.bytes) as f64 / seconds)
+                as u64,
+            round_trip_micros: smooth(&mut round_trip, nearest as f64) as u64,
+            slow_reason: String::new(),
+        };
+        let others: Vec<NodeSpeed> = others.into_values().map(|other| other.speed).collect();
+        let slow_nodes = others.iter().filter(|other| !other.slow_reason.is_empty()).count();
+        let is_minority = (slow_nodes + 1) * 2 <= others.len();
+        let was_slow = !state.reason.is_empty();
+        state.update(find_symptom(&own, is_late, &others).filter(|_| is_minority), sample.at);
+        match (was_slow, state.reason.as_str()) {
+            (true, "") => tracing::info!("this node is no longer slow"),
+            (true, _) | (false, "") => {}
+            (false, reason) => tracing::warn!(reason, "this node is slow: handing over its leaderships"),
+        }
+        own.slow_reason.clone_from(&state.reason);
+        peers.contacts().update(peers.node(), |condition| condition.speed = own);
+        last = sample;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy() -> NodeSpeed {
+        NodeSpeed {
+            cpus: 1.0,
+            sync_micros: 2_000,
+            log_bytes_per_second: 1_000,
+            round_trip_micros: 300,
+            slow_reason: String::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_difference_from_most_nodes_is_a_symptom() {
+        let cases = [
+            (NodeSpeed { cpus: 0.1, ..healthy() }, true, "CPU"),
+            (NodeSpeed { sync_micros: 20_000, ..healthy() }, false, "disk"),
+            (NodeSpeed { round_trip_micros: 40_000, ..healthy() }, false, "network"),
+        ];
+        for (slow, is_late, part) in cases {
+            assert!(find_symptom(&slow, is_late, &[healthy(), healthy()]).unwrap().contains(part));
+            assert_eq!(find_symptom(&slow, is_late, &[healthy(), slow.clone()]), None);
+            assert_eq!(find_symptom(&slow, is_late, &[NodeSpeed::default(), NodeSpeed::default()]), None);
+            assert_eq!(find_symptom(&healthy(), is_late, &[slow.clone(), slow]), None);
+        }
+        let busy = NodeSpeed { sync_micros: 20_000, log_bytes_per_second: 10_000, ..healthy() };
+        assert_eq!(find_symptom(&busy, false, &[healthy(), healthy()]), None);
+    }
+
+    #[test]
+    fn slow_state_needs_lasting_symptoms_and_lasts_longer_after_a_relapse() {
+        let mut state = SlowState::default();
+        let mut now = clock::now();
+        let mut is_slow_after = |ticks: u32, has_symptom: bool| {
+            for _ in 0..ticks {
+                now = now + Duration::from_secs(1);
+                state.update(has_symptom.then(|| "slow".to_owned()), now);
+            }
+            !state.reason.is_empty()
+        };
+        assert!(!is_slow_after(9, true) && !is_slow_after(9, false) && !is_slow_after(9, true));
+        assert!(is_slow_after(1, true) && is_slow_after(60, false) && !is_slow_after(1, false));
+        assert!(is_slow_after(10, true) && is_slow_after(120, false) && !is_slow_after(1, false));
+    }
+}
