@@ -12,6 +12,7 @@ use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response};
 use tonic_health::pb::HealthCheckRequest;
@@ -25,7 +26,11 @@ use crate::pipeline::{PipelinedRead, ReadPipelines};
 use crate::request_id::RequestIdPool;
 use crate::services::{self, Rpc, rpc};
 use crate::session::Session;
+use crate::window::{CallWindow, MethodWindows};
 use crate::{Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens};
+
+/// A bulk write stops after this number of timeouts without an acknowledged batch.
+const IDLE_TIMEOUTS_MAX: u32 = 4;
 
 /// Options of a [`Client`].
 #[derive(Clone, Debug)]
@@ -57,6 +62,9 @@ pub struct Client {
     owned_server: Option<Arc<dyn OwnedServer>>,
     /// Streams for pipelined reads; `None` sends each read as a separate call.
     pipelines: Option<Arc<ReadPipelines>>,
+    windows: Arc<MethodWindows>,
+    /// Set by [`Client::bulk`].
+    bulk: Option<Arc<CallWindow>>,
     /// Parent trace set by [`Client::with_traceparent`].
     trace: Option<Hop>,
     pub(crate) deletes_permanently: bool,
@@ -151,6 +159,8 @@ impl Client {
             session: None,
             owned_server: None,
             pipelines: None,
+            windows: Arc::default(),
+            bulk: None,
             trace: None,
             deletes_permanently: false,
             sync_term: 0,
@@ -231,6 +241,20 @@ impl Client {
         Client { pipelines: Some(Arc::default()), ..self.clone() }
     }
 
+    /// Returns a client for the batches of a large write. At most `concurrency_max` of its upserts and patches
+    /// run at once, and fewer while the server is slow. It repeats a batch after a timeout, unchanged and with
+    /// more time, until the server has acknowledged nothing for four timeouts.
+    pub fn bulk(&self, concurrency_max: usize) -> Client {
+        let limit_max = concurrency_max.max(1) as f64;
+        Client { bulk: Some(Arc::new(CallWindow::new(limit_max.min(2.0), limit_max))), ..self.clone() }
+    }
+
+    /// Returns the number of records for the next batch of a [`Client::bulk`]: `size_max`, or fewer while
+    /// even single batches are slow.
+    pub fn batch_size(&self, size_max: usize) -> usize {
+        self.bulk.as_ref().map_or(size_max, |window| window.batch_size(size_max))
+    }
+
     /// Returns the connection to the preferred router, for calls with encoded messages. It sends the
     /// credentials, and retries nothing.
     pub fn channel(&self) -> AuthenticatedChannel {
@@ -305,7 +329,18 @@ impl Client {
         preference: ReadPreference,
         send: Rpc<M, T>,
     ) -> Result<T> {
-        let mut attempts = self.attempts(preference);
+        let call = self.windows.enter(std::any::type_name::<M>(), self.options.timeout).await?;
+        let result = self.send_until_answered(message, self.attempts(preference), send).await;
+        call.finish_single(result.as_ref().err(), self.options.timeout);
+        result
+    }
+
+    async fn send_until_answered<M: Clone, T>(
+        &self,
+        message: &M,
+        mut attempts: CallAttempts<'_>,
+        send: Rpc<M, T>,
+    ) -> Result<T> {
         loop {
             match self.send_to(attempts.host(), message.clone(), Some(attempts.timeout()), send).await {
                 Ok(response) => return Ok(attempts.succeed(response)),
@@ -322,13 +357,33 @@ impl Client {
         waits: impl Fn(&Error) -> bool,
         send: Rpc<M, T>,
     ) -> Result<T> {
+        let timeout = self.options.timeout;
+        let began = Instant::now();
+        let mut batch_timeout = timeout;
         loop {
-            let error = match self.call_preferred(&message, ReadPreference::Master, send).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
+            let result = match &self.bulk {
+                None => self.call_preferred(&message, ReadPreference::Master, send).await,
+                Some(window) => {
+                    let call = window.enter().await;
+                    // A second attempt would only queue behind the first one.
+                    let attempts = CallAttempts::new(
+                        &self.channels,
+                        ReadPreference::Master,
+                        batch_timeout,
+                        batch_timeout,
+                    );
+                    let result = self.send_until_answered(&message, attempts, send).await;
+                    call.finish_batch(result.as_ref().err(), timeout);
+                    result
+                }
             };
+            let Err(error) = result else { return result };
+            let idle = self.bulk.as_ref().map(|window| window.succeeded_at().max(began).elapsed());
             match error.kind() {
                 ErrorKind::Wait(pause) if waits(&error) => tokio::time::sleep(*pause).await,
+                _ if error.is_timeout && idle.is_some_and(|idle| idle < IDLE_TIMEOUTS_MAX * timeout) => {
+                    batch_timeout = (2 * batch_timeout).min(IDLE_TIMEOUTS_MAX * timeout);
+                }
                 _ => return Err(error),
             }
         }

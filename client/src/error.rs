@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_proto::api_error::{
-    is_fixed_limit, is_from_server, is_not_sent, is_quorum_lost, status_text, tenant_limit,
+    is_fixed_limit, is_from_server, is_not_sent, is_object_store_failure, is_quorum_lost, status_text,
+    tenant_limit,
 };
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -39,6 +40,7 @@ pub struct Error {
     violations: Vec<Violation>,
     tenant_limit: Option<String>,
     is_cancelled: bool,
+    pub(crate) is_timeout: bool,
 }
 
 impl Error {
@@ -50,6 +52,7 @@ impl Error {
             violations: Vec::new(),
             tenant_limit: None,
             is_cancelled: false,
+            is_timeout: false,
         }
     }
 
@@ -110,6 +113,7 @@ impl From<Status> for Error {
             violations,
             tenant_limit: tenant_limit(&status),
             is_cancelled,
+            is_timeout: status.code() == Code::DeadlineExceeded || is_timeout(&status),
         }
     }
 }
@@ -117,7 +121,9 @@ impl From<Status> for Error {
 /// Returns whether the outcome of the call is unknown, and a retry may soon succeed. A retry is safe if it
 /// has a request id. After the loss of a quorum, retries fail until an operator acts.
 pub(crate) fn is_unknown(status: &Status) -> bool {
-    (matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) && !is_quorum_lost(status))
+    (matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
+        && !is_quorum_lost(status)
+        && !is_object_store_failure(status))
         || is_timeout(status)
         || is_broken_connection(status)
 }

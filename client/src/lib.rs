@@ -64,6 +64,7 @@ mod search;
 mod services;
 mod session;
 mod syncs;
+mod window;
 mod write;
 
 pub use aggregate::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};

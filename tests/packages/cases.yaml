@@ -374,6 +374,9 @@ cases:
     lost quorum is not retried:
       - connect: {master: [a, b]}
       - {<<: *insert, faults: [{code: unavailable, reason: QUORUM_LOST}], fails: {kind: retry}}
+    outage of the object store is not retried:
+      - connect: {master: [a, b]}
+      - {<<: *insert, faults: [{code: unavailable, reason: OBJECT_STORE}], fails: {kind: retry}}
     upsert waits for the advised delay:
       - connect: {master: [a, b]}
       - <<: *insert

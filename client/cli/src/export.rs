@@ -339,7 +339,8 @@ async fn wait_before_retry(attempts: &mut u32, error: Error) -> anyhow::Result<(
         ErrorKind::Wait(delay) => *delay,
         _ => return Err(error.into()),
     };
-    *attempts += 1;
+    // An overloaded server still works, so its refusals do not count.
+    *attempts += u32::from(*error.kind() == ErrorKind::Retry);
     if *attempts > ATTEMPTS_MAX {
         return Err(error).with_context(|| format!("gave up after {ATTEMPTS_MAX} attempts"));
     }

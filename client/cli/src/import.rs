@@ -156,7 +156,7 @@ pub struct ImportArgs {
     /// Records per request, 1 to 1,000 [default: 1,000, or 32 for a collection with a derived vector]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     batch: Option<u32>,
-    /// Number of concurrent requests
+    /// Maximum number of concurrent requests; a slow server gets fewer
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=64))]
     workers: u32,
     /// Which records to write
@@ -335,6 +335,7 @@ impl ImportArgs {
         let mode = self.mode.into();
         let ttl = self.ttl.unwrap_or_default();
         let counts = Default::default();
+        let client = client.bulk(self.workers as usize);
         let sink =
             Arc::new(ImportSink { client, spec, progress, rejects, resume, mode, merges, ttl, counts });
         let started = Instant::now();

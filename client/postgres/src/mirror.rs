@@ -25,6 +25,7 @@ const EMBEDDED_ROWS_MAX: usize = 64;
 const EMBEDDING_TIMEOUT: Duration = Duration::from_secs(600);
 /// After this time, an overloaded server becomes the error of the sync.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(60);
+const CONCURRENT_WRITES_MAX: usize = 16;
 const DISTANCES: [Distance; 5] =
     [Distance::Cosine, Distance::Dot, Distance::Euclidean, Distance::Manhattan, Distance::Hamming];
 
@@ -134,7 +135,7 @@ impl Mirror {
             reader.rows_max = EMBEDDED_ROWS_MAX;
             client = client.with_long_timeout(EMBEDDING_TIMEOUT);
         }
-        Ok(Mirror { reader, spec, client })
+        Ok(Mirror { reader, spec, client: client.bulk(CONCURRENT_WRITES_MAX) })
     }
 
     /// Fails if a user has changed the fields or the vectors of the collection. Wakes no partition.
@@ -234,7 +235,7 @@ impl Mirror {
         let mut deleted = keys.iter().map(Key::canonical).filter(|key| !rows.contains_key(key)).collect_vec();
         let (records, mut rejected): (Vec<_>, Vec<_>) =
             rows.into_iter().map(|(key, record)| record.map_err(|reason| (key, reason))).partition_result();
-        let mut batches = vec![&records[..]];
+        let mut batches = records.chunks(self.client.batch_size(records.len().max(1))).collect_vec();
         while let Some(batch) = batches.pop().filter(|batch| !batch.is_empty()) {
             let started = Instant::now();
             let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;

@@ -17,6 +17,9 @@ const SHORT_TEXT_BYTES = 8 << 10;
 const UTF8 = new TextEncoder();
 /** A batch ends with the row that reaches this size, far below the limit of a message. */
 const BATCH_CHARS = 4 << 20;
+/** A slower batch halves the next ones, and one in a quarter of this time doubles them. */
+const SLOW_BATCH_MS = 4_000;
+const BATCH_ROWS_MIN = 32;
 
 type Argument = "records" | "patches" | "keys";
 
@@ -43,6 +46,7 @@ export async function* batches(
   name: Argument,
   items: Items<unknown>,
   isEmbedded?: () => Promise<boolean>,
+  rowsMax = () => BATCH_ROWS_MAX,
 ): AsyncGenerator<Batch> {
   checkItems(name, items);
   let batch: Batch = { start: 0, rows: [], textBytes: 0 };
@@ -62,7 +66,7 @@ export async function* batches(
     }
     const isFull = hasModel
       ? batch.rows.length === BATCH_TEXTS_MAX || batch.textBytes >= BATCH_TEXT_BYTES
-      : batch.rows.length === BATCH_ROWS_MAX;
+      : batch.rows.length >= rowsMax();
     if (isFull || chars >= BATCH_CHARS) {
       yield batch;
       batch = { start: row + 1, rows: [], textBytes: 0 };
@@ -127,12 +131,20 @@ export async function writeBatches(
 ): Promise<WriteResult> {
   const progress: WriteProgress = { written: 0, uncertain: 0, conflicts: [] };
   let tokens: PartitionIndex[] = [];
+  let rowsMax = BATCH_ROWS_MAX;
   try {
-    for await (const batch of batches(name, items, isEmbedded)) {
+    for await (const batch of batches(name, items, isEmbedded, () => rowsMax)) {
+      const started = performance.now();
       const { coverage, conflicts = [] } = await write(batch).catch((error) => {
         progress.uncertain = error?.mayBeApplied === false ? 0 : batch.rows.length;
         rethrowAtRow(error, batch);
       });
+      const share = (performance.now() - started) / SLOW_BATCH_MS;
+      if (share > 1) {
+        rowsMax = Math.max(batch.rows.length >> 1, BATCH_ROWS_MIN);
+      } else if (share < 1 / 4) {
+        rowsMax = Math.min(2 * rowsMax, BATCH_ROWS_MAX);
+      }
       progress.written += batch.rows.length;
       progress.conflicts.push(
         ...conflicts.map((conflict) => ({ ...conflict, index: batch.start + conflict.index })),

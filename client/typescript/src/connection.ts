@@ -21,6 +21,8 @@ export interface Call {
   timeoutMs: number;
   /** Present if the call is idempotent. */
   attemptTimeoutMs?: number;
+  /** Further time for one more attempt, if the server is too slow for the timeout. */
+  overtimeMs?: number;
   isResponseStream: boolean;
   parse: (text: string) => unknown;
   vectorEncoding?: "base64";
@@ -46,7 +48,8 @@ export class Connection {
 
   /** Yields the messages of the response. Never retries after the first one. */
   async *send(call: Call): AsyncGenerator<unknown> {
-    const deadline = performance.now() + call.timeoutMs;
+    let deadline = performance.now() + call.timeoutMs;
+    let overtimeMs = call.overtimeMs ?? 0;
     let backoffMs = BACKOFF_MS_MIN;
     let firstTimeout: FlotillaError | undefined;
     const failures: Failures = { mayBeApplied: false };
@@ -59,7 +62,12 @@ export class Connection {
         const delayMs = retryDelayMs(call, error, backoffMs);
         // The first attempt has had the most time to find the cause.
         const reported = error.code === "deadline_exceeded" ? (firstTimeout ??= error) : error;
-        if (performance.now() + delayMs + call.timeoutMs * RETRY_SHARE_MIN >= deadline) {
+        const nextStart = performance.now() + delayMs + call.timeoutMs * RETRY_SHARE_MIN;
+        if (nextStart >= deadline && error.code !== "unavailable") {
+          deadline += overtimeMs;
+          overtimeMs = 0;
+        }
+        if (nextStart >= deadline) {
           throw reported;
         }
         await this.sleep(delayMs, call.signal);
@@ -229,9 +237,10 @@ function closed(message: string): FlotillaError {
   return new FlotillaError("unavailable", message, { reason: "CLOSED" });
 }
 
-/** After the loss of a quorum, retries fail until an operator acts. */
+/** After the loss of a quorum or of the object store, retries fail until an operator acts. */
 function isTransient({ code, reason }: FlotillaError): boolean {
-  return ["unavailable", "deadline_exceeded"].includes(code) && !["QUORUM_LOST", "CLOSED"].includes(reason);
+  const isLasting = ["QUORUM_LOST", "OBJECT_STORE", "CLOSED"].includes(reason);
+  return ["unavailable", "deadline_exceeded"].includes(code) && !isLasting;
 }
 
 /** Returns Infinity if the call must not be retried. */

@@ -35,6 +35,10 @@ const DOWNLOAD_TIMEOUT_MS = 600_000;
 /** A small local model on one idle core is about 3 times as fast. */
 const EMBEDDED_BYTES_PER_MS = 1;
 
+/** From this size on, a write waits for a slow server for this number of further timeouts. */
+const LARGE_CHARS = 32 << 10;
+const OVERTIMES = 3;
+
 /** The fields of requests that the dispatcher reads. */
 interface RequestFields {
   collection?: string;
@@ -132,17 +136,19 @@ export class Dispatcher {
         rule === "read" ? this.#completeRead(method, message, preference, options.postgresLsn) : message,
       );
     };
+    const body = REQUEST_STREAMS.has(method)
+      ? encodeLines(request as Items<RequestFields>, encode)
+      : encode(request);
+    const isLargeWrite = rule === "write" && typeof body === "string" && body.length >= LARGE_CHARS;
     const responses = this.connection.send({
       method,
-      body: REQUEST_STREAMS.has(method)
-        ? encodeLines(request as Items<RequestFields>, encode)
-        : encode(request),
+      body,
       preference: rule === "read" ? preferenceOf(request.searches?.[0] ?? request, preference) : "master",
       isResponseStream: RESPONSE_STREAMS.has(method),
       signal: options.signal,
       parse: options.parse ?? parse,
       vectorEncoding: options.vectorEncoding,
-      ...this.#timeouts(method, request, options),
+      ...this.#timeouts(method, request, options, isLargeWrite),
     });
     for await (const response of responses as AsyncIterable<ResponseFields>) {
       for (const collection of collections) {
@@ -160,7 +166,8 @@ export class Dispatcher {
     method: Method,
     request: RequestFields,
     options: CallOptions,
-  ): Pick<Call, "timeoutMs" | "attemptTimeoutMs"> {
+    isLargeWrite: boolean,
+  ): Pick<Call, "timeoutMs" | "attemptTimeoutMs" | "overtimeMs"> {
     const timeoutMs = options.timeoutMs ?? this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT;
     if (hasEmbedding(request.spec?.vectors ?? request.add_vectors)) {
       return { timeoutMs: options.timeoutMs ?? Math.max(timeoutMs, DOWNLOAD_TIMEOUT_MS) };
@@ -171,6 +178,11 @@ export class Dispatcher {
     }
     if (REQUEST_STREAMS.has(method) || RESPONSE_STREAMS.has(method)) {
       return { timeoutMs: options.timeoutMs ?? Infinity };
+    }
+    if (isLargeWrite && this.#options.attemptTimeoutMs === undefined) {
+      // A second attempt would only queue behind the first one.
+      const overtimeMs = Math.min(OVERTIMES * timeoutMs, TIMEOUT_MS_MAX);
+      return { timeoutMs, attemptTimeoutMs: Infinity, overtimeMs };
     }
     // The retry of a patch by filter, an erasure or a reranking starts again, so an attempt gets all the time.
     const attemptTimeoutMs =

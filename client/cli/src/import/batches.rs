@@ -77,13 +77,12 @@ pub fn is_too_large(error: &flotilla_client::Error) -> bool {
 }
 
 impl Batch {
-    /// Removes the first half of the records, and returns it.
-    pub fn take_first_half(&mut self) -> Batch {
-        let half = self.records.len() / 2;
+    /// Removes the first `count` records, and returns them.
+    pub fn take_first(&mut self, count: usize) -> Batch {
         Batch {
             rows: self.rows.clone(),
-            places: self.places.drain(..half).collect(),
-            records: self.records.drain(..half).collect(),
+            places: self.places.drain(..count).collect(),
+            records: self.records.drain(..count).collect(),
             rejects: Vec::new(),
             ..*self
         }

@@ -129,8 +129,13 @@ impl ImportSink {
     }
 
     /// Writes a batch and updates the progress file.
-    async fn write(self: &Arc<ImportSink>, batch: Batch) -> anyhow::Result<()> {
+    async fn write(self: &Arc<ImportSink>, mut batch: Batch) -> anyhow::Result<()> {
         let rows = batch.rows.clone();
+        let size = batch.records.len();
+        // The batches shrink only here, because the waiting ones were read long ago.
+        while batch.records.len() > self.client.batch_size(size) {
+            self.write_records(batch.take_first(self.client.batch_size(size))).await?;
+        }
         self.write_records(batch).await?;
         let has_grown = self.resume.as_ref().is_some_and(|resume| resume.acknowledge(rows));
         if !has_grown {
@@ -182,7 +187,7 @@ impl ImportSink {
                     return Ok(());
                 }
                 Err(error) if batch.records.len() > 1 && is_too_large(&error) => {
-                    Box::pin(self.write_records(batch.take_first_half())).await?;
+                    Box::pin(self.write_records(batch.take_first(batch.records.len() / 2))).await?;
                 }
                 Err(error) => {
                     let rejected = rejection(&error, batch.records.len());

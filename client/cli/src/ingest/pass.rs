@@ -204,7 +204,7 @@ impl<'a> IngestPass<'a> {
         for (part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
             let bytes = text_of(&part).len();
             if self.pending.text_bytes + bytes > BATCH_TEXT_BYTES
-                || self.pending.records.len() == BATCH_RECORDS
+                || self.pending.records.len() >= self.client.batch_size(BATCH_RECORDS)
             {
                 self.flush().await?;
             }

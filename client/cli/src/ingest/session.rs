@@ -33,7 +33,7 @@ pub struct IngestSession {
 
 impl IngestSession {
     pub fn new(client: Client, collection: String, output: OutputFormat) -> IngestSession {
-        let client = client.with_long_timeout(TIMEOUT).session();
+        let client = client.with_long_timeout(TIMEOUT).session().bulk(1);
         IngestSession { client, collection, output, failures: ParserFailures::new() }
     }
 

@@ -6,8 +6,8 @@ import re
 import sys
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Generator, Iterable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
@@ -19,6 +19,10 @@ from ._models import Conflict, WriteResult
 
 _IN_FLIGHT_MAX = 4
 _FAST_BATCH_S = 2
+# From this size on, a batch waits for a slow server for this number of further timeouts.
+_LARGE_BYTES = 32 * 1024
+_OVERTIMES = 3
+_BATCH_DIVISOR_MAX = 32
 _PROGRESS_DELAY_S = 1
 _ROW_PATH = re.compile(r"(?:records|patches|keys|searches)\[(\d+)\]\.?")
 
@@ -130,6 +134,8 @@ class BulkWrite:
         # Concurrent batches share the model. With a slow one, all of them would reach their timeout.
         # The moment before the first batch of a delete must also precede the others.
         self._in_flight_max = 1 if is_embedded or method == "records/delete" else _IN_FLIGHT_MAX
+        self._batch_divisor = 1
+        self._reduced_at = 0.0
         self._method = method
         self._message = message
         self._pending: collections.deque[_Pending] = collections.deque()
@@ -149,12 +155,40 @@ class BulkWrite:
                     await self._finish_all()
                     parts = await complete(batch)
                 for part in parts:
-                    await self._begin(part)
+                    for piece in self._divide(part):
+                        await self._begin(piece)
             await self._finish_all()
         except BaseException as error:
             await self._settle(error)
             raise
         return self._result
+
+    def _divide(self, batch: Batch) -> Iterator[Batch]:
+        if self._batch_divisor == 1:
+            yield batch
+            return
+        rows = msgspec.json.decode(batch.encoded, type=list[msgspec.Raw])
+        size = -(-len(rows) // self._batch_divisor)
+        for start in range(0, len(rows), size):
+            piece = slice(start, start + size)
+            encoded = msgspec.Raw(msgspec.json.encode(rows[piece]))
+            yield replace(batch, rows=batch.rows[piece], keys=batch.keys[piece], encoded=encoded)
+
+    def _adapt(self, pending: _Pending) -> None:
+        """Slow batches first reduce the concurrency, and then their size."""
+        now = time.monotonic()
+        share = (now - pending.started) / pending.request.call.timeout
+        if pending.started < self._reduced_at:
+            return
+        if share > 1 / 8:
+            if self._in_flight_max == 1:
+                self._batch_divisor = min(2 * self._batch_divisor, _BATCH_DIVISOR_MAX)
+            self._in_flight_max = max(self._in_flight_max // 2, 1)
+            self._reduced_at = now
+        elif share < 1 / 16 and self._batch_divisor > 1:
+            self._batch_divisor //= 2
+        elif share < 1 / 16:
+            self._in_flight_max = min(self._in_flight_max + 1, _IN_FLIGHT_MAX)
 
     async def _begin(self, batch: Batch) -> None:
         if batch.text_bytes > 2 * BATCH_TEXT_BYTES:
@@ -168,6 +202,10 @@ class BulkWrite:
             await self._finish_oldest()
         request = self._caller.prepare(self._method, self._message(batch.encoded))
         request.call.timeout = min(request.call.timeout + batch.embedding_s, TIMEOUT_S_MAX)
+        if len(batch.encoded) >= _LARGE_BYTES and not self._is_embedded:
+            # A second attempt would only queue behind the first one.
+            request.call.attempt_timeout = None
+            request.call.overtime = min(_OVERTIMES * request.call.timeout, TIMEOUT_S_MAX)
         self._pending.append(_Pending(batch.rows, fingerprints, request, time.monotonic()))
         await self._caller.transport.begin(request.call)
 
@@ -191,6 +229,8 @@ class BulkWrite:
                 response.get("inserted") == len(rows) and time.monotonic() - pending.started < _FAST_BATCH_S
             )
             self._in_flight_max = _IN_FLIGHT_MAX if is_fast else 1
+        elif self._method != "records/delete":
+            self._adapt(pending)
         add_response(self._result, response, rows.start)
         start = rows.start
         for row in sorted(rows.start + conflict["index"] for conflict in response.get("conflicts", ())):

@@ -26,6 +26,8 @@ _CODES_WITHOUT_EFFECT = (
     "unauthenticated",
     "permission_denied",
 )
+# After these reasons, retries fail until an operator acts.
+_LASTING = ("QUORUM_LOST", "OBJECT_STORE")
 # The client waits this much longer than the server, whose error names the cause of a timeout.
 _GRACE_S = 0.1
 # With a smaller share of the timeout, a retry would only replace the error by a misleading one.
@@ -47,6 +49,8 @@ class Call:
     has_response_stream: bool = False
     # Seconds that the response may take in addition to the timeout.
     extra_wait: float = 0
+    # Further seconds for one more attempt, if the server is too slow for the timeout.
+    overtime: float = 0
     in_flight: tuple[Host, Connection] | None = None
     # The number of attempts that reached a connection, and that the server has not rejected.
     possible_effects: int = 0
@@ -57,7 +61,7 @@ class Call:
             self.in_flight = None
 
     def may_fail_over(self, error: FlotillaError) -> bool:
-        is_transient = error.code in ("unavailable", "deadline_exceeded") and error.reason != "QUORUM_LOST"
+        is_transient = error.code in ("unavailable", "deadline_exceeded") and error.reason not in _LASTING
         return is_transient and (self.is_idempotent or not self.possible_effects)
 
     def may_wait(self, error: FlotillaError) -> bool:
@@ -201,7 +205,12 @@ class Transport:
                     delay = max(_random.uniform(backoff / 2, backoff), (error.retry_after_ms or 0) / 1000)
                 else:
                     raise
-                if time.monotonic() + delay >= deadline - call.timeout * _RETRY_SHARE_MIN:
+                last_start = deadline - call.timeout * _RETRY_SHARE_MIN
+                if time.monotonic() + delay >= last_start and call.overtime and error.code != "unavailable":
+                    deadline += call.overtime
+                    last_start += call.overtime
+                    call.overtime = 0
+                if time.monotonic() + delay >= last_start:
                     # The first attempt has had the most time to find the cause.
                     if first_timeout and error.code == "deadline_exceeded":
                         raise first_timeout from error
