@@ -80,7 +80,7 @@ impl Focus {
                 plan = Plan {
                     clients: 1,
                     pause: Duration::from_millis(100),
-                    storm: Duration::from_secs(10),
+                    storm: Duration::from_secs(15),
                     ..plan
                 };
             }

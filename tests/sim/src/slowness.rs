@@ -42,9 +42,14 @@ async fn retry<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -
     }
 }
 
-async fn create(router: &Api, name: &str) -> Result<(), Status> {
+async fn create(router: &Api, name: &str, nodes: usize) -> Result<(), Status> {
     let annotations = [("flotilla.history_seconds".to_owned(), "60".to_owned())].into();
-    let spec = v1::CollectionSpec { partitions: 1, annotations, ..api::collection(name, 2, Vec::new()) };
+    let spec = v1::CollectionSpec {
+        partitions: 1,
+        replication_factor: nodes as u32,
+        annotations,
+        ..api::collection(name, 2, Vec::new())
+    };
     let request = v1::CreateCollectionRequest { spec: Some(spec) };
     retry(|| router.create(request.clone())).await.map(drop)
 }
@@ -66,7 +71,7 @@ pub async fn import(router: Api, state: Arc<RunState>) {
 
 async fn try_import(router: Api) -> Result<(), Status> {
     let name = "sim-import";
-    create(&router, name).await?;
+    create(&router, name, 3).await?;
     conditions::change(|conditions| _ = conditions.link.insert(ROUTER.to_owned(), LINK_BYTES_PER_SECOND));
     let bytes = IMPORT_WORKERS * BATCHES_PER_WORKER * BATCH_BYTES;
     let time_max = Duration::from_millis(1_000 + 1_500 * bytes / LINK_BYTES_PER_SECOND);
@@ -99,8 +104,8 @@ pub async fn undo_to_true_times(plan: Plan, router: Api, state: Arc<RunState>) {
 async fn try_undo_to_true_times(plan: &Plan, router: &Api) -> Result<(), Status> {
     let [name, deleted] = ["sim-clocks", "sim-deleted"];
     let end = Instant::now() + plan.storm;
-    create(router, name).await?;
-    create(router, deleted).await?;
+    create(router, name, plan.nodes).await?;
+    create(router, deleted, plan.nodes).await?;
     write(router, deleted, 0, 1).await?;
     router
         .drop_collection(v1::DeleteCollectionRequest { name: deleted.into(), ..Default::default() })

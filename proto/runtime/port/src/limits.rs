@@ -114,7 +114,8 @@ impl PortKind {
         name: "api",
         has_pages: true,
         streams_max: 256,
-        resets_max: 128,
+        // Under overload, all calls of a connection can reach their timeout together.
+        resets_max: 256,
         keep_alive_max: Duration::MAX,
         allows_idle_streams: false,
         has_authentication: false,

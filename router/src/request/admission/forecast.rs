@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,9 +15,10 @@ use tokio::time::Instant;
 /// So many similar requests may always run.
 const RUNNING_MIN: u32 = 4;
 /// Refusals begin when the mean latency exceeds this share of the timeout.
-const OVERLOAD_SHARE: f64 = 0.25;
-/// Requests may spend this share of their spare time in queues. The rest covers the variance.
-const QUEUE_SHARE: f64 = 0.35;
+const OVERLOAD_SHARE: f64 = 0.2;
+/// Requests may spend this share of their spare time in queues. The rest covers the variance, and the
+/// queues in the network.
+const QUEUE_SHARE: f64 = 0.2;
 /// Weight of the newest request in the means.
 const SMOOTHING_FACTOR: f64 = 0.1;
 /// Beyond this number, the forecasts without running requests are dropped.
@@ -71,7 +73,7 @@ pub(crate) struct Forecasts(Mutex<HashMap<u64, Forecast>>);
 
 impl Forecasts {
     /// Counts a request until the result is dropped. Requests are similar if they have the same `kind`, and
-    /// about the same timeout.
+    /// about the same timeout. The latency counts from the arrival at the port.
     ///
     /// # Errors
     /// With `may_refuse`, [`ApiError::Exhausted`] if the request would probably be too late.
@@ -84,13 +86,14 @@ impl Forecasts {
         let mut hasher = DefaultHasher::new();
         (kind, timeout.as_millis().checked_ilog2()).hash(&mut hasher);
         let key = hasher.finish();
-        let started = Instant::now();
+        let now = Instant::now();
+        let started = RequestAccount::take_arrival().filter(|at| now - *at < 2 * timeout).unwrap_or(now);
         let mut forecasts = self.0.lock();
         if forecasts.len() >= KINDS_MAX {
             forecasts.retain(|_, forecast| forecast.running > 0);
         }
         let forecast = forecasts.entry(key).or_default();
-        if may_refuse && let Some(seconds) = forecast.refuse(timeout, started) {
+        if may_refuse && let Some(seconds) = forecast.refuse(timeout, now) {
             let what = format!(
                 "the server is overloaded: with {} such requests running, this one would need about {seconds:.2} s, \
                  too much of its timeout of {:.2} s; nothing was changed",
@@ -165,6 +168,6 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn latency_that_does_not_depend_on_the_load_causes_no_refusals() {
-        assert_eq!(offer(5, |age, _| age >= TIMEOUT / 5).await, (5_000, 0));
+        assert_eq!(offer(5, |age, _| age >= TIMEOUT / 6).await, (5_000, 0));
     }
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use flotilla_proto::api_error::ApiError;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use self::progress::RequestProgress;
 use super::connection::{ConnectionAccount, UnownedRequest};
@@ -52,6 +53,8 @@ struct Account {
     body_timeout: Duration,
     balance: Mutex<Balance>,
     progress: Mutex<Option<RequestProgress>>,
+    /// When the request has arrived, until [`RequestAccount::take_arrival`].
+    arrival: Mutex<Option<Instant>>,
     /// The request that has made this nested call.
     outer: Weak<Account>,
 }
@@ -157,6 +160,7 @@ impl RequestAccount {
     pub fn for_message() -> RequestAccount {
         let stream = RequestAccount::current_or_background();
         let account = stream.for_nested_call();
+        *account.0.arrival.lock() = Some(Instant::now());
         if let Some(share) = stream.0.share.get() {
             account.0.share.get_or_init(|| share.clone()).requests.fetch_add(1, Ordering::Relaxed);
         }
@@ -180,6 +184,9 @@ impl RequestAccount {
             body_timeout,
             balance: Mutex::default(),
             progress: Mutex::default(),
+            arrival: Mutex::new(
+                outer.upgrade().map_or_else(|| Some(Instant::now()), |outer| outer.arrival.lock().take()),
+            ),
             outer,
         }))
     }
@@ -204,6 +211,12 @@ impl RequestAccount {
     /// Returns a number that all requests with the owner of the running request have.
     pub fn current_owner() -> Option<u64> {
         CURRENT.try_with(|account| account.runtime_share().map(|share| share.owner)).ok().flatten()
+    }
+
+    /// Returns when the running request has arrived, before it waited for the runtime. Only its first call
+    /// gets a result.
+    pub fn take_arrival() -> Option<Instant> {
+        CURRENT.try_with(|account| account.0.arrival.lock().take()).ok().flatten()
     }
 
     /// Makes this account current while `work` runs.
