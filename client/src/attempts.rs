@@ -45,10 +45,12 @@ impl<'a> CallAttempts<'a> {
         self.hosts[0]
     }
 
-    /// Returns the timeout of the current attempt, which leaves time for another host.
+    /// Returns the timeout of the current attempt, which leaves time for another host unless the timeout of
+    /// attempts is [`Duration::MAX`].
     pub fn timeout(&self) -> Duration {
         let remaining = self.deadline.saturating_duration_since(self.started);
-        self.try_timeout.min(if self.channels.len() > 1 { remaining / 2 } else { remaining })
+        let is_shared = self.channels.len() > 1 && self.try_timeout < Duration::MAX;
+        self.try_timeout.min(if is_shared { remaining / 2 } else { remaining })
     }
 
     /// Records the latency of the current host, and returns its response.

@@ -329,8 +329,19 @@ impl Client {
         preference: ReadPreference,
         send: Rpc<M, T>,
     ) -> Result<T> {
-        let call = self.windows.enter(std::any::type_name::<M>(), self.options.timeout).await?;
-        let result = self.send_until_answered(message, self.attempts(preference), send).await;
+        self.send_until_answered(message, self.attempts(preference), send).await
+    }
+
+    /// Like `call_preferred`, but holds the call back while similar ones overload the server.
+    async fn call_in_window<M: Clone, T>(
+        &self,
+        collection: &str,
+        message: &M,
+        preference: ReadPreference,
+        send: Rpc<M, T>,
+    ) -> Result<T> {
+        let call = self.windows.enter((std::any::type_name::<M>(), collection), self.options.timeout).await?;
+        let result = self.call_preferred(message, preference, send).await;
         call.finish_single(result.as_ref().err(), self.options.timeout);
         result
     }
@@ -353,6 +364,7 @@ impl Client {
     /// true for its error.
     pub(crate) async fn call_despite_overload<M: Clone, T>(
         &self,
+        collection: &str,
         message: M,
         waits: impl Fn(&Error) -> bool,
         send: Rpc<M, T>,
@@ -362,7 +374,7 @@ impl Client {
         let mut batch_timeout = timeout;
         loop {
             let result = match &self.bulk {
-                None => self.call_preferred(&message, ReadPreference::Master, send).await,
+                None => self.call_in_window(collection, &message, ReadPreference::Master, send).await,
                 Some(window) => {
                     let call = window.enter().await;
                     // A second attempt would only queue behind the first one.
@@ -370,7 +382,7 @@ impl Client {
                         &self.channels,
                         ReadPreference::Master,
                         batch_timeout,
-                        batch_timeout,
+                        Duration::MAX,
                     );
                     let result = self.send_until_answered(&message, attempts, send).await;
                     call.finish_batch(result.as_ref().err(), timeout);
@@ -398,7 +410,7 @@ impl Client {
     ) -> Result<Q::Response> {
         let is_traced = self.trace.is_some() || flotilla_trace::is_traced();
         let Some(pipelines) = self.pipelines.as_ref().filter(|_| !is_traced) else {
-            return self.call_preferred(&read, preference, Q::SEND).await;
+            return self.call_in_window(read.collection(), &read, preference, Q::SEND).await;
         };
         let mut attempts = self.attempts(preference);
         loop {

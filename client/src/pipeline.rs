@@ -25,6 +25,9 @@ pub(crate) trait PipelinedRead: Clone + Sized {
     /// Sends the read as a separate call.
     const SEND: Rpc<Self, Self::Response>;
 
+    /// Returns the name of the collection; for a batch, that of its first search.
+    fn collection(&self) -> &str;
+
     /// Converts the read to a stream message.
     fn into_stream_request(self) -> StreamRequest;
 
@@ -33,11 +36,16 @@ pub(crate) trait PipelinedRead: Clone + Sized {
 }
 
 macro_rules! pipelined_reads {
-    ($($kind:ident: $request:ident -> $response:ident by $service:ident.$verb:ident),* $(,)?) => {
+    ($($kind:ident: $request:ident -> $response:ident by $service:ident.$verb:ident $(in $list:ident)?),* $(,)?) => {
         $(impl PipelinedRead for v1::$request {
             type Response = v1::$response;
 
             const SEND: Rpc<Self, v1::$response> = rpc!(services::$service, $verb);
+
+            fn collection(&self) -> &str {
+                let read = Some(self)$(.and_then(|batch| batch.$list.first()))?;
+                read.map_or("", |read| &read.collection)
+            }
 
             fn into_stream_request(self) -> StreamRequest {
                 StreamRequest::$kind(self)
@@ -59,7 +67,7 @@ pipelined_reads!(
     Get: GetRequest -> GetResponse by records.get,
     Scan: ScanRequest -> ScanResponse by records.scan,
     Search: SearchRequest -> SearchResponse by searching.search,
-    SearchBatch: SearchBatchRequest -> SearchBatchResponse by searching.search_batch,
+    SearchBatch: SearchBatchRequest -> SearchBatchResponse by searching.search_batch in searches,
 );
 
 /// A read and the channel for its response.

@@ -1,6 +1,7 @@
 //! Limits the concurrent calls of a client to what the server completes in time.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, Hash};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use crate::{Error, ErrorKind, Result};
 
 /// Single calls of one method are never limited to fewer.
 const SINGLE_CALLS_MIN: f64 = 4.0;
+/// Beyond this number, the windows without calls are dropped.
+const WINDOWS_MAX: usize = 16_384;
 /// Batches shrink to at most 1/n of their size.
 const BATCH_DIVISOR_MAX: usize = 32;
 
@@ -136,17 +139,21 @@ impl Drop for RunningCall {
     }
 }
 
-/// The windows of the single calls, by the type of their request. They have no limit until an overload.
+/// The windows of the single calls, by the hash of their method and collection. They have no limit until an overload.
 #[derive(Debug, Default)]
-pub(crate) struct MethodWindows(Mutex<HashMap<&'static str, Arc<CallWindow>>>);
+pub(crate) struct MethodWindows(Mutex<HashMap<u64, Arc<CallWindow>>>);
 
 impl MethodWindows {
     /// Holds a call back for at most an eighth of its timeout.
-    pub async fn enter(&self, method: &'static str, timeout: Duration) -> Result<RunningCall> {
+    pub async fn enter(&self, kind: impl Hash, timeout: Duration) -> Result<RunningCall> {
         let window = {
             let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let unlimited = || Arc::new(CallWindow::new(f64::INFINITY, f64::INFINITY));
-            windows.entry(method).or_insert_with(unlimited).clone()
+            if windows.len() >= WINDOWS_MAX {
+                windows.retain(|_, window| Arc::strong_count(window) > 1);
+            }
+            let key = windows.hasher().hash_one(kind);
+            windows.entry(key).or_insert_with(unlimited).clone()
         };
         tokio::time::timeout(timeout / 8, window.enter()).await.map_err(|_| {
             let message = "the server is overloaded, so the client has not sent this call; retry later";
@@ -181,7 +188,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn refusal_holds_further_calls_of_its_method_back() {
         let windows = MethodWindows::default();
-        let enter = |method| windows.enter(method, TIMEOUT);
+        let enter = |method: &'static str| windows.enter(method, TIMEOUT);
         let mut calls: Vec<_> = (0..10).map(|_| enter("search").now_or_never().unwrap().unwrap()).collect();
         calls.pop().unwrap().finish_single(Some(&Error::new(ErrorKind::Wait(TIMEOUT), "busy")), TIMEOUT);
         assert!(enter("get").await.is_ok() && enter("search").await.is_err());

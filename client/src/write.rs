@@ -107,8 +107,9 @@ impl Client {
             undo_step: self.undo_step,
             ..request
         };
-        let response =
-            self.call_despite_overload(message, waits, rpc!(services::encoded_records, upsert)).await?;
+        let response = self
+            .call_despite_overload(collection, message, waits, rpc!(services::encoded_records, upsert))
+            .await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
         let conflicts = conflicts_from_response(response.conflicts)?;
         Ok(UpsertResult {
@@ -176,7 +177,8 @@ impl Client {
             request: Some(reserved.id),
             undo_step: self.undo_step,
         };
-        let response = self.call_despite_overload(message, waits, rpc!(services::records, patch)).await?;
+        let response =
+            self.call_despite_overload(collection, message, waits, rpc!(services::records, patch)).await?;
         let v1::PatchResponse { patched, conflicts, conflict_count, coverage, undo } = response;
         let conflicts = conflicts_from_response(conflicts)?;
         let (warnings, tokens) = self.finish_write(collection, coverage);

@@ -42,7 +42,9 @@ use crate::{filter_arg, json};
 mod tests;
 
 /// Maximum number of attempts to continue without receiving a page.
-const ATTEMPTS_MAX: u32 = 5;
+const ATTEMPTS_MAX: f64 = 5.0;
+/// An overloaded server still works, so its refusals count as one attempt per this time.
+const OVERLOAD_TIME_PER_ATTEMPT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Arguments of `flotilla export`.
@@ -288,7 +290,7 @@ impl ExportArgs {
         mut write: impl FnMut(Vec<Record>) -> anyhow::Result<()>,
     ) -> anyhow::Result<usize> {
         let mut after = String::new();
-        let mut attempts = 0;
+        let mut attempts = 0.0;
         // After a reconnection, a missing partition may answer again, but its earlier records remain missing.
         let mut missing = BTreeMap::new();
         // With selected fields, the server warns about names that no record has.
@@ -307,7 +309,7 @@ impl ExportArgs {
                         continue 'stream;
                     }
                 };
-                attempts = 0;
+                attempts = 0.0;
                 if state_changed {
                     ensure!(self.read.allow_partial, "{STATE_CHANGED}; run the export again");
                     notes.print_once(&format!("warning: {STATE_CHANGED}"));
@@ -333,14 +335,13 @@ impl ExportArgs {
 ///
 /// # Errors
 /// Returns errors that a retry cannot fix, and the last error after [`ATTEMPTS_MAX`] attempts.
-async fn wait_before_retry(attempts: &mut u32, error: Error) -> anyhow::Result<()> {
-    let delay = match error.kind() {
-        ErrorKind::Retry if !error.is_cancelled() => RETRY_PAUSE,
-        ErrorKind::Wait(delay) => *delay,
+async fn wait_before_retry(attempts: &mut f64, error: Error) -> anyhow::Result<()> {
+    let (delay, share) = match error.kind() {
+        ErrorKind::Retry if !error.is_cancelled() => (RETRY_PAUSE, 1.0),
+        ErrorKind::Wait(delay) => (*delay, delay.div_duration_f64(OVERLOAD_TIME_PER_ATTEMPT)),
         _ => return Err(error.into()),
     };
-    // An overloaded server still works, so its refusals do not count.
-    *attempts += u32::from(*error.kind() == ErrorKind::Retry);
+    *attempts += share;
     if *attempts > ATTEMPTS_MAX {
         return Err(error).with_context(|| format!("gave up after {ATTEMPTS_MAX} attempts"));
     }

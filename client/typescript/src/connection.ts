@@ -94,7 +94,7 @@ export class Connection {
         break;
       }
       let timeoutMs = Math.max(deadline - started, 1);
-      if (call.attemptTimeoutMs !== undefined) {
+      if (call.attemptTimeoutMs !== undefined && !call.overtimeMs) {
         timeoutMs = Math.min(this.#hosts.length > 1 ? timeoutMs / 2 : timeoutMs, call.attemptTimeoutMs);
       }
       const scope = this.#enter(call.signal);

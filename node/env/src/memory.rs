@@ -57,14 +57,6 @@ pub fn cpu_limit() -> f64 {
     quotas.reduce(f64::min).unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
 }
 
-/// Returns the total time that the processors of the machine have been idle, in seconds.
-pub fn idle_cpu_seconds() -> Option<f64> {
-    if is_simulated() {
-        return None;
-    }
-    process::idle_time().map(|time| time.as_secs_f64())
-}
-
 fn read(folder: &Path, file: &str) -> Option<String> {
     real::read_to_string(folder.join(file)).ok()
 }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Clocks agree if they differ by at most this number of milliseconds.
 pub const TOLERANCE_MS: u64 = 2_000;
+/// Smaller jumps in opposite directions are unrelated corrections, in milliseconds.
+const RETURN_MS_MIN: i64 = 60_000;
 /// Beyond this number, the earliest jump is dropped.
 const JUMPS_MAX: usize = 32;
 
@@ -159,7 +161,9 @@ impl ClockState {
         let change = offset - self.offset;
         let mut start_ms = since.saturating_add_signed(offset.min(self.offset));
         // If the clock returns from a forward jump, all times since then were wrong.
-        if let Some(last) = self.jumps.last().filter(|last| agree(last.skipped_ms as i64, -change)) {
+        let is_return =
+            |last: &&ClockJump| -change >= RETURN_MS_MIN && agree(last.skipped_ms as i64, -change);
+        if let Some(last) = self.jumps.last().filter(is_return) {
             start_ms = start_ms.min(last.start_ms);
         }
         let end_ms = until.saturating_add_signed(offset.max(self.offset));

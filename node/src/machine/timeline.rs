@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// Writes share a moment and an event for at most this time.
 pub const SPAN_MS: u64 = 2_000;
+/// A write that is further ahead, in milliseconds, had a wrong clock.
+const FUTURE_MS_MAX: u64 = 10_000;
 /// Deletes of single keys within this time are one step, because they can be very frequent.
 const DELETE_INTERVAL_MS: u64 = 1_000;
 /// Beyond this number, the oldest event is dropped, and the closest moments are joined.
@@ -174,6 +176,9 @@ pub struct Timeline {
     /// outlast changes of their records.
     #[serde(skip)]
     pub new_keys: BTreeMap<u64, LogIndex>,
+    /// See [`Timeline::find_wrong_times`]. No command depends on it.
+    #[serde(skip)]
+    wrong_times: Option<(u64, u64)>,
 }
 
 impl Timeline {
@@ -207,6 +212,17 @@ impl Timeline {
     pub fn written_before(&self, before_ms: u64) -> u64 {
         let times = self.events.iter().flat_map(|event| [event.time_ms, event.last_ms]);
         times.filter(|time_ms| *time_ms < before_ms).max().unwrap_or(0)
+    }
+
+    /// Returns the first and the last time that the history cannot place, because an earlier process has
+    /// written with a clock that was ahead. That was at some time after the last plausible write.
+    pub fn find_wrong_times(&mut self, now_ms: u64) -> Option<(u64, u64)> {
+        if self.last_write_ms > now_ms + FUTURE_MS_MAX {
+            let first_ms =
+                self.wrong_times.map_or_else(|| self.written_before(now_ms) + 1, |(first, _)| first);
+            self.wrong_times = Some((first_ms, self.last_write_ms));
+        }
+        self.wrong_times
     }
 
     /// Whether the history has provided this time, so that it selects the right state with any clock.

@@ -22,8 +22,6 @@ use crate::machine::{Rejection, Reply, RequestId};
 
 /// Maximum size of a caller's name in the history, in characters.
 const CALLER_CHARS_MAX: usize = 100;
-/// A write that is further ahead, in milliseconds, had a wrong clock.
-const FUTURE_MS_MAX: u64 = 10_000;
 
 /// Returns the number that identifies a call in all partitions.
 pub fn call_of(request: RequestId) -> u64 {
@@ -226,17 +224,8 @@ impl Replica {
             return;
         }
         let oldest_ms = now.now_ms.saturating_sub(clock::steady().history_length_ms(keep_ms, now));
-        let start = {
-            let timeline = self.timeline();
-            // An earlier process has written with a wrong clock, at some time after the last plausible write.
-            if timeline.last_write_ms > now.now_ms + FUTURE_MS_MAX && now.is_trusted {
-                let start_ms =
-                    timeline.written_before(now.now_ms).max(now.now_ms.saturating_sub(keep_ms)) + 1;
-                let jump = clock::ClockJump { start_ms, end_ms: timeline.last_write_ms, skipped_ms: 0 };
-                clock::steady().merge_jumps(&[jump]);
-            }
-            timeline.start_at(oldest_ms)
-        };
+        self.timeline().find_wrong_times(now.now_ms);
+        let start = self.timeline().start_at(oldest_ms);
         self.store.raise_history_start(start);
         let is_due = |due_ms| due_ms <= oldest_ms + keep_ms;
         while self.history_due_ms().is_some_and(is_due) && self.forget_oldest().await {}

@@ -10,6 +10,9 @@ use std::time::Duration;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::memory;
 use flotilla_log::{Lanes, LogStats};
+use flotilla_meta::MetaGroup;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::NodeKind;
 use flotilla_proto::peer::NodeSpeed;
 use flotilla_raft::peers::Peers;
 
@@ -23,8 +26,9 @@ const SLOWDOWN_MIN: f64 = 4.0;
 const LATENESS_MIN: f64 = 0.015;
 /// Nodes with less CPU time per second are too slow to relieve another one.
 const CPUS_MIN: f64 = 0.1;
-/// Shorter syncs and round trips are never slow, in microseconds.
-const SLOW_MICROS_MIN: u64 = 10_000;
+/// Smaller differences between syncs and between round trips do not count, in microseconds.
+const SYNC_MICROS_MIN: f64 = 10_000.0;
+const ROUND_TRIP_MICROS_MIN: f64 = 5_000.0;
 /// The number of ticks with a symptom must exceed that of the others by this number.
 const EVIDENCE_MIN: u32 = 10;
 /// A node stays slow for this time after its last symptom: the first time, and at most.
@@ -35,16 +39,19 @@ fn find_symptom(own: &NodeSpeed, is_late: bool, others: &[NodeSpeed]) -> Option<
     let most = |is_faster: &dyn Fn(&NodeSpeed) -> bool| {
         others.iter().filter(|other| is_faster(other)).count() * 2 > others.len()
     };
-    let is_shorter = |other: u64, own: u64| {
-        other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + SLOW_MICROS_MIN as f64 && !is_late
+    let is_shorter = |other: u64, own: u64, margin: f64| {
+        other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + margin && !is_late
     };
     // The syncs of a node with much more data take longer on the same disk.
     let writes_as_much = |other: &NodeSpeed| other.log_bytes_per_second * 2 >= own.log_bytes_per_second;
     let symptom = if is_late && most(&|other| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN)) {
         format!("its CPU is slow: it gets {:.2} cores", own.cpus)
-    } else if most(&|other| is_shorter(other.sync_micros, own.sync_micros) && writes_as_much(other)) {
+    } else if most(&|other| {
+        is_shorter(other.sync_micros, own.sync_micros, SYNC_MICROS_MIN) && writes_as_much(other)
+    }) {
         format!("its disk is slow: a sync of the log takes {} ms", own.sync_micros / 1_000)
-    } else if most(&|other| is_shorter(other.round_trip_micros, own.round_trip_micros)) {
+    } else if most(&|other| is_shorter(other.round_trip_micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN))
+    {
         format!("its network is slow: a call to the nearest node takes {} ms", own.round_trip_micros / 1_000)
     } else {
         return None;
@@ -90,18 +97,12 @@ impl SlowState {
 struct SpeedSample {
     at: Instant,
     cpu_seconds: f64,
-    idle_seconds: Option<f64>,
     log: LogStats,
 }
 
 impl SpeedSample {
     fn take(lanes: &Lanes) -> SpeedSample {
-        SpeedSample {
-            at: clock::now(),
-            cpu_seconds: memory::cpu_seconds(),
-            idle_seconds: memory::idle_cpu_seconds(),
-            log: lanes.stats(),
-        }
+        SpeedSample { at: clock::now(), cpu_seconds: memory::cpu_seconds(), log: lanes.stats() }
     }
 }
 
@@ -111,8 +112,8 @@ fn smooth(mean: &mut f64, value: f64) -> f64 {
 }
 
 /// Runs until the task is aborted.
-pub(super) async fn run(peers: Arc<Peers>, lanes: Arc<Lanes>) {
-    let [mut lateness, mut used, mut idle, mut syncs, mut sync_micros, mut bytes, mut round_trip] = [0.0; 7];
+pub(super) async fn run(peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
+    let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes, mut round_trip] = [0.0; 6];
     let mut state = SlowState::default();
     let mut last = SpeedSample::take(&lanes);
     let mut limit = memory::cpu_limit();
@@ -126,24 +127,28 @@ pub(super) async fn run(peers: Arc<Peers>, lanes: Arc<Lanes>) {
         // One long pause of the process must not count for many ticks.
         let is_late = smooth(&mut lateness, (seconds - TICK.as_secs_f64()).min(0.2)) > LATENESS_MIN;
         smooth(&mut used, (sample.cpu_seconds - last.cpu_seconds) / seconds);
-        let idle_seconds = sample.idle_seconds.zip(last.idle_seconds);
-        smooth(&mut idle, idle_seconds.map_or(limit, |(now, before)| (now - before) / seconds));
         smooth(&mut syncs, (sample.log.syncs - last.log.syncs) as f64);
         smooth(&mut sync_micros, (sample.log.sync_micros - last.log.sync_micros) as f64);
         let mut others = peers.contacts().conditions();
-        others.remove(&peers.node());
+        // Read replicas lead nothing, and they are often far away.
+        let map = meta.map();
+        let can_lead = |id: NodeId| map.node(id).is_some_and(|node| node.role != NodeKind::Replica);
+        others.retain(|id, _| *id != peers.node() && can_lead(*id) && can_lead(peers.node()));
         let nearest = others.values().map(|other| other.round_trip_micros).min().unwrap_or(0);
+        // Single slow calls have many causes, so a fast one counts at once.
+        round_trip = smooth(&mut round_trip, nearest as f64).min(nearest as f64);
         let mut own = NodeSpeed {
-            cpus: if is_late { used } else { limit.min(used + idle) },
+            cpus: if is_late { used } else { limit },
             sync_micros: if syncs < 0.1 { 0 } else { 1.max((sync_micros / syncs) as u64) },
             log_bytes_per_second: smooth(&mut bytes, (sample.log.bytes - last.log.bytes) as f64 / seconds)
                 as u64,
-            round_trip_micros: smooth(&mut round_trip, nearest as f64) as u64,
+            round_trip_micros: round_trip as u64,
             slow_reason: String::new(),
         };
         let others: Vec<NodeSpeed> = others.into_values().map(|other| other.speed).collect();
         let slow_nodes = others.iter().filter(|other| !other.slow_reason.is_empty()).count();
         let is_minority = (slow_nodes + 1) * 2 <= others.len();
+        tracing::trace!(?own, is_late, ?others, "speed");
         let was_slow = !state.reason.is_empty();
         state.update(find_symptom(&own, is_late, &others).filter(|_| is_minority), sample.at);
         match (was_slow, state.reason.as_str()) {

@@ -91,7 +91,10 @@ pub(super) async fn timeline(
     }
     let present = replica.present_state(read_terms).await?;
     let history_start = replica.store.history_start();
-    let timeline = replica.timeline();
+    let now_ms = clock::unix_millis();
+    let mut timeline = replica.timeline();
+    let jumps = clock::steady().merge_jumps(&[]).into_iter().map(|jump| (jump.start_ms, jump.end_ms));
+    let mut wrong_times = jumps.chain(timeline.find_wrong_times(now_ms));
     let events = timeline
         .events
         .iter()
@@ -106,12 +109,8 @@ pub(super) async fn timeline(
         last_write_ms: timeline.last_write_ms,
         new_keys: if with_inserts { timeline.new_keys.clone() } else { Default::default() },
         history_start,
-        now_ms: clock::unix_millis(),
-        is_ambiguous: selected_ms > 0
-            && clock::steady()
-                .merge_jumps(&[])
-                .iter()
-                .any(|jump| (jump.start_ms..=jump.end_ms).contains(&selected_ms)),
+        now_ms,
+        is_ambiguous: wrong_times.any(|(first_ms, last_ms)| (first_ms..=last_ms).contains(&selected_ms)),
         is_exact: selected_ms > 0 && timeline.has_time(selected_ms),
         events: events.map(event_to_wire).collect(),
         ..Default::default()
@@ -122,7 +121,7 @@ pub(super) async fn timeline(
         if let Some((moment, schema)) =
             timeline.readable_moments(&starts).rfind(|(moment, _)| moment.time_ms < before_ms)
         {
-            response.is_open = timeline.is_open(moment.time_ms, clock::unix_millis());
+            response.is_open = timeline.is_open(moment.time_ms, now_ms);
             response.moment = Some(shard::Moment {
                 time_ms: moment.time_ms,
                 partitions: moment.states().map(state_to_wire).collect(),

@@ -77,6 +77,11 @@ impl Health {
         self.nodes.lock().get(&node).map_or(Duration::ZERO, |circuit| circuit.latency(now))
     }
 
+    /// Whether a call to `node` has succeeded after this time.
+    pub(crate) fn has_served_since(&self, node: NodeId, time: Instant) -> bool {
+        self.nodes.lock().get(&node).and_then(|circuit| circuit.latency).is_some_and(|(_, at)| at > time)
+    }
+
     fn with<T>(&self, node: NodeId, change: impl FnOnce(&mut Circuit) -> T) -> T {
         let mut nodes = self.nodes.lock();
         if nodes.len() >= NODES_MAX && !nodes.contains_key(&node) {

@@ -133,8 +133,10 @@ impl ImportSink {
         let rows = batch.rows.clone();
         let size = batch.records.len();
         // The batches shrink only here, because the waiting ones were read long ago.
-        while batch.records.len() > self.client.batch_size(size) {
-            self.write_records(batch.take_first(self.client.batch_size(size))).await?;
+        while let Some(count) =
+            Some(self.client.batch_size(size)).filter(|count| *count < batch.records.len())
+        {
+            self.write_records(batch.take_first(count)).await?;
         }
         self.write_records(batch).await?;
         let has_grown = self.resume.as_ref().is_some_and(|resume| resume.acknowledge(rows));

@@ -2215,6 +2215,10 @@ export type Node = {
 };
 
 export type NodeResources = {
+  /**
+   * how far the wall clock is ahead of the time of the cluster; 0 up to 2 s in both directions
+   */
+  clock_error_ms: Int64;
   /** number of busy processors */
   cpu_used: number | ("NaN" | "Infinity" | "-Infinity");
   /** number of available processors */
@@ -2244,7 +2248,7 @@ export type NodeResources = {
    * 0: unknown
    */
   memory_limit_bytes: Int64;
-  /** the last call has failed, or an object was missing or damaged in the last 10 minutes */
+  /** the last call has failed, the node may not write, or an object was missing or damaged in the last 10 minutes */
   object_store_error: string;
   uptime_seconds: Int64;
   version: string;
@@ -2275,6 +2279,8 @@ export type NodeStatus = {
   replicas_behind: Int64;
   /** the node answered just now */
   responds: boolean;
+  /** why the node counts as much slower than the others, and leads nothing; empty: it does not */
+  slow_reason: string;
   /** why the node must not be restarted now; empty: it may */
   stop_blocked_by: string;
 };

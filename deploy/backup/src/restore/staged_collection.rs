@@ -2,7 +2,7 @@
 //! restore produces the same ones, and skips those that the nodes have.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use flotilla_client::ErrorKind;
@@ -22,7 +22,8 @@ use crate::{Connection, Repository, TransferProgress};
 /// Memory for the unsent pages of a collection, and the smallest limit of one page, in bytes.
 const BUFFER_BYTES: usize = 16 << 20;
 const PAGE_BYTES_MIN: usize = 64 << 10;
-/// A restore waits for a busy server. A lack of space advises a longer delay, and needs an operator.
+/// A step waits this long for a busy server. A full disk advises a longer delay, and needs an operator.
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The collection that a restore creates.
@@ -77,10 +78,13 @@ impl<'a> StagedCollection<'a> {
         let node = self.target.nodes[ordinal];
         let collection_id = self.target.id.to_string();
         let request = v1::StageRequest { node, collection_id, ordinal: ordinal as u32, step: Some(step) };
+        let started = Instant::now();
         loop {
             let result = self.server.long.stage_restore(request.clone()).await;
             match result.as_ref().map_err(flotilla_client::Error::kind) {
-                Err(ErrorKind::Wait(delay)) if *delay < OVERLOAD_DELAY_MAX => {
+                Err(ErrorKind::Wait(delay))
+                    if *delay <= OVERLOAD_DELAY_MAX && started.elapsed() < OVERLOAD_TIMEOUT =>
+                {
                     tokio::time::sleep(*delay).await
                 }
                 _ => return Ok(result?),

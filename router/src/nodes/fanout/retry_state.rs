@@ -154,8 +154,14 @@ impl<'a> RetryState<'a> {
             return false;
         }
         let recently = Instant::now().checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began);
-        self.queue.running.contains(&node)
-            && self.fanout.monitor.has_answered_since(node, self.began.max(recently))
+        let since = self.began.max(recently);
+        // A node with a hung disk still answers polls, while another replica could serve the read.
+        let has_answered = if self.call.replicas.is_leader() {
+            self.fanout.monitor.has_answered_since(node, since)
+        } else {
+            self.fanout.health.has_served_since(node, since)
+        };
+        has_answered && self.queue.running.contains(&node)
     }
 
     /// Returns how long to wait for a replica before the next one is called as well.

@@ -111,12 +111,6 @@ pub fn uptime() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Returns the total time that the processors of the machine have been idle. Only Linux reports it.
-pub fn idle_time() -> Option<Duration> {
-    let text = std::fs::read_to_string("/proc/uptime").ok()?;
-    Duration::try_from_secs_f64(text.split_whitespace().nth(1)?.parse().ok()?).ok()
-}
-
 /// Lowers the priority of a process that has not started further threads.
 pub fn lower_priority() -> io::Result<()> {
     Ok(rustix::process::nice(10).map(drop)?)

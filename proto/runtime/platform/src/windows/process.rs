@@ -102,11 +102,6 @@ pub fn uptime() -> Duration {
     START.elapsed()
 }
 
-/// Always `None`.
-pub fn idle_time() -> Option<Duration> {
-    None
-}
-
 /// Applies to all threads.
 pub fn lower_priority() -> io::Result<()> {
     // SAFETY: the calls have no requirements.
