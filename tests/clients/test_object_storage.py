@@ -11,6 +11,7 @@ import subprocess
 import time
 import urllib.request
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import flotilla_db
 import numpy as np
@@ -233,6 +234,29 @@ def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
         assert docs.get([5])[0].payload["n"] == 5
 
 
+def test_outage_affects_only_cold_data(store):
+    def failure(key):
+        try:
+            docs.get([key])
+        except flotilla_db.FlotillaError as error:
+            return error.reason
+        return None
+
+    with store.server() as client:
+        docs = store.load(client)
+        local = client.create_collection("local", DIMS, partitions=1)
+        local.upsert([{"key": 1}], vectors=VECTORS[:1])
+    with store.server() as client:
+        docs = client["docs"]
+        store.proxy.inject(error(503, "SlowDown"), lambda request: True)
+        with ThreadPoolExecutor(200) as pool:
+            reasons = pool.map(failure, range(0, ROWS, 15))
+            assert len(client["local"].get([1])) == 1
+            assert set(reasons) == {"OBJECT_STORE"}
+        store.proxy.reset()
+        wait_until(lambda: failure(5) is None, "the node uses the store again")
+
+
 def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):
     with store.server(FLOTILLA_STORAGE_CACHE_BYTES="0") as client:
         store.load(client)
@@ -273,7 +297,7 @@ def test_other_clusters_and_old_copies_change_nothing(store):
             client.with_options(timeout=10).delete_collection("docs", permanent=True)
         warnings = lambda: (store.folder / "copy/server.log").read_text().count("another copy of this cluster")
         wait_until(lambda: warnings() > 3, "the copy has passed its pause after the start")
-        assert store.metric("object_store_read_only") == 1
+        assert store.metric("object_store_read_only") == 1 and "uploads have stopped" in store.run("status").stdout
     assert store.objects() == objects
     assert "belongs to the cluster" in store.failed_start("other")
     store.proxy.inject(error(403, "AccessDenied"), lambda request: True)

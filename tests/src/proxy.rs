@@ -1,6 +1,6 @@
 //! A TCP proxy between two processes that injects link faults.
 //!
-//! It can delay bytes, silently hold them in one or both directions, close one direction while the other
+//! It can delay bytes, limit their rate, silently hold them in one or both directions, close one direction while the other
 //! stays open, and reset all connections. Like TCP, it never loses, changes or reorders bytes. Its memory is
 //! bounded by the number of connections times the bytes in flight per connection.
 
@@ -39,6 +39,10 @@ pub const BOTH: [Direction; 2] = [Direction::ToServer, Direction::ToClient];
 #[derive(Clone, Copy, Debug, Default)]
 struct Faults {
     delay: Duration,
+    /// Over all connections, in each direction.
+    bytes_per_second: Option<u32>,
+    /// Per direction: when the bytes so far have passed the limit.
+    free_at: [Option<Instant>; 2],
     /// Per direction.
     is_held: [bool; 2],
     /// Per direction: the number of requested closes.
@@ -80,6 +84,11 @@ impl Proxy {
         self.conditions.send_modify(|conditions| conditions.delay = delay);
     }
 
+    /// Limits the rate of all connections together, in each direction.
+    pub fn limit(&self, bytes_per_second: u32) {
+        self.conditions.send_modify(|conditions| conditions.bytes_per_second = Some(bytes_per_second));
+    }
+
     /// Holds all bytes in these directions until [`Proxy::release`]. The proxy still accepts connections.
     pub fn hold(&self, directions: &[Direction]) {
         self.conditions.send_modify(|conditions| {
@@ -116,7 +125,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, conditions: watch::Se
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let Ok((near, _)) = listener.accept().await else { continue };
-        let conditions = conditions.subscribe();
+        let conditions = conditions.clone();
         let initial = *conditions.borrow();
         connections.spawn(async move {
             // If the target is not reachable, the client sees a closed connection.
@@ -134,9 +143,9 @@ async fn forward(
     mut near: TcpStream,
     mut far: TcpStream,
     initial: Faults,
-    conditions: watch::Receiver<Faults>,
+    conditions: watch::Sender<Faults>,
 ) {
-    let mut reset_watcher = conditions.clone();
+    let mut reset_watcher = conditions.subscribe();
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let (from_near, to_near) = near.split();
     let (from_far, to_far) = far.split();
@@ -156,21 +165,30 @@ async fn forward_one_way(
     mut to: WriteHalf<'_>,
     direction: Direction,
     initial: Faults,
-    mut conditions: watch::Receiver<Faults>,
+    conditions: watch::Sender<Faults>,
 ) {
     let (sender, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
-    let delay_watcher = conditions.clone();
     let read = async {
         let mut chunk = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = from.read(&mut chunk).await {
-            let due = Instant::now() + delay_watcher.borrow().delay;
+            let mut due = Instant::now();
+            conditions.send_if_modified(|faults| {
+                if let Some(rate) = faults.bytes_per_second {
+                    let free_at = faults.free_at[direction as usize].get_or_insert(due);
+                    *free_at = due.max(*free_at) + Duration::from_secs(count as u64) / rate;
+                    due = *free_at;
+                }
+                due += faults.delay;
+                false
+            });
             if sender.send((due, chunk[..count].to_vec())).await.is_err() {
                 break;
             }
         }
         drop(sender);
     };
-    let mut hold_watcher = conditions.clone();
+    let mut hold_watcher = conditions.subscribe();
+    let mut close_watcher = conditions.subscribe();
     let write = async {
         while let Some((due, chunk)) = chunks.recv().await {
             tokio::time::sleep_until(due).await;
@@ -180,8 +198,8 @@ async fn forward_one_way(
             }
         }
     };
-    let closed =
-        conditions.wait_for(|faults| faults.closes[direction as usize] != initial.closes[direction as usize]);
+    let closed = close_watcher
+        .wait_for(|faults| faults.closes[direction as usize] != initial.closes[direction as usize]);
     tokio::select! {
         _ = futures::future::join(read, write) => {}
         _ = closed => {}

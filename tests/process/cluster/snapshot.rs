@@ -16,6 +16,8 @@ use super::{COLLECTION, ClusterTest, assert_no_failures};
 pub(super) const BULK: &str = "bulk";
 pub(super) const DIMS: usize = 16;
 const BATCH: u64 = 100;
+/// 1,000 such vectors have 8 MB.
+const LARGE_DIMS: u32 = 2_048;
 /// Maximum number of records written while the node is down. The test stops earlier, as soon as the required
 /// log is purged.
 const RECORDS_MAX: u64 = 40_000;
@@ -60,6 +62,42 @@ async fn node_behind_purged_log_recovers_by_snapshot() {
     test.wait_for_calls(&load, 200).await;
     test.cluster.restart(0).await.unwrap();
     assert_no_failures(&test.finish(load).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn large_batches_and_a_snapshot_cross_slow_links() {
+    let options =
+        ClusterOptions { settings: SETTINGS, has_links: true, ..ClusterOptions::with_members(3, 0, 1) };
+    let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
+    let client = cluster.client().await.unwrap().with_deadline(Duration::from_secs(60));
+    let spec = v1::CollectionSpec { partitions: 1, ..api::collection(BULK, LARGE_DIMS, Vec::new()) };
+    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    cluster.wait_until_caught_up(BULK).await.unwrap();
+    for links in cluster.nodes().iter().filter_map(|node| node.links()) {
+        for link in [&links.data, &links.peers] {
+            link.limit(5_000_000);
+            link.delay(Duration::from_millis(40));
+        }
+    }
+    let offline = (cluster.node_with_most_leaders(BULK).await.unwrap() + 1) % 3;
+    let indexes = applied_indexes(&cluster, offline).await;
+    cluster.kill9(offline);
+    let record = |row| api::record(api::number_key(row), unit_vector(row, LARGE_DIMS as usize), Vec::new());
+    // Each batch occupies a link for longer than a router waits for one replica.
+    let batches =
+        [0..1_000, 1_000..2_000].map(|rows| client.upsert_records(BULK, rows.map(record).collect()));
+    futures::future::try_join_all(batches).await.unwrap();
+    let mut rows = 2_000;
+    while !is_purged(&cluster, &indexes) {
+        assert!(rows < RECORDS_MAX, "the log is not purged after {rows} records: {indexes:?}");
+        let batches = (rows..rows + 20).map(|row| client.upsert_records(BULK, vec![record(row)]));
+        futures::future::try_join_all(batches).await.unwrap();
+        rows += 20;
+    }
+    cluster.restart(offline).await.unwrap();
+    cluster.wait_until_caught_up(BULK).await.unwrap_or_else(|error| panic!("{error:?}"));
+    cluster.verify_replicas(BULK).await.unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 pub(super) async fn write_rows(client: &Api, rows: std::ops::Range<u64>) {

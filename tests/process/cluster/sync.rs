@@ -133,6 +133,25 @@ async fn slow_disks_delay_writes_with_bounded_memory() {
     assert!(other.is_none(), "{}", other.unwrap());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn leader_with_a_slow_disk_hands_over_and_is_reported() {
+    let test = ClusterTest::start("cluster::sync::handover", ClusterOptions::with_members(3, 0, 1)).await;
+    let load = test.load().await;
+    let slow = test.cluster.node_with_most_leaders(COLLECTION).await.unwrap();
+    let id = test.cluster.node(slow).id();
+    let tracer = inject_sync_fault(&test, slow, "delay_exit=400000");
+    let client = test.cluster.client().await.unwrap();
+    let has_handed_over = async || {
+        let nodes = client.nodes(Default::default()).await.ok()?.nodes;
+        nodes.into_iter().find(|node| node.node == id && node.leaders == 0 && !node.slow_reason.is_empty())
+    };
+    eventually("the slow node leads nothing", 6 * INJECTION_TIMEOUT, has_handed_over).await.unwrap();
+    test.wait_for_calls(&load, 200).await;
+    tracer.detach().unwrap();
+    test.finish(load).await;
+}
+
 /// Returns the resident memory of a node's process, in MiB.
 fn resident_mib(test: &ClusterTest, index: usize) -> u64 {
     let process = test.cluster.node(index).process().unwrap();
