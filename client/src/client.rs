@@ -241,9 +241,9 @@ impl Client {
         Client { pipelines: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Returns a client for the batches of a large write. At most `concurrency_max` of its upserts and patches
-    /// run at once, and fewer while the server is slow. It repeats a batch after a timeout, unchanged and with
-    /// more time, until the server has acknowledged nothing for four timeouts.
+    /// Returns a client for the batches of a large write. At most `concurrency_max` of its upserts and
+    /// patches run at once, and fewer while the server is slow. It repeats a batch after a timeout, unchanged
+    /// and with more time, until the server has acknowledged nothing for four timeouts.
     pub fn bulk(&self, concurrency_max: usize) -> Client {
         let limit_max = concurrency_max.max(1) as f64;
         Client { bulk: Some(Arc::new(CallWindow::new(limit_max.min(2.0), limit_max))), ..self.clone() }

@@ -139,7 +139,8 @@ impl Drop for RunningCall {
     }
 }
 
-/// The windows of the single calls, by the hash of their method and collection. They have no limit until an overload.
+/// The windows of the single calls, by the hash of their method and collection. They have no limit until an
+/// overload.
 #[derive(Debug, Default)]
 pub(crate) struct MethodWindows(Mutex<HashMap<u64, Arc<CallWindow>>>);
 

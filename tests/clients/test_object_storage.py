@@ -97,6 +97,15 @@ def wait_until(condition, description):
         time.sleep(0.1)
 
 
+def failure(docs, key):
+    """Returns the reason and the message of a failed read, or an empty text."""
+    try:
+        docs.get([key])
+    except flotilla_db.FlotillaError as error:
+        return f"{error.reason}: {error}"
+    return ""
+
+
 def answers(docs):
     searches = [
         docs.search(VECTORS[7], exact=True),
@@ -228,6 +237,7 @@ def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
             with pytest.raises(flotilla_db.FlotillaError, match="object store"):
                 call()
         store.proxy.inject(change_body(flip_bit), matching("GET", "partitions/"))
+        wait_until(lambda: "is not available" not in failure(docs, 5), "the node notices the end of the outage")
         with pytest.raises(flotilla_db.FlotillaError, match=r"object partitions/\S+ is damaged"):
             docs.get([5])
         store.proxy.reset()
@@ -235,13 +245,6 @@ def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
 
 
 def test_outage_affects_only_cold_data(store):
-    def failure(key):
-        try:
-            docs.get([key])
-        except flotilla_db.FlotillaError as error:
-            return error.reason
-        return None
-
     with store.server() as client:
         docs = store.load(client)
         local = client.create_collection("local", DIMS, partitions=1)
@@ -250,11 +253,14 @@ def test_outage_affects_only_cold_data(store):
         docs = client["docs"]
         store.proxy.inject(error(503, "SlowDown"), lambda request: True)
         with ThreadPoolExecutor(200) as pool:
-            reasons = pool.map(failure, range(0, ROWS, 15))
+            failures = pool.map(lambda key: failure(docs, key), range(0, ROWS, 15))
             assert len(client["local"].get([1])) == 1
-            assert set(reasons) == {"OBJECT_STORE"}
+            # Small segments stay on the disk.
+            assert {text.partition(":")[0] for text in failures if text} == {"OBJECT_STORE"}
+        started = time.monotonic()
+        print(failure(docs, 5), f"after {time.monotonic() - started:.2f} s")
         store.proxy.reset()
-        wait_until(lambda: failure(5) is None, "the node uses the store again")
+        wait_until(lambda: not failure(docs, 5), "the node uses the store again")
 
 
 def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):

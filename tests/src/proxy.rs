@@ -1,8 +1,8 @@
 //! A TCP proxy between two processes that injects link faults.
 //!
-//! It can delay bytes, limit their rate, silently hold them in one or both directions, close one direction while the other
-//! stays open, and reset all connections. Like TCP, it never loses, changes or reorders bytes. Its memory is
-//! bounded by the number of connections times the bytes in flight per connection.
+//! It can delay bytes, limit their rate, silently hold them in one or both directions, close one direction
+//! while the other stays open, and reset all connections. Like TCP, it never loses, changes or reorders
+//! bytes. Its memory is bounded by the number of connections times the bytes in flight per connection.
 
 use std::io;
 use std::net::SocketAddr;

@@ -213,7 +213,8 @@ pub struct Group {
     /// Whether this replica has requested a membership change since it was opened.
     has_changed_members: AtomicBool,
     timer: Mutex<TimerState>,
-    /// The end of the durable log when a heartbeat last waited for the disk, and since when it has been there.
+    /// The end of the durable log when a heartbeat last waited for the disk, and since when it has been
+    /// there.
     disk_stall: Mutex<Option<(Option<LogId>, clock::Instant)>>,
     /// Whether this leader has hibernated, so that its lease may have expired.
     may_lack_lease: AtomicBool,

@@ -5,8 +5,8 @@
 //! [`BATCH_BYTES_MIN`]) or the previous one has completed. This is Nagle's algorithm for TCP segments (RFC
 //! 896). Large batches do not wait for each other.
 //!
-//! A submitted proposal cannot be withdrawn. So only [`UNAPPLIED_BYTES_MAX`] are in progress. Further ones wait
-//! with their callers, and cost nothing if these leave.
+//! A submitted proposal cannot be withdrawn. So only [`UNAPPLIED_BYTES_MAX`] are in progress. Further ones
+//! wait with their callers, and cost nothing if these leave.
 //!
 //! A traced proposal has a span "replicate". It starts when the batch is submitted, and ends when a majority
 //! has stored the proposal and this node has applied it.

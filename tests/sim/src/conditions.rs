@@ -33,7 +33,7 @@ thread_local! {
     /// The runtime of the latest process of each host.
     static RUNTIMES: RefCell<BTreeMap<String, Handle>> = RefCell::default();
     /// The total time of all suspensions.
-    static SKIPPED: Cell<Duration> = Cell::default();
+    static SUSPENDED_TIME: Cell<Duration> = Cell::default();
 }
 
 pub fn change(change: impl FnOnce(&mut HostConditions)) {
@@ -56,7 +56,7 @@ pub fn on_host<T>(name: &str, work: impl FnOnce() -> T) -> T {
 
 /// Lets `time` pass at once, except on the monotonic clock of the `suspended` host.
 pub fn suspend(suspended: &str, time: Duration) {
-    SKIPPED.set(SKIPPED.get() + time);
+    SUSPENDED_TIME.set(SUSPENDED_TIME.get() + time);
     let names: Vec<String> = RUNTIMES.with_borrow(|runtimes| runtimes.keys().cloned().collect());
     for name in names.iter().filter(|name| *name != suspended) {
         // The clock advances in the first poll.
@@ -110,7 +110,7 @@ pub fn computation_time() -> Duration {
 
 /// Simulates one tick.
 pub fn step(sim: &mut Sim<'_>) {
-    system_calls::set_time(sim.elapsed() + SKIPPED.get());
+    system_calls::set_time(sim.elapsed() + SUSPENDED_TIME.get());
     if let Err(error) = sim.step() {
         tracing::error!(%error, "a host failed");
     }

@@ -189,7 +189,8 @@ impl ObjectFile {
     /// [`ObjectFile::release`]. Waits if it is not cached.
     ///
     /// # Errors
-    /// [`Fault::Unavailable`] if the store fails. [`Fault::ObjectStore`] if it is down, or the object is lost.
+    /// [`Fault::Unavailable`] if the store fails. [`Fault::ObjectStore`] if it is down, or the object is
+    /// lost.
     #[inline]
     pub fn load(&self, bytes: Range<u64>) -> Result<(), Fault> {
         let blocks = self.location.blocks_of(bytes);
