@@ -1,28 +1,36 @@
 //! `flotilla-bench load`: writes records to a running server, or reads them, with concurrent clients.
 //!
-//! Each client has its own connection and sends its next call after the response to the previous one. The
-//! result counts calls that were acknowledged during the run. The latency includes sending the request and
-//! receiving the response.
+//! Each client has its own connection and sends its next call after the response to the previous one, or with
+//! `--rate` at fixed times, however slow the server is. The result counts the calls that were acknowledged in
+//! time. The latency includes sending the request and receiving the response.
 
 use std::io::Write as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use flotilla_cli::target::{self, Target};
-use flotilla_client::{Client, Get, RecordParts};
+use flotilla_client::{Client, Get, Options, RecordParts, Search};
 use flotilla_model::record::{Key, Record};
 use flotilla_node::env::clock;
+use flotilla_proto::convert::{record_to_wire, vector_to_wire};
+use flotilla_proto::v1::records_client::RecordsClient;
+use flotilla_proto::v1::search_client::SearchClient;
+use flotilla_proto::{call_timeout, v1};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 /// The kind of calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 enum Verb {
     /// Upsert records with random keys
     Upsert,
     /// Get records by key with linearizable reads
     Get,
+    /// Search for random vectors with --dims components
+    Search,
 }
 
 /// Arguments of `flotilla-bench load`.
@@ -32,7 +40,8 @@ enum Verb {
   flotilla-bench load --collection load --verb get --clients 8 --batch 1
 
 The collection must exist and accept records without vectors (flotilla collections create load).
-Prints one JSON line: verb, clients, batch, records_per_s, calls_per_s, p50_ms, p99_ms, failed.")]
+Prints one JSON line: verb, clients, batch, records_per_s, calls_per_s, p50_ms, p99_ms, failed, and in
+per_second the number of successful calls and their p50_ms for each second.")]
 pub struct LoadArgs {
     #[command(flatten)]
     target: Target,
@@ -57,12 +66,24 @@ pub struct LoadArgs {
     /// Duration in seconds
     #[arg(long, value_name = "S", default_value_t = 10)]
     seconds: u64,
+    /// Components of the vector in each record; 0: no vector
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    dims: usize,
+    /// Start this number of calls per second, without waiting for responses
+    #[arg(long, value_name = "N")]
+    rate: Option<f64>,
+    /// Timeout of a call in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 30_000)]
+    timeout_ms: u64,
+    /// Send upserts and searches by plain gRPC, which neither retries calls nor holds them back
+    #[arg(long)]
+    plain: bool,
 }
 
 /// The result line.
 #[derive(Debug, Serialize)]
 struct LoadResult {
-    verb: &'static str,
+    verb: Verb,
     clients: u32,
     batch: u32,
     bytes: u32,
@@ -70,95 +91,138 @@ struct LoadResult {
     calls_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
-    failed: u64,
+    failed: usize,
+    per_second: Vec<(usize, f64)>,
 }
 
-/// The measurements of one client.
-#[derive(Default)]
-struct ClientResult {
-    times: Vec<Duration>,
-    failed: u64,
+/// The end and the latency of a call; `None` if it has failed.
+type CallResult = Option<(clock::Instant, Duration)>;
+
+fn quantile_ms(times: &mut [Duration], fraction: f64) -> f64 {
+    times.sort_unstable();
+    times.get((times.len() as f64 * fraction) as usize).map_or(0.0, |time| time.as_secs_f64() * 1e3)
 }
 
 impl LoadArgs {
     /// Runs the benchmark and prints the result.
     pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.load())
+        target::run(0, Arc::new(self).load())
     }
 
-    async fn load(self) -> anyhow::Result<()> {
+    async fn load(self: Arc<LoadArgs>) -> anyhow::Result<()> {
+        let options = Options { timeout: Duration::from_millis(self.timeout_ms), ..Options::default() };
         let mut clients = Vec::new();
         for _ in 0..self.clients {
-            clients.push(self.target.client().await?);
+            clients.push(self.target.client().await?.with_options(options.clone()));
         }
         let started = clock::now();
-        let deadline = started + Duration::from_secs(self.seconds);
         let mut tasks = JoinSet::new();
         for (n, client) in clients.into_iter().enumerate() {
-            tasks.spawn(run_client(self.clone(), client, n as u64, deadline));
+            tasks.spawn(self.clone().run_client(client, n as u64, started));
         }
-        let mut total = ClientResult::default();
+        let mut calls = Vec::new();
         while let Some(result) = tasks.join_next().await {
-            let result = result.context("a client task failed")?;
-            total.times.extend(result.times);
-            total.failed += result.failed;
+            calls.extend(result.context("a client task failed")?);
         }
-        let seconds = started.elapsed().as_secs_f64();
-        total.times.sort_unstable();
-        let quantile_ms = |fraction: f64| {
-            let index = (total.times.len() as f64 * fraction) as usize;
-            total
-                .times
-                .get(index.min(total.times.len().saturating_sub(1)))
-                .map_or(0.0, |t| t.as_secs_f64() * 1e3)
-        };
-        let calls_per_s = total.times.len() as f64 / seconds;
+        let mut seconds = vec![Vec::new(); self.seconds as usize];
+        for (ended, time) in calls.iter().flatten() {
+            seconds
+                .get_mut((*ended - started).as_secs() as usize)
+                .into_iter()
+                .for_each(|times| times.push(*time));
+        }
+        let mut times = seconds.concat();
+        let calls_per_s = times.len() as f64 / self.seconds as f64;
         let line = LoadResult {
-            verb: if self.verb == Verb::Upsert { "upsert" } else { "get" },
+            verb: self.verb,
             clients: self.clients,
             batch: self.batch,
             bytes: self.bytes,
             records_per_s: calls_per_s * f64::from(self.batch),
             calls_per_s,
-            p50_ms: quantile_ms(0.5),
-            p99_ms: quantile_ms(0.99),
-            failed: total.failed,
+            p50_ms: quantile_ms(&mut times, 0.5),
+            p99_ms: quantile_ms(&mut times, 0.99),
+            failed: calls.iter().filter(|call| call.is_none()).count(),
+            per_second: seconds.iter_mut().map(|times| (times.len(), quantile_ms(times, 0.5))).collect(),
         };
         writeln!(std::io::stdout(), "{}", serde_json::to_string(&line)?)?;
         Ok(())
     }
-}
 
-async fn run_client(args: LoadArgs, client: Client, n: u64, deadline: clock::Instant) -> ClientResult {
-    let mut result = ClientResult::default();
-    let mut random = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let text = "x".repeat(args.bytes as usize);
-    while clock::now() < deadline {
-        let keys: Vec<u64> = (0..args.batch)
-            .map(|_| {
-                // xorshift64. The keys only need to be spread roughly evenly.
-                random ^= random << 13;
-                random ^= random >> 7;
-                random ^= random << 17;
-                random % args.keys.max(1)
-            })
-            .collect();
-        let started = clock::now();
-        let is_acknowledged = match args.verb {
+    async fn run_client(
+        self: Arc<LoadArgs>,
+        client: Client,
+        n: u64,
+        started: clock::Instant,
+    ) -> Vec<CallResult> {
+        let deadline = started + Duration::from_secs(self.seconds);
+        let mut results = Vec::new();
+        let mut running = JoinSet::new();
+        for number in (n..).step_by(self.clients as usize) {
+            let due = self
+                .rate
+                .map_or_else(clock::now, |rate| started + Duration::from_secs_f64(number as f64 / rate));
+            if due >= deadline {
+                break;
+            }
+            let call = self.clone().call(client.clone(), due);
+            if self.rate.is_some() {
+                tokio::time::sleep_until(due.to_tokio()).await;
+                running.spawn(call);
+            } else {
+                results.push(call.await);
+            }
+        }
+        results.extend(running.join_all().await);
+        results
+    }
+
+    async fn call(self: Arc<LoadArgs>, client: Client, due: clock::Instant) -> CallResult {
+        let mut state = flotilla_node::env::random::u64() | 1;
+        let mut random = move || {
+            // xorshift64. The values only need to be spread roughly evenly.
+            state ^= state << 13;
+            state ^= state >> 7;
+            state ^= state << 17;
+            state
+        };
+        let keys: Vec<u64> = (0..self.batch).map(|_| random() % self.keys.max(1)).collect();
+        let mut vector = || (0..self.dims).map(|_| f32::from(random() as i16)).collect::<Vec<f32>>();
+        let timeout = Duration::from_millis(self.timeout_ms);
+        let collection = self.collection.clone();
+        let is_acknowledged = match self.verb {
             Verb::Upsert => {
-                let record = |key: &u64| Record::new(*key).field("text", text.as_str());
-                client.upsert(&args.collection, keys.iter().map(record).collect()).await.is_ok()
+                let text = "x".repeat(self.bytes as usize);
+                let records = keys.iter().map(|key| {
+                    let record = Record::new(*key).field("text", text.as_str());
+                    if self.dims > 0 { record.vector("default", vector()) } else { record }
+                });
+                let records: Vec<Record> = records.collect();
+                if self.plain {
+                    let records = records.into_iter().map(record_to_wire).collect();
+                    let message = v1::UpsertRequest { collection, records, ..Default::default() };
+                    RecordsClient::new(client.channel())
+                        .upsert(call_timeout::request(message, timeout))
+                        .await
+                        .is_ok()
+                } else {
+                    client.upsert(&collection, records).await.is_ok()
+                }
             }
             Verb::Get => {
                 let get = Get::new(keys.into_iter().map(Key::Number)).with(RecordParts::PAYLOAD);
-                client.get(&args.collection, get).await.is_ok()
+                client.get(&collection, get).await.is_ok()
             }
+            Verb::Search if self.plain => {
+                let vector = Some(vector_to_wire(vector().into()));
+                let message = v1::SearchRequest { collection, vector, limit: Some(10), ..Default::default() };
+                SearchClient::new(client.channel())
+                    .search(call_timeout::request(message, timeout))
+                    .await
+                    .is_ok()
+            }
+            Verb::Search => client.search(&collection, Search::new(vector())).await.is_ok(),
         };
-        if is_acknowledged {
-            result.times.push(started.elapsed());
-        } else {
-            result.failed += 1;
-        }
+        Some((clock::now(), due.elapsed())).filter(|(_, time)| is_acknowledged && *time <= timeout)
     }
-    result
 }
