@@ -373,11 +373,15 @@ async fn fence(
         let since = since.map_or(LogIndex::MAX, |since| since.get(ordinal).copied().unwrap_or(0));
         moments::step(router, placement, partition.id, Step::Fence(since), deadline)
     });
-    let fenced = run_all_or_fail(calls.collect(), false).await;
+    let fenced = async {
+        let times = run_all_or_fail(calls.collect(), false).await?;
+        Ok(times.into_iter().flatten().fold(router.fanout.cluster_time(deadline).await?, u64::max) + 1)
+    };
+    let fenced = fenced.await;
     if fenced.is_err() {
         lift_fence(router, placement.id).await;
     }
-    Ok(fenced?.into_iter().flatten().fold(router.fanout.cluster_time(deadline).await?, u64::max) + 1)
+    fenced
 }
 
 /// Makes all partitions reject the writes that are under way. Their routers check and send them again.
