@@ -237,7 +237,7 @@ function closed(message: string): FlotillaError {
   return new FlotillaError("unavailable", message, { reason: "CLOSED" });
 }
 
-/** After the loss of a quorum or of the object store, retries fail until an operator acts. */
+/** After the loss of a quorum or of the object store, an early retry fails too. */
 function isTransient({ code, reason }: FlotillaError): boolean {
   const isLasting = ["QUORUM_LOST", "OBJECT_STORE", "CLOSED"].includes(reason);
   return ["unavailable", "deadline_exceeded"].includes(code) && !isLasting;
