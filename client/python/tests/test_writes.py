@@ -242,3 +242,19 @@ def test_first_write_creates_the_collection_from_its_template(db):
     for name in db.collections():
         if name.startswith("customer-"):
             db.delete_collection(name)
+
+
+@pytest.mark.parametrize("has_columns", [False, True])
+def test_slow_batches_shrink_and_keep_their_rows(items, monkeypatch, has_columns):
+    sizes = []
+
+    def adapt(write, pending):
+        sizes.append(len(pending.rows))
+        write._batch_divisor = 8
+
+    monkeypatch.setattr("flotilla_db._bulk.BulkWrite._adapt", adapt)
+    items.upsert([{"key": 6_500}], vectors={})
+    data = {"key": list(range(7_000))} if has_columns else [{"key": key} for key in range(7_000)]
+    result = items.upsert(data, vectors={}, mode="insert_only")
+    assert (result.written, items.count(), sizes[-1]) == (6_999, 7_000, 125)
+    assert [conflict.row for conflict in result.conflicts] == [6_500]

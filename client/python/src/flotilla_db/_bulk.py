@@ -6,8 +6,8 @@ import re
 import sys
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -155,24 +155,16 @@ class BulkWrite:
                     await self._finish_all()
                     parts = await complete(batch)
                 for part in parts:
-                    for piece in self._divide(part):
-                        await self._begin(piece)
+                    await self._begin(part)
             await self._finish_all()
         except BaseException as error:
             await self._settle(error)
             raise
         return self._result
 
-    def _divide(self, batch: Batch) -> Iterator[Batch]:
-        if self._batch_divisor == 1:
-            yield batch
-            return
-        rows = msgspec.json.decode(batch.encoded, type=list[msgspec.Raw])
-        size = -(-len(rows) // self._batch_divisor)
-        for start in range(0, len(rows), size):
-            piece = slice(start, start + size)
-            encoded = msgspec.Raw(msgspec.json.encode(rows[piece]))
-            yield replace(batch, rows=batch.rows[piece], keys=batch.keys[piece], encoded=encoded)
+    def batch_divisor(self) -> int:
+        """By how much the next batch should be smaller than the maximum."""
+        return self._batch_divisor
 
     def _adapt(self, pending: _Pending) -> None:
         """Slow batches first reduce the concurrency, and then their size."""

@@ -249,6 +249,7 @@ class AsyncCollection:
             lambda records: {**request, "records": records},
             source.has_embedding,
         )
+        source.batch_divisor = write.batch_divisor
         with contextlib.closing(batches_with_progress(source, self.name, progress)) as batches:
             return await write.run(batches, functools.partial(complete, self._caller, self.name))
 
@@ -307,7 +308,7 @@ class AsyncCollection:
             is_embedded,
         )
         rows = (patch_to_json(patch, row) for row, patch in enumerate(patches))
-        return await write.run(pack(rows, "patches", is_embedded))
+        return await write.run(pack(rows, "patches", is_embedded, divisor=write.batch_divisor))
 
     async def patch_matching(
         self, filter: FilterLike, *, set: Mapping[str, Any] | None = None, unset: Sequence[str] | None = None

@@ -2,7 +2,7 @@
 
 import dataclasses
 import itertools
-from collections.abc import Iterable, Iterator, Mapping, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, cast
 
@@ -112,7 +112,11 @@ def is_small(rows: Any) -> bool:
 
 
 def pack(
-    items: Iterable[tuple[int | str, Any]], field: str, is_embedded: bool, first_row: int = 0
+    items: Iterable[tuple[int | str, Any]],
+    field: str,
+    is_embedded: bool,
+    first_row: int = 0,
+    divisor: Callable[[], int] = lambda: 1,
 ) -> Iterator[Batch]:
     """Groups converted records or patches, each with its key, into JSON lists of bounded size."""
     rows_max = BATCH_TEXTS_MAX if is_embedded else BATCH_ROWS_MAX
@@ -121,7 +125,7 @@ def pack(
         keys: list[int | str] = []
         parts: list[bytes] = []
         size = text_bytes = row = 0
-        for row, (key, item) in itertools.islice(numbered, rows_max):
+        for row, (key, item) in itertools.islice(numbered, rows_max // divisor()):
             keys.append(key)
             parts.append(serialize(item, field, row))
             size += len(parts[-1])
@@ -246,6 +250,7 @@ class Input:
         self._omissions: dict[int, Omission] = {}
         self._plain_vectors = [name for name, params in declared.items() if not params.embedding]
         self._rows_max = BATCH_TEXTS_MAX if self.has_embedding else BATCH_ROWS_MAX
+        self.batch_divisor: Callable[[], int] = lambda: 1
         default_name = default_vector_name(list(declared))
         # The vector name of each column, and the vectors that are passed beside the data.
         self._vector_names = {name: name for name in declared}
@@ -303,7 +308,10 @@ class Input:
                 first_row += len(frame)
         elif is_column(data) and not issubclass(kind, numpy.ndarray):
             yield from pack(
-                self._records(list(data) if has_side_columns else data), "data", self.has_embedding
+                self._records(list(data) if has_side_columns else data),
+                "data",
+                self.has_embedding,
+                divisor=self.batch_divisor,
             )
         else:
             raise invalid("data", f"must be rows or a table, got {kind.__name__}; pass a matrix as vectors=")
@@ -387,8 +395,11 @@ class Input:
     def _column_batches(self, table: _Parts, first_row: int) -> Iterator[Batch]:
         count = len(table.key)
         _check_lengths(table, count)
-        for start in range(0, count, self._rows_max):
-            yield from self._encode_columns(table, start, min(start + self._rows_max, count), first_row)
+        start = 0
+        while start < count:
+            stop = min(start + self._rows_max // self.batch_divisor(), count)
+            yield from self._encode_columns(table, start, stop, first_row)
+            start = stop
 
     def _encode_columns(self, table: _Parts, start: int, stop: int, first_row: int) -> Iterator[Batch]:
         rows = range(first_row + start, first_row + stop)

@@ -26,7 +26,7 @@ _CODES_WITHOUT_EFFECT = (
     "unauthenticated",
     "permission_denied",
 )
-# After these reasons, retries fail until an operator acts.
+# After these reasons, an early retry fails too.
 _LASTING = ("QUORUM_LOST", "OBJECT_STORE")
 # The client waits this much longer than the server, whose error names the cause of a timeout.
 _GRACE_S = 0.1
