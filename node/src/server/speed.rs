@@ -4,6 +4,7 @@
 //! Each node measures its CPU, its disk and its network, and the [contacts](super::contacts) exchange the
 //! results. Only a comparison counts: under overload all nodes are slow, and a new leader would not help.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const CPUS_MIN: f64 = 0.1;
 /// Smaller differences between syncs and between round trips do not count, in microseconds.
 const SYNC_MICROS_MIN: f64 = 10_000.0;
 const ROUND_TRIP_MICROS_MIN: f64 = 5_000.0;
+/// The number of round trips to each node that count.
+const ROUND_TRIPS_MAX: usize = 12;
 /// The number of ticks with a symptom must exceed that of the others by this number.
 const EVIDENCE_MIN: u32 = 10;
 /// A node stays slow for this time after its last symptom: the first time, and at most.
@@ -93,6 +96,26 @@ impl SlowState {
     }
 }
 
+/// The recent round trips to each other node, in microseconds.
+#[derive(Debug, Default)]
+struct RoundTrips(BTreeMap<NodeId, VecDeque<u64>>);
+
+impl RoundTrips {
+    /// Adds the latest ones, and returns the time that a third of the calls to the nearest node need. The
+    /// queue of a slow link is empty between two bursts, so the minimum hides it. A mean would follow single
+    /// pauses.
+    fn update(&mut self, latest: &BTreeMap<NodeId, u64>) -> u64 {
+        self.0.retain(|node, _| latest.contains_key(node));
+        let typical = latest.iter().map(|(node, micros)| {
+            let recent = self.0.entry(*node).or_insert_with(|| vec![0; ROUND_TRIPS_MAX].into());
+            recent.pop_front();
+            recent.push_back(*micros);
+            *Vec::from(recent.clone()).select_nth_unstable(ROUND_TRIPS_MAX * 2 / 3).1
+        });
+        typical.min().unwrap_or(0)
+    }
+}
+
 /// The counters of the process at one time.
 struct SpeedSample {
     at: Instant,
@@ -113,7 +136,8 @@ fn smooth(mean: &mut f64, value: f64) -> f64 {
 
 /// Runs until the task is aborted.
 pub(super) async fn run(peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
-    let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes, mut round_trip] = [0.0; 6];
+    let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes] = [0.0; 5];
+    let mut round_trips = RoundTrips::default();
     let mut state = SlowState::default();
     let mut last = SpeedSample::take(&lanes);
     let mut limit = memory::cpu_limit();
@@ -134,21 +158,19 @@ pub(super) async fn run(peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lane
         let map = meta.map();
         let can_lead = |id: NodeId| map.node(id).is_some_and(|node| node.role != NodeKind::Replica);
         others.retain(|id, _| *id != peers.node() && can_lead(*id) && can_lead(peers.node()));
-        let nearest = others.values().map(|other| other.round_trip_micros).min().unwrap_or(0);
-        // Single slow calls have many causes, so a fast one counts at once.
-        round_trip = smooth(&mut round_trip, nearest as f64).min(nearest as f64);
+        let latest = others.iter().map(|(node, other)| (*node, other.round_trip_micros)).collect();
         let mut own = NodeSpeed {
             cpus: if is_late { used } else { limit },
             sync_micros: if syncs < 0.1 { 0 } else { 1.max((sync_micros / syncs) as u64) },
             log_bytes_per_second: smooth(&mut bytes, (sample.log.bytes - last.log.bytes) as f64 / seconds)
                 as u64,
-            round_trip_micros: round_trip as u64,
+            round_trip_micros: round_trips.update(&latest),
             slow_reason: String::new(),
         };
         let others: Vec<NodeSpeed> = others.into_values().map(|other| other.speed).collect();
         let slow_nodes = others.iter().filter(|other| !other.slow_reason.is_empty()).count();
         let is_minority = (slow_nodes + 1) * 2 <= others.len();
-        tracing::trace!(?own, is_late, ?others, "speed");
+        tracing::trace!(?own, is_late, ?latest, ?others, "speed");
         let was_slow = !state.reason.is_empty();
         state.update(find_symptom(&own, is_late, &others).filter(|_| is_minority), sample.at);
         match (was_slow, state.reason.as_str()) {
@@ -191,6 +213,19 @@ mod tests {
         }
         let busy = NodeSpeed { sync_micros: 20_000, log_bytes_per_second: 10_000, ..healthy() };
         assert_eq!(find_symptom(&busy, false, &[healthy(), healthy()]), None);
+    }
+
+    #[test]
+    fn bursts_on_the_links_to_all_nodes_count_and_single_pauses_do_not() {
+        let typical = |is_delayed: fn(u64, u64) -> bool| {
+            let mut round_trips = RoundTrips::default();
+            let latest =
+                |tick| [1, 2].map(|node| (NodeId(node), if is_delayed(tick, node) { 23_000 } else { 300 }));
+            (0..40).map(|tick| round_trips.update(&latest(tick).into())).max().unwrap()
+        };
+        assert_eq!(typical(|tick, node| (tick + node) % 2 == 0), 23_000);
+        assert_eq!(typical(|tick, _| tick % 5 == 0), 300);
+        assert_eq!(typical(|_, node| node == 1), 300);
     }
 
     #[test]
