@@ -32,6 +32,7 @@ mod patch_steps;
 mod pending;
 pub mod query_cache;
 pub mod quota;
+pub mod read_index;
 mod read_view;
 pub mod recall;
 mod record_batch;
@@ -144,6 +145,8 @@ pub struct ReplicaContext {
     pub quotas: Arc<StorageQuotas>,
     /// Lets the partitions of a large patch wait for each other.
     pub patch_memory: evaluate::PatchMemory,
+    /// The reads that wait for a leader on another node.
+    pub read_indexes: Arc<read_index::ReadIndexQueue>,
     /// When replicas close.
     pub open_limits: OpenLimits,
 }
@@ -180,6 +183,10 @@ pub struct Replica {
     was_used: AtomicBool,
     /// Number of requests since the replica was opened.
     requests: AtomicU64,
+    /// CPU time of the reads since then, in microseconds.
+    pub(crate) read_micros: AtomicU64,
+    /// Number of records that it has written as the leader since then.
+    pub(crate) written_records: AtomicU64,
     closing: Arc<ClosingState>,
     /// Empty from the opening of a closed replica until the end of its first search for a leader.
     leader_search: tokio::sync::OnceCell<()>,
@@ -263,6 +270,8 @@ impl Replica {
             maintenance,
             was_used: AtomicBool::new(true),
             requests: AtomicU64::new(0),
+            read_micros: AtomicU64::new(0),
+            written_records: AtomicU64::new(0),
             closing: Arc::default(),
             leader_search: ().into(),
         })

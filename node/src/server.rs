@@ -85,8 +85,8 @@ use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
 pub use crate::service::CollectionDefaults;
 use crate::service::{
-    BackupService, MetaService, MovePlanner, NodeHandles, NodeReporter, PeerService, RaftService,
-    ShardService, WriteStreamService, relay,
+    BackupService, CallStreamService, MetaService, MovePlanner, NodeHandles, NodeReporter, PeerService,
+    RaftService, ShardService, relay,
 };
 use crate::worker;
 
@@ -199,9 +199,11 @@ impl Node {
             query_cache: Arc::new(QueryCache::new(options.query_cache, resources.clone())),
             resources,
             quotas: Arc::default(),
+            read_indexes: Arc::default(),
             patch_memory: Default::default(),
             open_limits: options.open_limits,
         };
+        let read_indexes = shared.read_indexes.clone();
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
         let member = options.member(folder.uuid(), node_id);
@@ -249,6 +251,7 @@ impl Node {
         let mover = MovePlanner { node: handles.clone() };
         tasks.push(task::spawn(MetaController { node: handles, mover, options: options.clone() }.run()));
         tasks.push(task::spawn(lag::measure_lag(registry.clone(), peers.clone(), options.lag)));
+        tasks.push(task::spawn(read_indexes.run(registry.clone(), peers.clone())));
         tasks.push(task::spawn(run_hibernation(registry.clone(), peers.clone(), heartbeat)));
         tasks.push(task::spawn(apply_copy_rate(meta.clone(), context.throttle)));
         let divergence_checker = DivergenceChecker::new(registry.clone(), peers.clone(), options.divergence);
@@ -328,7 +331,7 @@ impl Node {
             reporter: self.reporter.clone(),
             defaults: self.defaults,
         };
-        let writes = WritesServer::new(WriteStreamService::new(self.shard(), self.meta.clone()));
+        let writes = WritesServer::new(CallStreamService::new(self.shard(), self.meta.clone()));
         let backups = BackupsServer::new(BackupService::new(self.shard(), self.folder.path()));
         let shard = ShardServer::new(self.shard());
         let max = MESSAGE_BYTES_MAX;
@@ -539,6 +542,6 @@ async fn apply_copy_rate(meta: Arc<MetaGroup>, throttle: Arc<Throttle>) {
 }
 
 #[cfg(test)]
-mod tests;
+mod call_stream_tests;
 #[cfg(test)]
-mod write_stream_tests;
+mod tests;

@@ -2,6 +2,7 @@
 
 mod appends;
 mod backups;
+mod call_stream;
 mod compaction;
 pub(crate) mod digests;
 pub mod former_process;
@@ -18,6 +19,7 @@ mod read_request;
 pub mod relay;
 mod replace;
 mod report;
+mod request_timer;
 mod scaling;
 mod search_result;
 mod segments;
@@ -26,7 +28,6 @@ mod splits;
 mod succession;
 mod vector_status;
 mod write;
-mod write_stream;
 
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use futures::FutureExt as _;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::backups::BackupService;
+pub(crate) use self::call_stream::CallStreamService;
 pub(crate) use self::joining::JoiningPeerService;
 pub use self::meta::CollectionDefaults;
 pub(crate) use self::meta::MetaService;
@@ -47,7 +49,6 @@ pub(crate) use self::peer::PeerService;
 pub(crate) use self::raft::RaftService;
 pub(crate) use self::report::NodeReporter;
 pub use self::shard::ShardService;
-pub(crate) use self::write_stream::WriteStreamService;
 
 /// Timeout of calls without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);

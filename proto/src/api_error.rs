@@ -1,8 +1,8 @@
 //! The errors that cross a process boundary, as a gRPC status with `google.rpc` details. Each kind implies
 //! how the caller can react: fix the request, try another node, wait, or give up.
 
+mod call_status;
 mod trailer_limit;
-mod write_error;
 
 use std::error::Error;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! than 150 methods. Here, tonic sends boxed messages and receives bytes, so all unary methods share one
 //! copy.
 
-mod codec;
+pub(crate) mod codec;
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -32,8 +32,10 @@ const FILES: [&str; 11] = [
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
 const QDRANT_FILES: [&str; 3] = ["qdrant/points.proto", "qdrant/health.proto", "qdrant/snapshots.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
-const SHARED: [&str; 10] = [
+const SHARED: [&str; 12] = [
     ".flotilla.peer.v1",
+    ".flotilla.shard.v1.CallResult.read_response",
+    ".flotilla.shard.v1.EncodedRead.request",
     ".flotilla.shard.v1.GetResponse.records",
     ".flotilla.shard.v1.ScanResponse.records",
     ".flotilla.shard.v1.SearchResponse.records",

@@ -1,6 +1,7 @@
 //! Calls to the shard nodes: placement, connections, retries, and the merging of their responses.
 
 pub(crate) mod backoff;
+pub(crate) mod call_queue;
 pub(crate) mod cluster_identity;
 pub mod coverage;
 pub mod deadline;
@@ -23,4 +24,3 @@ pub(crate) mod reports;
 pub(crate) mod running_requests;
 pub(crate) mod task;
 pub(crate) mod traffic;
-pub(crate) mod write_queue;

@@ -1,6 +1,7 @@
 //! Tests of all public calls: the real server over an in-memory pipe, with a fake node.
 
 mod aggregate;
+mod call_batches;
 mod cluster;
 mod cluster_identity;
 mod expressions;
@@ -22,7 +23,6 @@ mod tenants;
 mod text_options;
 mod text_search;
 mod unknown_fields;
-mod write_batches;
 mod writes;
 
 use std::sync::Arc;

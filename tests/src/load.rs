@@ -432,7 +432,9 @@ impl Client {
 
     async fn get(&mut self, key: Option<Key>) {
         let keys = key.map_or_else(|| self.keys(), |key| vec![key]);
-        self.get_keys("get", keys, Freshness::Linearizable, vec![], None).await;
+        // The default, the leader, or a follower.
+        let options = v1::ReadOptions { preference: self.rng.random_range(0..3), ..Default::default() };
+        self.get_keys("get", keys, Freshness::Linearizable, vec![], Some(options)).await;
     }
 
     /// Reads from any replica, with the commit tokens of this client.

@@ -154,7 +154,7 @@ struct CreateArgs {
     fields: Vec<(String, FieldType)>,
     #[command(flatten)]
     text_settings: TextSettingsArgs,
-    /// Number of partitions [default: the server's, or one per shard node]
+    /// Number of partitions [default: the server's, or 1]
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Number of replicas per partition: 1, 2, 3 or 5 [default: the server's, or one per shard node, up to 3]

@@ -40,10 +40,12 @@ pub enum Bug {
     LeaseSurvivesSuspension,
     /// A node uses its wall clock without comparing it.
     WallClockTrusted,
+    /// A follower uses a read index that it has requested before the read arrived.
+    EarlyReadIndex,
 }
 
 /// All bugs with their names.
-const BUGS: [(Bug, &str); 15] = [
+const BUGS: [(Bug, &str); 16] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
     (Bug::VoteForgotten, "vote-forgotten"),
     (Bug::DeleteSkipped, "delete-skipped"),
@@ -59,6 +61,7 @@ const BUGS: [(Bug, &str); 15] = [
     (Bug::RetryStorm, "retry-storm"),
     (Bug::LeaseSurvivesSuspension, "lease-survives-suspension"),
     (Bug::WallClockTrusted, "wall-clock-trusted"),
+    (Bug::EarlyReadIndex, "early-read-index"),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

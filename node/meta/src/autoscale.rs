@@ -17,8 +17,9 @@
 //!   and disk still count.
 //! - **Missing or stale metrics** keep the present number, and restart both waiting times.
 //!
-//! The calculation assumes that the load is spread evenly over the nodes; the rebalancer is responsible for
-//! that. A new leader starts without history, so its first decisions take longer.
+//! The calculation assumes that the load is spread evenly over the nodes; the rebalancer and the
+//! [learners](crate::learners) are responsible for that.
+//! A new leader starts without history, so its first decisions take longer.
 
 #[cfg(test)]
 mod tests;

@@ -237,6 +237,8 @@ pub enum Change {
     RenewEpoch(CollectionId),
     /// Like [`Change::UpdateAliases`], at this time in milliseconds since 1970.
     UpdateAliasesAt(Vec<AliasChange>, u64),
+    /// Replaces the learners of each partition of a collection, if it still has this epoch.
+    SetLearners(CollectionId, Epoch, Vec<Vec<NodeId>>),
 }
 
 /// The tenant that owns a new collection.
@@ -409,6 +411,7 @@ impl Catalogue {
             Change::RestoreOver(restored, replaced) => self.restore_over(restored, replaced),
             Change::Branch(restored, origin) => self.branch(restored, origin),
             Change::RenewEpoch(id) => Ok(self.renew_epoch(id)),
+            Change::SetLearners(id, epoch, learners) => self.set_learners(id, epoch, learners),
             Change::SetName(change) => self.set_name(change),
             Change::Update { name, change } => self.update(&name, change),
             Change::CompleteFill(id, column) => Ok(self.complete_fill(id, &column)),

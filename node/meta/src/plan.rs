@@ -398,7 +398,8 @@ impl<'a> Planner<'a> {
         let (collection, partition) =
             self.map.partition(id).ok_or_else(|| ApiError::NotFound("partition", id.to_string()))?;
         let is_learner_node = self.map.node(node).is_some_and(|node| node.role == NodeKind::Replica);
-        let has_replica = partition.replicas.contains(&node) || partition.learners.contains(&node);
+        let has_replica =
+            partition.replicas.contains(&node) || is_learner_node && partition.learners.contains(&node);
         let shard_nodes = self.map.nodes.iter().filter(|node| node.role == NodeKind::Shard).count();
         let replicas = replica_placement::replica_count(collection.spec.replication_factor, shard_nodes);
         let lacks_replica = partition.replicas.len() < replicas as usize;
@@ -491,4 +492,4 @@ fn slot_count(owners: &[u16], ordinal: usize) -> usize {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -14,6 +14,7 @@
 //! | 1 to 8 | the older layouts, which are only read | |
 //! | 9 to 13 | the newest layout, as in version 0.2.0 | the version of the cluster |
 //! | 14 | stamps for steps of several writes, and for the work of the server | the times of aliases |
+//! | 15 | | learners on shard nodes, and copy sets |
 
 mod long_words;
 

@@ -1,7 +1,7 @@
 //! Freshness of reads: which writes a replica must have applied before it answers, and the wait for them.
 //!
-//! * **Linearizable**: uses the leader's read fence. Other replicas reject the read and return the leader's
-//!   ID.
+//! * **Linearizable**: uses the leader's read fence. Other replicas use a [read index](super::read_index) if
+//!   the caller allows it. Otherwise they reject the read and return the leader's ID.
 //! * **Bounded**: requires all writes that were acknowledged longer ago than the bound. [`lag`](super::lag)
 //!   provides this without a call to the leader. Also requires all writes acknowledged before the partition's
 //!   slots last changed, so that moved records are present.
@@ -39,8 +39,10 @@ pub struct ReadFreshness {
 /// Consistency level of a read: the writes that its result must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// All writes acknowledged before the call.
+    /// All writes acknowledged before the call. Only the leader answers.
     Linearizable,
+    /// The same writes, on any replica.
+    ReadIndex,
     /// All writes acknowledged longer than this before the call.
     Bounded(Duration),
     /// The local state, however old it is.
@@ -58,6 +60,11 @@ impl Replica {
         self.check_serving()?;
         let reached = match fresh.consistency {
             Consistency::Linearizable => self.group.read_fence().await.map(drop),
+            Consistency::ReadIndex => match self.group.leader().filter(|leader| *leader != self.group.node())
+            {
+                Some(leader) => Box::pin(self.follower_fence(leader, fresh.timeout)).await,
+                None => self.group.read_fence().await.map(drop),
+            },
             Consistency::Bounded(lag) => self.wait_for_lag(lag, fresh).await,
             // Even stale reads must contain records that were moved here. Otherwise a session could lose its
             // own writes.

@@ -59,6 +59,8 @@ pub struct Lag {
     waiting: VecDeque<(Instant, LogIndex)>,
     /// Time of the newest request with a read index that is applied.
     caught_up: Option<Instant>,
+    /// Time of the first request with a read index that is not applied, also if a later one has replaced it.
+    behind_since: Option<Instant>,
     /// The highest read index received.
     newest: LogIndex,
 }
@@ -78,6 +80,7 @@ impl Lag {
             self.waiting = self.waiting.drain(..).skip(1).step_by(2).collect();
         }
         self.waiting.push_back((sent_at, index));
+        self.behind_since.get_or_insert(sent_at);
         self.newest = self.newest.max(index);
     }
 
@@ -86,12 +89,18 @@ impl Lag {
         while let Some((sent_at, _)) = self.waiting.front().filter(|(_, required)| *required <= index) {
             self.caught_up = self.caught_up.max(Some(*sent_at));
             self.waiting.pop_front();
+            self.behind_since = self.waiting.front().map(|(sent_at, _)| *sent_at);
         }
     }
 
     /// Whether the replica has applied all writes acknowledged before `time`.
     pub fn has_writes_before(&self, time: Instant) -> bool {
         self.caught_up.is_some_and(|sent_at| sent_at >= time)
+    }
+
+    /// Whether the replica has not applied a read index that it has requested longer ago than `time`.
+    pub fn is_behind_for(&self, time: Duration) -> bool {
+        self.behind_since.is_some_and(|since| since.elapsed() > time)
     }
 
     /// Returns a log index that covers all writes acknowledged before `time`, if an answer provides one.
@@ -182,13 +191,23 @@ impl ReplicaLag {
 
 impl Registry {
     /// Returns the read index of each partition; 0 for partitions that this node does not lead.
-    pub async fn read_indexes(&self, partitions: &[PartitionId]) -> Vec<LogIndex> {
-        let replicas = self.serving_by_id();
-        let indexes = partitions.iter().map(|id| {
-            let replica = replicas.get(id);
+    /// Also exchanges the [efforts](super::recall) of their searches.
+    pub async fn read_indexes(&self, request: &peer::ReadIndexesRequest) -> peer::ReadIndexesResponse {
+        let mut efforts = Vec::new();
+        let indexes = request.partitions.iter().map(|id| {
+            let replica = self.serving_replica(PartitionId(*id));
+            if let Some(replica) = &replica {
+                replica.recall.adopt_efforts(*id, &request.efforts);
+                efforts.extend(replica.recall.own_efforts(*id));
+                efforts.extend(replica.recall.adopted_efforts());
+            }
             async move { replica?.group.read_index().await.ok() }
         });
-        futures::future::join_all(indexes).await.into_iter().map(Option::unwrap_or_default).collect()
+        let indexes = futures::future::join_all(indexes).await;
+        peer::ReadIndexesResponse {
+            indexes: indexes.into_iter().map(Option::unwrap_or_default).collect(),
+            efforts,
+        }
     }
 }
 
@@ -255,38 +274,40 @@ fn by_leader(replicas: Vec<Arc<Replica>>) -> BTreeMap<NodeId, Vec<Arc<Replica>>>
     leaders
 }
 
-async fn update_lag(registry: &Registry, peers: &Peers, leader: NodeId, replicas: Vec<Arc<Replica>>) {
-    let sent_at = clock::now();
-    let partitions: Vec<PartitionId> = replicas.iter().map(|replica| replica.id()).collect();
-    let indexes = if leader == peers.node() {
-        registry.read_indexes(&partitions).await
-    } else {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_read_indexes(peers, leader, &partitions)).await {
-            Ok(Ok(indexes)) => indexes,
-            Ok(Err(error)) => {
-                tracing::debug!(leader = leader.0, %error, "a leader did not return its read indexes");
-                return;
-            }
-            Err(_) => return,
-        }
-    };
-    for (replica, index) in replicas.iter().zip(indexes).filter(|(_, index)| *index > 0) {
-        replica.lag.answered(sent_at, index);
-    }
-}
-
-async fn fetch_read_indexes(
+/// Asks `leader` once. Records and returns the read indexes of the partitions that it leads.
+pub(super) async fn update_lag(
+    registry: &Registry,
     peers: &Peers,
     leader: NodeId,
-    partitions: &[PartitionId],
-) -> Result<Vec<LogIndex>, tonic::Status> {
+    replicas: Vec<Arc<Replica>>,
+) -> Vec<(PartitionId, LogIndex)> {
+    let sent_at = clock::now();
     let request = peer::ReadIndexesRequest {
         cluster: peers.cluster().to_string(),
         from: peers.node().0,
-        partitions: partitions.iter().map(|id| id.0).collect(),
+        partitions: replicas.iter().map(|replica| replica.id().0).collect(),
+        efforts: replicas.iter().flat_map(|replica| replica.recall.own_efforts(replica.id().0)).collect(),
     };
-    let response = peers.peer(leader)?.read_indexes(request).await?.into_inner();
-    Ok(response.indexes)
+    let response = if leader == peers.node() {
+        // If the leader adopted its own answer, these efforts would never expire.
+        peer::ReadIndexesResponse { efforts: Vec::new(), ..registry.read_indexes(&request).await }
+    } else {
+        let call = async { peers.peer(leader)?.read_indexes(request).await };
+        match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
+            Ok(Ok(response)) => response.into_inner(),
+            failure => {
+                tracing::debug!(leader = leader.0, ?failure, "a leader did not return its read indexes");
+                return Vec::new();
+            }
+        }
+    };
+    let mut indexes = Vec::with_capacity(replicas.len());
+    for (replica, index) in replicas.iter().zip(response.indexes).filter(|(_, index)| *index > 0) {
+        replica.lag.answered(sent_at, index);
+        replica.recall.adopt_efforts(replica.id().0, &response.efforts);
+        indexes.push((replica.id(), index));
+    }
+    indexes
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //!
 //! **Correction.** The monitor also sums up by how much the samples miss the target (CUSUM: Page, Biometrika
 //! 1954). Each whole unit of this deficit raises the effort by one step, and better samples lower it again.
+//! The replicas of a partition exchange their efforts with the read indexes, and all use the highest one.
+//! Otherwise two pages of one search could be parts of different rankings.
 
 mod window;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_model::schema::{CollectionSpec, IndexKind};
+use flotilla_proto::peer::SearchEffort;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -27,6 +30,8 @@ use self::window::SampleWindow;
 const DEFICIT_MAX: f64 = 5.9;
 /// With a higher target, good samples would need days to lower the effort again.
 const CORRECTED_TARGET_MAX: f64 = 0.98;
+/// The effort of another replica counts for this time after its last report.
+const ADOPTED_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Settings of the recall measurement, and the permit that limits the comparisons of a node.
 #[derive(Clone, Debug)]
@@ -48,6 +53,8 @@ impl RecallSampling {
 pub struct RecallMonitor {
     sampling: RecallSampling,
     vectors: Mutex<BTreeMap<String, VectorRecall>>,
+    /// The highest effort of the other replicas for each vector, with the time of its report.
+    adopted: Mutex<BTreeMap<String, (SearchEffort, Instant)>>,
 }
 
 #[derive(Debug)]
@@ -77,13 +84,13 @@ impl RecallSettings {
         let target = spec.target_recall(vector, records.saturating_mul(u64::from(spec.partitions)));
         Some(RecallSettings { ordinal: spec.vector_ordinal(vector)?, index, target })
     }
+}
 
-    /// Whether the search must reach the target, because it sets no effort and no lower target.
-    fn apply_to(&self, search: &PartitionSearch) -> bool {
-        search.recall_goal == RecallGoal::Collection
-            && search.oversampling.is_none()
-            && search.target_recall.is_none_or(|target| target >= self.target)
-    }
+/// Whether the search must reach the `target` of its vector, because it sets no effort and no lower target.
+fn must_reach(search: &PartitionSearch, target: f32) -> bool {
+    search.recall_goal == RecallGoal::Collection
+        && search.oversampling.is_none()
+        && search.target_recall.is_none_or(|own| own >= target)
 }
 
 /// A search that will be compared with an exact scan.
@@ -97,7 +104,7 @@ pub(super) struct RecallSample {
 
 impl RecallMonitor {
     pub(super) fn new(sampling: RecallSampling) -> Arc<RecallMonitor> {
-        Arc::new(RecallMonitor { sampling, vectors: Mutex::default() })
+        Arc::new(RecallMonitor { sampling, vectors: Mutex::default(), adopted: Mutex::default() })
     }
 
     /// Returns the recall of each vector with an approximate index. `records` is the number of live records
@@ -116,8 +123,42 @@ impl RecallMonitor {
     /// Returns the value for [`PartitionSearch::extra_effort`].
     pub(super) fn extra_effort(&self, search: &PartitionSearch) -> u8 {
         let vectors = self.vectors.lock();
-        let vector = vectors.get(&search.vector).filter(|vector| vector.settings.apply_to(search));
-        vector.map_or(0, |vector| vector.deficit as u8)
+        let vector = vectors.get(&search.vector).filter(|vector| must_reach(search, vector.settings.target));
+        let adopted = self.adopted.lock();
+        let other =
+            adopted.get(&search.vector).filter(|(effort, _)| must_reach(search, effort.target_recall));
+        vector.map_or(0, |vector| vector.deficit as u8).max(other.map_or(0, |(effort, _)| effort.steps as u8))
+    }
+
+    /// Returns the additional efforts that the samples of this replica require.
+    pub(super) fn own_efforts(&self, partition: u64) -> Vec<SearchEffort> {
+        let vectors = self.vectors.lock();
+        // A replica without further searches would never lower its deficit.
+        let age_max = self.sampling.every.saturating_mul(10);
+        let raised =
+            vectors.iter().filter(|(_, vector)| vector.deficit >= 1.0 && vector.last.elapsed() < age_max);
+        let efforts = raised.map(|(name, vector)| SearchEffort {
+            partition,
+            vector: name.clone(),
+            steps: vector.deficit as u32,
+            target_recall: vector.settings.target,
+        });
+        efforts.collect()
+    }
+
+    pub(super) fn adopted_efforts(&self) -> Vec<SearchEffort> {
+        self.adopted.lock().values().map(|(effort, _)| effort.clone()).collect()
+    }
+
+    /// Adds those of the `efforts` of another node that belong to this `partition`.
+    pub(super) fn adopt_efforts(&self, partition: u64, efforts: &[SearchEffort]) {
+        let mut adopted = self.adopted.lock();
+        adopted.retain(|_, (_, at)| at.elapsed() < ADOPTED_AGE_MAX);
+        for effort in efforts.iter().filter(|effort| effort.partition == partition) {
+            if adopted.get(&effort.vector).is_none_or(|(known, _)| known.steps <= effort.steps) {
+                adopted.insert(effort.vector.clone(), (effort.clone(), clock::now()));
+            }
+        }
     }
 
     /// Returns a sample if the search relies on the target, the interval of its vector has passed, and no
@@ -135,7 +176,7 @@ impl RecallMonitor {
             return None;
         }
         let settings = RecallSettings::new(spec, &search.vector, records)
-            .filter(|settings| settings.apply_to(search))?;
+            .filter(|settings| must_reach(search, settings.target))?;
         let permit = self.sampling.permits.clone().try_acquire_owned().ok()?;
         let former = vectors.remove(&search.vector).filter(|vector| vector.settings == settings);
         let (window, deficit) = former.map(|vector| (vector.window, vector.deficit)).unwrap_or_default();
@@ -245,6 +286,18 @@ mod tests {
         drop(running);
         assert!(sample(&other, "a").is_some());
         assert!(sample(&RecallMonitor::new(RecallSampling::new(Duration::ZERO)), "a").is_none());
+    }
+
+    #[test]
+    fn replicas_search_with_the_highest_effort_of_their_partition() {
+        let [measuring, other] = [monitor(), monitor()];
+        drop(sample(&measuring, "a"));
+        measuring.vectors.lock().get_mut("a").unwrap().deficit = 2.5;
+        other.adopt_efforts(8, &measuring.own_efforts(7));
+        assert_eq!(other.extra_effort(&search("a")), 0);
+        other.adopt_efforts(7, &measuring.own_efforts(7));
+        assert_eq!(["a", "b"].map(|vector| other.extra_effort(&search(vector))), [2, 0]);
+        assert_eq!(other.own_efforts(7), []);
     }
 
     #[test]

@@ -150,6 +150,11 @@ impl Registry {
         self.node
     }
 
+    /// Whether this node runs without a cluster.
+    pub fn is_alone(&self) -> bool {
+        self.mode.read().is_alone
+    }
+
     /// Returns the memory and disk limits of the node.
     pub fn resources(&self) -> &Arc<ResourceLimits> {
         &self.shared.resources
@@ -495,6 +500,11 @@ impl Registry {
             _ => None,
         });
         replicas.collect()
+    }
+
+    /// Returns the replica of a partition if it is open and serves requests.
+    pub fn serving_replica(&self, id: PartitionId) -> Option<Arc<Replica>> {
+        self.replicas.read().open.get(&id)?.clone().serving(id).ok()
     }
 
     /// Returns the serving replicas by partition.

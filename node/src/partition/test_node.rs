@@ -125,6 +125,7 @@ impl ReplicaTestNode {
             query_cache: query_cache.clone(),
             resources: resources.clone(),
             quotas: Arc::default(),
+            read_indexes: Arc::default(),
             patch_memory: Default::default(),
             open_limits,
         };

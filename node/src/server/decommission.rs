@@ -64,14 +64,18 @@ impl Node {
     }
 
     /// If the cluster has removed this node and its folder contains no data of value, lets the next start
-    /// join as a new node. Returns whether it has. That is the case for a read replica, and for a drained
-    /// shard node. Call it after [`Node::stop`].
+    /// join as a new node. Returns whether it has. That is the case for a read replica, and for a shard node
+    /// with nothing but learners. Call it after [`Node::stop`].
     ///
     /// # Errors
     /// If the folder is not writable.
     pub fn reset_if_removed(&self) -> Result<bool, Fault> {
-        let is_read_replica = self.map().node(self.id()).is_some_and(|node| node.role == NodeKind::Replica);
-        let can_reset = self.join_rejection.is_removed() && (is_read_replica || !self.folder.has_replicas());
+        let map = self.map();
+        let is_read_replica = map.node(self.id()).is_some_and(|node| node.role == NodeKind::Replica);
+        let has_only_learners = scaling::voting_replicas(&map, self.id()) == 0
+            && map.count_partitions(|partition, _| partition.learners.contains(&self.id())) > 0;
+        let can_reset = self.join_rejection.is_removed()
+            && (is_read_replica || has_only_learners || !self.folder.has_replicas());
         if can_reset {
             self.folder.mark_for_reset()?;
         }

@@ -1,9 +1,11 @@
-//! The state of a node that only the simulator's checks read.
+//! The parts of a node that only the simulator uses.
 
 use std::time::Duration;
 
 use flotilla_env::objects::ObjectId;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::FolderMark;
 use flotilla_raft::rollback::FolderState;
 use flotilla_raft::{Group, Members};
@@ -38,6 +40,11 @@ impl Node {
         let replicas = self.registry.serving();
         let partitions = replicas.iter().filter_map(|replica| LedGroup::new(replica.group()));
         partitions.chain(LedGroup::new(&self.meta.group())).collect()
+    }
+
+    /// Changes the catalogue, as the leader of the meta group does.
+    pub async fn submit(&self, change: Change, timeout: Duration) -> Result<(), ApiError> {
+        self.meta.submit(change, timeout).await.map(drop)
     }
 
     /// Returns the results of the copies of segments from other nodes.

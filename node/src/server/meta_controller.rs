@@ -11,8 +11,9 @@ use flotilla_env::clock;
 use flotilla_meta::autoscale::{Autoscaler, ClusterObservation, LoadReport};
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind};
 use flotilla_meta::catalogue::{Change, scaling};
+use flotilla_meta::demand::Demand;
 use flotilla_meta::plan::PlanInput;
-use flotilla_meta::{LeaderReport, growth, replication};
+use flotilla_meta::{LeaderReport, growth, learners, replication};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::NodeKind;
 use flotilla_proto::api_error::ApiError;
@@ -63,6 +64,7 @@ struct LeaderState {
     leader_since: clock::Instant,
     autoscaler: Autoscaler,
     request_rates: RequestRates,
+    demand: Demand,
     /// The nodes that can receive replicas. Balancing waits until they have been the same for a while.
     available: BTreeSet<NodeId>,
     available_since: clock::Instant,
@@ -106,6 +108,7 @@ impl MetaController {
                 leader_since: clock::now(),
                 autoscaler: Autoscaler::new(self.options.autoscale),
                 request_rates: RequestRates::default(),
+                demand: Demand::default(),
                 available: BTreeSet::new(),
                 available_since: clock::now(),
                 evacuated: BTreeSet::new(),
@@ -293,8 +296,17 @@ impl MetaController {
         // The sizes are not final while slots move. And new partitions need all nodes for their replicas.
         let is_busy = self.node.meta.read_catalogue(|catalogue| catalogue.moves.has_open());
         let has_silent_node = !self.node.meta.report().healing_note.is_empty();
-        for (name, partitions) in advice.grow.into_iter().filter(|_| !is_busy && !has_silent_node) {
-            tracing::info!(collection = name, partitions, "the collection is large: adding partitions");
+        if is_busy || has_silent_node || self.options.growth.grow_bytes == 0 {
+            return Ok(());
+        }
+        let mut splits = state.demand.take_splits(&self.node.meta.map());
+        splits.extend(advice.grow);
+        for (name, partitions) in splits {
+            tracing::info!(
+                collection = name,
+                partitions,
+                "the collection is large or busy: adding partitions"
+            );
             self.mover.grow(name, partitions).await?;
         }
         Ok(())
@@ -317,19 +329,21 @@ impl MetaController {
         let operator = report.operator_request();
         let metrics = operator.and_then(|request| request.metrics.as_ref());
         // The monitoring system can still have values of a node that has failed.
-        let loads = active
-            .filter(|node| status.loads.contains_key(&node.id))
-            .filter_map(|node| match metrics {
+        let loads = active.filter(|node| status.loads.contains_key(&node.id)).filter_map(|node| {
+            let load = match metrics {
                 Some(Metrics::Loads(all)) => all.loads.iter().find(|load| Some(load.ordinal) == node.ordinal),
                 _ => status.loads.get(&node.id),
-            })
-            .map(LoadReport::from);
+            };
+            Some((node.id, LoadReport::from(load?)))
+        });
+        let mut loads = loads.collect();
+        learners::discount(&map, &status.replicas, &mut loads);
         let replicas =
             map.collections.layouts().map(|(layout, count)| (layout.partition.replicas.len() * count) as u64);
         let observation = ClusterObservation {
             at: state.leader_since.elapsed(),
             members,
-            figures: loads.collect(),
+            figures: loads.into_values().collect(),
             records: state.sizes.records,
             waiting_vectors: status.waiting_vectors.values().copied().fold(0, u64::saturating_add),
             // Closed replicas cost almost nothing, and each node limits its open ones.
@@ -365,9 +379,13 @@ impl MetaController {
         state.last_survey = Some(clock::now());
         let status = self.collect_status(state).await;
         self.update_recommendation(state, &status);
-        let CollectedStatus { mut plan_input, accepted_writes, requests, .. } = status;
+        let CollectedStatus { mut plan_input, accepted_writes, replicas, loads, .. } = status;
+        let requests = replicas.iter().map(|(replica, report)| (*replica, report.requests)).collect();
         plan_input.requests_per_second = state.request_rates.update(requests, clock::now());
         let map = self.node.meta.map();
+        if map.nodes.len() > 1 {
+            state.demand.observe(&map, replicas, loads, state.leader_since.elapsed());
+        }
         let changed = Some(&state.sizes.changed_tenants);
         let stored = &state.sizes.tenant_bytes;
         if state.tenant_quotas.apply_survey(&map, &plan_input.alive, &accepted_writes, stored, changed) {
@@ -385,6 +403,7 @@ impl MetaController {
             self.mover.queue_replication(&plan_input).await,
             self.grow(state, &plan_input.bytes).await,
             self.balance(state, &plan_input).await,
+            self.adjust_learners(state, &mut plan_input, &status.failed_replicas).await,
         ] {
             log_failure(result);
         }
@@ -393,13 +412,12 @@ impl MetaController {
         let map = self.node.meta.map();
         let mut failed = status.failed_replicas;
         failed.retain(|(id, node, _)| {
-            map.partition(*id).is_some_and(|(_, p)| p.replica_nodes().any(|other| other == *node))
+            // The learners of shard nodes are dropped instead.
+            let is_shard_node = map.node(*node).is_some_and(|node| node.role == NodeKind::Shard);
+            map.partition(*id).is_some_and(|(_, p)| {
+                p.replica_nodes().any(|other| other == *node) && !(is_shard_node && p.learners.contains(node))
+            })
         });
-        // Learners that a rebuild removed but did not add again, because it was aborted.
-        for node in map.nodes.iter().filter(|node| node.role == NodeKind::Replica) {
-            let missing = map.partitions_where(|p, _| p.replica_nodes().all(|other| other != node.id));
-            failed.extend(missing.map(|(_, p)| (p.id, node.id, "the replica is missing".to_owned())));
-        }
         for (partition, node, reason) in failed {
             tracing::warn!(partition = partition.0, node = node.0, reason, "rebuilding a failed replica");
             // A rebuild that must wait does not block the others.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use flotilla_model::placement::NodeKind;
 use flotilla_raft::Group;
 use flotilla_raft::rollback::FolderState;
 
@@ -44,8 +45,11 @@ impl Node {
             checked.extend(map.partitions().map(|(_, partition)| partition));
             checked.retain(|partition| self.registry.closed(partition.id).is_none());
         }
+        // The learners of a shard node are optional.
+        let is_read_replica = map.node(self.id()).is_some_and(|node| node.role == NodeKind::Replica);
         let own = checked.into_iter().filter(|partition| {
-            partition.replicas.iter().chain(&partition.learners).any(|node| *node == self.id())
+            (partition.replicas.contains(&self.id())
+                || is_read_replica && partition.learners.contains(&self.id()))
                 && partition.change.is_none_or(|change| change.remove != Some(self.id()))
                 && quarantined.iter().all(|(id, _)| *id != partition.id)
         });

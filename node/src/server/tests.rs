@@ -147,7 +147,12 @@ impl TestCluster {
     }
 
     fn target_with(&self, consistency: v1::Consistency, max_lag_ms: u64, at_least: u64) -> shard::Target {
-        let fresh = shard::Freshness { consistency: consistency.into(), max_lag_ms, at_least };
+        let fresh = shard::Freshness {
+            consistency: consistency.into(),
+            max_lag_ms,
+            at_least,
+            allows_follower: false,
+        };
         shard::Target { fresh: Some(fresh), ..self.target.clone() }
     }
 

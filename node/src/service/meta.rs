@@ -49,7 +49,7 @@ pub(crate) struct MetaService {
 /// Settings of new collections that do not specify them.
 #[derive(Clone, Copy, Debug, SmartDefault)]
 pub struct CollectionDefaults {
-    /// Number of partitions; 0: one per shard node, so one on a single node.
+    /// Number of partitions; 0: one.
     pub partitions: u32,
     /// Number of voting replicas per partition; 0: one per node, up to the default replication factor.
     pub replication_factor: u32,
@@ -66,8 +66,8 @@ pub struct CollectionDefaults {
 }
 
 impl CollectionDefaults {
-    /// Sets the missing values of `spec`. `shard_nodes` is the number of nodes that accept replicas.
-    fn fill(&self, spec: &mut v1::CollectionSpec, shard_nodes: usize) {
+    /// Sets the missing values of `spec`.
+    fn fill(&self, spec: &mut v1::CollectionSpec) {
         if spec.replication_factor == 0 {
             spec.replication_factor = self.replication_factor;
         }
@@ -77,7 +77,7 @@ impl CollectionDefaults {
         if spec.partitions == 0 {
             // Most collections of a template stay small.
             let configured = if is_template(&spec.name) { 1 } else { self.partitions };
-            spec.partitions = partitions_for(spec, configured, shard_nodes);
+            spec.partitions = partitions_for(spec, configured);
         }
         self.fill_vectors(&mut spec.vectors);
     }
@@ -122,11 +122,10 @@ fn is_list(vector: &v1::VectorParams) -> bool {
     matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
 }
 
-/// Returns the configured number of partitions, or else one per shard node: each search asks every partition,
-/// so more than that would only cost CPU time. With strategy `range`, there cannot be more partitions than
-/// ranges.
-fn partitions_for(spec: &v1::CollectionSpec, configured: u32, shard_nodes: usize) -> u32 {
-    let wanted = if configured == 0 { shard_nodes } else { configured as usize };
+/// Returns the configured number of partitions, or else one: further ones make searches more expensive, and
+/// never merge. With strategy `range`, there cannot be more partitions than ranges.
+fn partitions_for(spec: &v1::CollectionSpec, configured: u32) -> u32 {
+    let wanted = configured as usize;
     let ranges = spec.split_points.len() + 1;
     let partitions = if spec.strategy() == v1::Strategy::Range { wanted.min(ranges) } else { wanted };
     partitions.clamp(1, PARTITIONS_MAX as usize) as u32
@@ -231,7 +230,7 @@ impl meta_server::Meta for MetaService {
         }
         let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
         let shard_nodes = self.node.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
-        self.defaults.fill(&mut spec, shard_nodes);
+        self.defaults.fill(&mut spec);
         let spec = spec_from_wire(spec).map_err(invalid)?;
         respond(timeout, async {
             schedule::prepare(200 * spec.word_list_bytes()).await;
@@ -494,27 +493,27 @@ mod tests {
         let vector = v1::VectorParams { dims: 4, index: index.into(), ..Default::default() };
         let vectors = [("a".to_owned(), vector)].into();
         let mut spec = v1::CollectionSpec { name: "c".into(), vectors, ..Default::default() };
-        defaults.fill(&mut spec, 1);
+        defaults.fill(&mut spec);
         spec.vectors.remove("a").unwrap()
     }
 
     #[test]
-    fn default_partitions_follow_shard_nodes() {
-        let partitions = |defaults: CollectionDefaults, spec: &v1::CollectionSpec, shard_nodes| {
+    fn collection_starts_with_one_partition() {
+        let partitions = |defaults: CollectionDefaults, spec: &v1::CollectionSpec| {
             let mut spec = spec.clone();
-            defaults.fill(&mut spec, shard_nodes);
+            defaults.fill(&mut spec);
             spec.partitions
         };
         let defaults = CollectionDefaults::default();
         let spec = v1::CollectionSpec::default();
-        assert_eq!([0, 1, 3, 1_000].map(|nodes| partitions(defaults, &spec, nodes)), [1, 1, 3, 256]);
-        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..defaults }, &spec, 3), 7);
-        assert_eq!(partitions(defaults, &v1::CollectionSpec { partitions: 5, ..spec.clone() }, 3), 5);
+        assert_eq!(partitions(defaults, &spec), 1);
+        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..defaults }, &spec), 7);
+        assert_eq!(partitions(defaults, &v1::CollectionSpec { partitions: 5, ..spec.clone() }), 5);
         let by_range = CollectionDefaults { is_range: true, ..defaults };
-        assert_eq!(partitions(by_range, &spec, 3), 1, "there is one range");
-        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..by_range }, &spec, 3), 1);
+        assert_eq!(partitions(by_range, &spec), 1, "there is one range");
+        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..by_range }, &spec), 1);
         let two_ranges = v1::CollectionSpec { split_points: vec![v1::Key::default()], ..spec };
-        assert_eq!(partitions(by_range, &two_ranges, 3), 2);
+        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..by_range }, &two_ranges), 2);
     }
 
     #[test]

@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, memory};
+use flotilla_meta::demand::ReplicaReports;
 use flotilla_meta::plan::PlanInput;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::placement::NodeKind;
 use flotilla_proto::{peer, shard, v1};
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
@@ -33,8 +36,8 @@ pub struct CollectedStatus {
     pub failed_replicas: Vec<(PartitionId, NodeId, String)>,
     /// Load of each node.
     pub loads: BTreeMap<NodeId, v1::ShardLoad>,
-    /// Number of requests of each replica since it was opened.
-    pub requests: BTreeMap<(PartitionId, NodeId), u64>,
+    /// The replicas that serve.
+    pub replicas: ReplicaReports,
     /// Number of records in each partition.
     pub records: BTreeMap<PartitionId, u64>,
     /// Accepted writes of tenants on each node.
@@ -99,11 +102,11 @@ impl CollectedStatus {
                 self.failed_replicas.push((id, node, replica.quarantined));
                 continue;
             }
-            self.requests.insert((id, node), replica.requests);
             keep_max(&mut self.plan_input.bytes, id, replica.disk_bytes.max(replica.memory_bytes));
             keep_max(&mut self.stored_bytes, id, replica.stored_bytes);
             keep_max(&mut self.records, id, replica.records);
             keep_max(&mut self.waiting_vectors, id, replica.waiting_vectors);
+            self.replicas.insert((id, node), replica);
         }
     }
 }
@@ -182,6 +185,8 @@ fn replica_status(replica: &Arc<Replica>) -> peer::ReplicaStatus {
         waiting_vectors: status.waiting_vectors,
         stored_bytes: status.stored_bytes,
         requests: replica.requests(),
+        read_micros: replica.read_micros.load(Ordering::Relaxed),
+        written_records: replica.written_records.load(Ordering::Relaxed),
     }
 }
 
@@ -197,6 +202,7 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
     }
     let mut leaderless: Vec<u64> = registry.quarantined().into_iter().map(|(id, _)| id.0).collect();
     let mut replicas_behind = registry.closed_behind();
+    let map = meta.map();
     for replica in registry.serving() {
         let group = replica.group();
         leaderless.extend(group.lacks_leader().then_some(replica.id().0));
@@ -205,7 +211,14 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         }
         // Also after the loss of the quorum, the leader still has the progress of its followers.
         if group.is_leader() {
-            for node in group.replica_nodes().into_iter().filter(|node| *node != group.node()) {
+            // The learners of a shard node are optional, so they delay no restart.
+            let is_optional = |node: &NodeId| {
+                map.node(*node).is_some_and(|node| node.role == NodeKind::Shard)
+                    && map.partition(replica.id()).is_some_and(|(_, own)| own.learners.contains(node))
+            };
+            for node in
+                group.replica_nodes().into_iter().filter(|node| *node != group.node() && !is_optional(node))
+            {
                 *replicas_behind.entry(node).or_default() += u64::from(is_behind(group, node));
             }
         }

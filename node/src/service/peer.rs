@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_meta::catalogue::{Change, Outcome};
 use flotilla_model::Violation;
-use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::ids::{META_GROUP, NodeId};
 use flotilla_model::placement::{NodeState, PlacementMap};
 use flotilla_model::ring::HASH_VERSION;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -107,13 +107,10 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<peer::ReadIndexesRequest>,
     ) -> RpcResult<peer::ReadIndexesResponse> {
-        let peer::ReadIndexesRequest { cluster, partitions, .. } = request.into_inner();
-        if cluster != self.node.peers.cluster().to_string() {
+        if request.get_ref().cluster != self.node.peers.cluster().to_string() {
             return Err(ApiError::Unavailable("the request is for another cluster".to_owned()).into());
         }
-        let partitions: Vec<PartitionId> = partitions.into_iter().map(PartitionId).collect();
-        let indexes = self.node.registry.read_indexes(&partitions).await;
-        Ok(Response::new(peer::ReadIndexesResponse { indexes }))
+        Ok(Response::new(self.node.registry.read_indexes(request.get_ref()).await))
     }
 
     async fn hibernate(

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::clock::{self, Instant};
+use flotilla_env::clock;
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
 use flotilla_model::Violation;
@@ -30,6 +30,7 @@ use super::read_request::{
     SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key, start_from_wire,
     unknown_fields_to_wire,
 };
+use super::request_timer::RequestTimer;
 use super::write::{write_from_wire, written_to_wire};
 use super::{RpcResult, parse_id, replace, respond, time_left, with_timeout};
 use crate::machine::RequestId;
@@ -41,7 +42,7 @@ use crate::partition::{Ownership, PastRead, ReadTerms, Replica, ScanQuery, Write
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum time for which one partition delays the others of a search, for example during an election.
-const JOINT_WAIT_MAX: Duration = Duration::from_millis(100);
+const JOINT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Time for which an undo or a promotion can make writes wait, in milliseconds.
 const FENCE_MS_MAX: u64 = 5_000;
@@ -54,23 +55,6 @@ pub struct ShardService {
     pub(crate) timings: Option<LatencyHistograms>,
 }
 
-/// Measures the duration of a read or write; only successful ones are recorded.
-struct RequestTimer<'a> {
-    timings: Option<&'a LatencyHistograms>,
-    class: &'static str,
-    partition: u64,
-    started_at: Instant,
-}
-
-impl RequestTimer<'_> {
-    fn record(self) {
-        if let Some(timings) = self.timings {
-            let seconds = (clock::now() - self.started_at).as_secs_f64();
-            timings.observe(&[&self.partition.to_string(), self.class], seconds);
-        }
-    }
-}
-
 impl ShardService {
     /// Converts the required freshness. `timeout` is the remaining time of the call.
     fn freshness_from_wire(
@@ -80,6 +64,7 @@ impl ShardService {
     ) -> Result<ReadFreshness, Violation> {
         let fresh = target.and_then(|target| target.fresh).unwrap_or_default();
         let consistency = match v1::Consistency::try_from(fresh.consistency) {
+            Ok(v1::Consistency::Linearizable) if fresh.allows_follower => Consistency::ReadIndex,
             Ok(v1::Consistency::Unspecified | v1::Consistency::Linearizable) => Consistency::Linearizable,
             Ok(v1::Consistency::Any) => Consistency::Any,
             Ok(v1::Consistency::Bounded) => match fresh.max_lag_ms {
@@ -92,9 +77,8 @@ impl ShardService {
         Ok(ReadFreshness { consistency, log_index_min: fresh.at_least, timeout })
     }
 
-    fn start_timer(&self, class: &'static str, target: Option<&shard::Target>) -> RequestTimer<'_> {
-        let partition = target.map_or(0, |target| target.partition);
-        RequestTimer { timings: self.timings.as_ref(), class, partition, started_at: clock::now() }
+    fn start_timer(&self, target: Option<&shard::Target>) -> RequestTimer<'_> {
+        RequestTimer::start(&self.registry, self.timings.as_ref(), target)
     }
 
     /// Waits until this node has the collection's placement of `epoch`, so that all partitions use the same
@@ -200,7 +184,7 @@ impl ShardService {
         let mut targets = Vec::with_capacity(1 + others);
         for target in [target].into_iter().chain(other_targets.into_iter().map(Some)) {
             let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
-            timers.extend(searches.iter().map(|_| self.start_timer("read", target.as_ref())));
+            timers.extend(searches.iter().map(|_| self.start_timer(target.as_ref())));
             let (replica, ownership) = self.target(target, wait_max).await?;
             targets.push((replica, ownership, fresh));
         }
@@ -224,7 +208,7 @@ impl ShardService {
             let output = outputs[position % outputs.len()].clone();
             responses.push(output.response(partitions[position / outputs.len()].0, found).await?);
         }
-        timers.into_iter().take(responses.len()).for_each(RequestTimer::record);
+        timers.into_iter().take(responses.len()).for_each(|timer| timer.record_read(responses.len()));
         Ok(responses)
     }
 
@@ -297,7 +281,7 @@ impl shard_server::Shard for ShardService {
         let request = request.filter(|r| r.client != 0);
         let request = request.map(|r| RequestId { content_hash, ..RequestId::new(r.client, r.serial) });
         let epoch = Epoch(target.as_ref().map_or(0, |target| target.epoch));
-        let timer = self.start_timer("write", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let call = undo_step.filter(|step| *step != 0).or(request.map(call_of));
         let role = match undo_step.and(call) {
             _ if is_automatic => WriteRole::Automatic,
@@ -335,7 +319,7 @@ impl shard_server::Shard for ShardService {
             })
         })
         .await?;
-        timer.record();
+        timer.record_write(response.affected);
         Ok(Response::new(response))
     }
 
@@ -344,7 +328,7 @@ impl shard_server::Shard for ShardService {
         let mut request = request.into_inner();
         let target = request.target.take();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let view = request.view;
         let output = SearchOutput::of(&request).map_err(invalid)?;
         let response = with_timeout(timeout, async {
@@ -357,7 +341,7 @@ impl shard_server::Shard for ShardService {
             output.response(&replica, &found).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(response))
     }
 
@@ -379,13 +363,13 @@ impl shard_server::Shard for ShardService {
         let target = request.target.take();
         let view = request.view;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             term_stats(&replica, request, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(response))
     }
 
@@ -403,7 +387,7 @@ impl shard_server::Shard for ShardService {
             bytes_max,
         } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let (records, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut parts =
@@ -414,7 +398,7 @@ impl shard_server::Shard for ShardService {
             replica.get(keys_from_wire(keys)?, parts, read_terms).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(shard::GetResponse { records, log_index }))
     }
 
@@ -427,7 +411,7 @@ impl shard_server::Shard for ShardService {
         let view = request.view;
         let keep = request.keep;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         if limit == 0 || limit > LIMIT_MAX {
             return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
         }
@@ -444,7 +428,7 @@ impl shard_server::Shard for ShardService {
             replica.scan(scan, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(shard::ScanResponse {
             records: page.records,
             more: page.has_more,
@@ -458,7 +442,7 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let shard::CountRequest { target, filter } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let (count, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
@@ -467,7 +451,7 @@ impl shard_server::Shard for ShardService {
             replica.count(filter, read_terms).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(shard::CountResponse { count, log_index }))
     }
 
@@ -498,7 +482,7 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let shard::AggregateRequest { target, filter, aggregations, view } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timer = self.start_timer("read", target.as_ref());
+        let timer = self.start_timer(target.as_ref());
         let (counted, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
@@ -509,7 +493,7 @@ impl shard_server::Shard for ShardService {
             replica.aggregate(aggregations, filter, read_terms).await
         })
         .await?;
-        timer.record();
+        timer.record_read(1);
         Ok(Response::new(shard::AggregateResponse { counted, log_index }))
     }
 

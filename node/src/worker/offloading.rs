@@ -183,8 +183,12 @@ impl WorkerState {
         }
         let peers = self.group.peers();
         let cluster = peers.cluster().to_string();
-        let request =
-            peer::ReadIndexesRequest { cluster, from: peers.node().0, partitions: vec![self.group.id().0] };
+        let request = peer::ReadIndexesRequest {
+            efforts: Vec::new(),
+            cluster,
+            from: peers.node().0,
+            partitions: vec![self.group.id().0],
+        };
         let response =
             peers.peer(leader).map_err(unavailable)?.read_indexes(request).await.map_err(unavailable)?;
         let index = response.get_ref().indexes.first().filter(|index| **index > 0);

@@ -185,7 +185,7 @@ pub struct JoinResponse {
     #[prost(message, optional, tag = "3")]
     pub placement: ::core::option::Option<super::super::v1::PlacementMap>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadIndexesRequest {
     /// UUID of the cluster
     #[prost(string, tag = "1")]
@@ -195,12 +195,30 @@ pub struct ReadIndexesRequest {
     pub from: u64,
     #[prost(uint64, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<u64>,
+    /// those that the caller has measured
+    #[prost(message, repeated, tag = "4")]
+    pub efforts: ::prost::alloc::vec::Vec<SearchEffort>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// The additional effort that the searches of a vector need to reach their target recall.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchEffort {
+    #[prost(uint64, tag = "1")]
+    pub partition: u64,
+    #[prost(string, tag = "2")]
+    pub vector: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub steps: u32,
+    #[prost(float, tag = "4")]
+    pub target_recall: f32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadIndexesResponse {
     /// one read index for each partition of the request; 0: this node does not lead the partition
     #[prost(uint64, repeated, tag = "1")]
     pub indexes: ::prost::alloc::vec::Vec<u64>,
+    /// the highest ones of all replicas
+    #[prost(message, repeated, tag = "2")]
+    pub efforts: ::prost::alloc::vec::Vec<SearchEffort>,
 }
 /// Announces Raft groups that the sender leads and that are idle. If all other members accept, the group hibernates.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -473,6 +491,12 @@ pub struct ReplicaStatus {
     /// requests since the replica was opened
     #[prost(uint64, tag = "10")]
     pub requests: u64,
+    /// CPU time of its reads since then
+    #[prost(uint64, tag = "11")]
+    pub read_micros: u64,
+    /// records that it has written as the leader since then
+    #[prost(uint64, tag = "12")]
+    pub written_records: u64,
 }
 /// A part of the input or of the result of a build.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

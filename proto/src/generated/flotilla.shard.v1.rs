@@ -51,6 +51,9 @@ pub struct Freshness {
     /// commit token: a log index that the replica must have applied
     #[prost(uint64, tag = "3")]
     pub at_least: u64,
+    /// a replica that does not lead may answer a linearizable read
+    #[prost(bool, tag = "4")]
+    pub allows_follower: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteRequest {
@@ -516,53 +519,122 @@ pub struct WriteResponse {
     #[prost(uint64, tag = "10")]
     pub undo_ms: u64,
 }
-/// Writes of many clients from a router to a node. A message contains all writes that are ready.
+/// Calls of many clients from a router to a node. A message contains all calls that are ready.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteBatch {
+pub struct CallBatch {
     #[prost(message, repeated, tag = "1")]
-    pub writes: ::prost::alloc::vec::Vec<BatchedWrite>,
-    /// tickets of earlier writes to stop, because their callers have given up
+    pub calls: ::prost::alloc::vec::Vec<BatchedCall>,
+    /// tickets of earlier calls to stop, because their callers have given up
     #[prost(uint64, repeated, tag = "2")]
     pub cancelled: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BatchedWrite {
-    /// identifies the write within the stream; the result repeats it
+pub struct BatchedCall {
+    /// identifies the call within the stream; the result repeats it
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
-    /// remaining time of the write, in microseconds
+    /// remaining time of the call, in microseconds
     #[prost(uint64, tag = "2")]
     pub timeout_micros: u64,
     #[prost(message, optional, tag = "3")]
     pub write: ::core::option::Option<WriteRequest>,
+    /// instead of `write`
+    #[prost(message, optional, tag = "4")]
+    pub read: ::core::option::Option<EncodedRead>,
 }
-/// Results of writes, in any order.
+/// A read of the service Shard. It is decoded separately, so that an invalid one does not end the stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EncodedRead {
+    #[prost(enumeration = "encoded_read::Method", tag = "1")]
+    pub method: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request: ::prost::bytes::Bytes,
+    /// as in the header `flotilla-owner`
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `EncodedRead`.
+pub mod encoded_read {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Method {
+        Search = 0,
+        SearchBatch = 1,
+        TextStats = 2,
+        Get = 3,
+        Count = 4,
+    }
+    impl Method {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Search => "SEARCH",
+                Self::SearchBatch => "SEARCH_BATCH",
+                Self::TextStats => "TEXT_STATS",
+                Self::Get => "GET",
+                Self::Count => "COUNT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SEARCH" => Some(Self::Search),
+                "SEARCH_BATCH" => Some(Self::SearchBatch),
+                "TEXT_STATS" => Some(Self::TextStats),
+                "GET" => Some(Self::Get),
+                "COUNT" => Some(Self::Count),
+                _ => None,
+            }
+        }
+    }
+}
+/// Results of calls, in any order.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteResults {
+pub struct CallResults {
     #[prost(message, repeated, tag = "1")]
-    pub results: ::prost::alloc::vec::Vec<WriteResult>,
+    pub results: ::prost::alloc::vec::Vec<CallResult>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteResult {
-    /// ticket of the write
+pub struct CallResult {
+    /// ticket of the call
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
-    #[prost(oneof = "write_result::Outcome", tags = "2, 3")]
-    pub outcome: ::core::option::Option<write_result::Outcome>,
+    /// of a read. Absent: the node has not run it, for example because its version is older
+    #[prost(message, optional, tag = "5")]
+    pub cost: ::core::option::Option<super::super::v1::RequestCost>,
+    /// Absent: the response of a read is too large for the stream.
+    #[prost(oneof = "call_result::Outcome", tags = "2, 3, 4")]
+    pub outcome: ::core::option::Option<call_result::Outcome>,
 }
-/// Nested message and enum types in `WriteResult`.
-pub mod write_result {
+/// Nested message and enum types in `CallResult`.
+pub mod call_result {
+    /// Absent: the response of a read is too large for the stream.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "2")]
         Response(super::WriteResponse),
         #[prost(message, tag = "3")]
-        Error(super::WriteError),
+        Error(super::CallStatus),
+        #[prost(bytes, tag = "4")]
+        ReadResponse(::prost::bytes::Bytes),
     }
 }
-/// The gRPC status of a failed write.
+/// The gRPC status of a failed call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WriteError {
+pub struct CallStatus {
     #[prost(int32, tag = "1")]
     pub code: i32,
     #[prost(string, tag = "2")]
@@ -1901,7 +1973,7 @@ pub mod writes_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
     use crate::grpc::{CallResult, Connection};
-    ///Small writes of many clients over one stream. A message costs much more than a small write.
+    ///Small writes and reads of many clients over one stream. A message costs much more than such a call.
     #[derive(Debug, Clone)]
     pub struct WritesClient<T>(Connection<T>);
     impl WritesClient<Channel> {
@@ -1931,11 +2003,11 @@ pub mod writes_client {
         pub fn max_encoding_message_size(self, limit: usize) -> Self {
             Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        ///Does the same as Shard.Write for each write. No write waits for the result of another one.
+        ///Does the same as Shard for each call. No call waits for the result of another one.
         pub async fn apply(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::WriteBatch>,
-        ) -> CallResult<tonic::Streaming<super::WriteResults>> {
+            request: impl tonic::IntoStreamingRequest<Message = super::CallBatch>,
+        ) -> CallResult<tonic::Streaming<super::CallResults>> {
             self.0
                 .streaming(
                     "/flotilla.shard.v1.Writes/Apply",
@@ -1949,18 +2021,18 @@ pub mod writes_client {
 pub mod writes_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
-    ///Small writes of many clients over one stream. A message costs much more than a small write.
+    ///Small writes and reads of many clients over one stream. A message costs much more than such a call.
     #[crate::async_service]
     pub trait Writes: Send + Sync + 'static {
         type ApplyStream: tokio_stream::Stream<
-                Item = Result<super::WriteResults, tonic::Status>,
+                Item = Result<super::CallResults, tonic::Status>,
             >
             + Send
             + 'static;
-        ///Does the same as Shard.Write for each write. No write waits for the result of another one.
+        ///Does the same as Shard for each call. No call waits for the result of another one.
         async fn apply(
             &self,
-            request: tonic::Request<tonic::Streaming<super::WriteBatch>>,
+            request: tonic::Request<tonic::Streaming<super::CallBatch>>,
         ) -> CallResult<Self::ApplyStream>;
     }
     #[derive(Debug)]

@@ -532,7 +532,7 @@ impl ValueType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadPreference {
-    /// leader
+    /// the least loaded replica, preferably in the zone of the router
     Unspecified = 0,
     Leader = 1,
     /// followers and learners; the leader if none of them answers
@@ -570,7 +570,7 @@ impl ReadPreference {
 pub enum Consistency {
     /// linearizable
     Unspecified = 0,
-    /// includes every write acknowledged before the call; only the leader can answer
+    /// includes every write acknowledged before the call
     Linearizable = 1,
     /// includes every write acknowledged more than max_lag_ms before the call
     Bounded = 2,
@@ -1043,7 +1043,7 @@ pub struct CollectionSpec {
         ::prost::alloc::string::String,
         i32,
     >,
-    /// 1 to 256; 0: the server's default, or else one per shard node
+    /// 1 to 256; 0: the server's default, or else 1
     #[prost(uint32, tag = "4")]
     pub partitions: u32,
     /// reject undeclared payload fields, in records and in filters

@@ -33,7 +33,7 @@ pub(super) fn boxed(message: impl Message + 'static) -> BoxedMessage {
 }
 
 /// Decodes a message. The gRPC specification prescribes `INTERNAL` for malformed ones.
-pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(ChargedInput(bytes)).map_err(|error| Status::internal(error.to_string()))
 }
 

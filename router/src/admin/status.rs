@@ -58,7 +58,7 @@ pub(crate) async fn read_status(
         let placement = placements.next().await?;
         let context = ReadContext { router, placement: &placement, options, deadline };
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            context.call("status", partition.id, |shard, call| {
+            context.call("status", partition.id, None, |shard, call| {
                 shard.status(call, shard::StatusRequest { target: None })
             })
         });

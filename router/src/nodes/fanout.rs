@@ -1,8 +1,8 @@
 //! One call to one partition: choice of the replica, deadline and retries. Also runs many such calls
 //! concurrently.
 //!
-//! A call is a sequence of **attempts**, each to one replica, within the request's deadline. The result of an
-//! attempt decides the next step:
+//! A call is a sequence of **attempts**, each to one replica, within the request's deadline. A read starts
+//! with the node of its [plan](read_plan). The result of an attempt decides the next step:
 //! - Stale placement: the router takes over the newer placement from the refusal, and the whole request
 //!   restarts ([`CallError::StalePlacement`]).
 //! - Not the leader: the router calls the leader named in the refusal, else the next replica. After the last
@@ -31,28 +31,30 @@
 //! cancels them.
 
 pub(crate) mod meta;
+mod read_load;
+mod read_plan;
 mod replica_queue;
 mod retry_decision;
 mod retry_state;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
-use flotilla_model::placement::Partition;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard;
-use flotilla_proto::v1::{Consistency, ReadPreference};
+use flotilla_proto::v1::Consistency;
 use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryFutureExt as _};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
 pub(crate) use self::meta::ResendPolicy;
+use self::read_load::ReadLoad;
+pub(crate) use self::read_plan::{PlanGoal, ReadPlan};
 use self::retry_decision::{RetryDecision, is_partition_unavailable};
 use self::retry_state::{AttemptKind, RetryState};
 use crate::nodes::coverage::PartitionResponse;
@@ -79,8 +81,6 @@ const ATTEMPT_TIMEOUT_DIVISOR: u32 = 3;
 const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of concurrent calls of one request.
 const CONCURRENT_CALLS_MAX: usize = 64;
-/// Maximum number of partitions with a cached leader.
-const LEADERS_MAX: usize = 1 << 16;
 
 /// Why a call failed.
 #[derive(Debug, derive_more::From)]
@@ -106,8 +106,8 @@ pub(crate) fn unless_stale<T>(result: Result<T, CallError>) -> Result<Option<T>,
 pub enum ReplicaSelector<'a> {
     /// Only the leader.
     Leader,
-    /// Any replica that these read options allow.
-    AllowedBy(&'a ReadOptions),
+    /// Any replica that these read options allow; first the planned node, or else the leader.
+    AllowedBy(&'a ReadOptions, Option<NodeId>),
     /// First this node, because it has the view at this log index; then any other replica that has applied
     /// this index.
     WithView(NodeId, LogIndex),
@@ -117,10 +117,10 @@ pub enum ReplicaSelector<'a> {
 }
 
 impl ReplicaSelector<'_> {
-    fn is_leader(self) -> bool {
+    fn is_linearizable(self) -> bool {
         match self {
             ReplicaSelector::Leader => true,
-            ReplicaSelector::AllowedBy(options) => options.is_linearizable(),
+            ReplicaSelector::AllowedBy(options, _) => options.is_linearizable(),
             ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => false,
         }
     }
@@ -129,7 +129,7 @@ impl ReplicaSelector<'_> {
     fn allows_any(self) -> bool {
         match self {
             ReplicaSelector::Leader => false,
-            ReplicaSelector::AllowedBy(options) => options.allows_any_age(),
+            ReplicaSelector::AllowedBy(options, _) => options.allows_any_age(),
             ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => true,
         }
     }
@@ -137,10 +137,10 @@ impl ReplicaSelector<'_> {
     fn freshness(self, partition: PartitionId) -> Option<shard::Freshness> {
         match self {
             ReplicaSelector::Leader => None,
-            ReplicaSelector::AllowedBy(options) => Some(options.freshness(partition)),
+            ReplicaSelector::AllowedBy(options, _) => Some(options.freshness(partition)),
             ReplicaSelector::WithView(_, at_least) | ReplicaSelector::OnlyView(_, at_least) => {
                 let consistency = Consistency::Any.into();
-                Some(shard::Freshness { consistency, max_lag_ms: 0, at_least })
+                Some(shard::Freshness { consistency, at_least, ..Default::default() })
             }
         }
     }
@@ -173,10 +173,19 @@ impl<'a> PartitionCall<'a> {
     }
 
     /// The partition, the caller's epoch, and the required freshness.
-    fn target(&self) -> shard::Target {
-        shard::Target {
-            fresh: self.replicas.freshness(self.partition),
-            ..self.placement.target(self.partition)
+    pub(crate) fn target(&self) -> shard::Target {
+        let allows_follower = !self.needs_leader();
+        let fresh = self
+            .replicas
+            .freshness(self.partition)
+            .map(|fresh| shard::Freshness { allows_follower, ..fresh });
+        shard::Target { fresh, ..self.placement.target(self.partition) }
+    }
+
+    fn needs_leader(&self) -> bool {
+        match self.replicas {
+            ReplicaSelector::AllowedBy(options, _) => read_plan::needs_leader(self.placement, options),
+            selector => selector.is_linearizable(),
         }
     }
 
@@ -232,12 +241,12 @@ pub struct Fanout {
     monitor: Arc<NodeMonitor>,
     metrics: Metrics,
     health: Health,
+    load: ReadLoad,
     hedges: Hedges,
     resends: ResendBudget,
     random: Arc<RandomSource>,
     attempt_timeout_max: Duration,
     zone: String,
-    leaders: RwLock<HashMap<PartitionId, NodeId>>,
     meta_leader: Mutex<Option<String>>,
 }
 
@@ -259,12 +268,12 @@ impl Fanout {
             monitor,
             health: Health::new(random.clone(), metrics.clone()),
             metrics,
+            load: ReadLoad::default(),
             hedges: Hedges::default(),
             resends: ResendBudget::default(),
             random,
             attempt_timeout_max,
             zone,
-            leaders: RwLock::default(),
             meta_leader: Mutex::default(),
         }
     }
@@ -318,8 +327,8 @@ impl Fanout {
             match next_ended(&mut attempts, state.timer_at()).await {
                 Some((node, started, Ok(()))) => {
                     state.on_response(node, started.elapsed());
-                    if call.replicas.is_leader() {
-                        self.cache_leader(call.partition, node);
+                    if call.needs_leader() || state.named_leader() == Some(node) {
+                        self.monitor.cache_leader(call.partition, node);
                     }
                     return Ok(node);
                 }
@@ -374,8 +383,10 @@ impl Fanout {
         let client = self.pool.shard(address)?;
         let _call = NodeCall::start();
         let timeout = call.deadline.next_hop_timeout();
+        let is_read = !matches!(call.replicas, ReplicaSelector::Leader);
+        let _in_flight = (is_read && call.placement.map().nodes.len() > 1).then(|| self.load.start(node));
         // Each attempt of a read has its own copy of the filter and of the vectors.
-        let growth = (!matches!(call.replicas, ReplicaSelector::Leader)).then(MemoryGrowth::start);
+        let growth = is_read.then(MemoryGrowth::start);
         let mut attempt = send(client, CallContext { target: call.target(), node, timeout });
         let memory = growth.map(MemoryGrowth::reserve).transpose()?.unwrap_or_default();
         if memory.bytes() > 0 {
@@ -397,60 +408,9 @@ impl Fanout {
         select(attempt, send(NodeClient::new(relay), context)).await.factor_first().0
     }
 
-    /// Returns the replicas that may answer, in the order for the case that all are healthy.
-    fn ordered_replicas(
-        &self,
-        &PartitionCall { placement, partition, replicas: selector, .. }: &PartitionCall<'_>,
-    ) -> Vec<NodeId> {
-        let Some(partition) = placement.partition(partition) else { return Vec::new() };
-        let mut order = candidates(partition, selector);
-        let leader =
-            self.cached_leader(partition.id).filter(|node| order.contains(node)).or(order.first().copied());
-        // All sorts are stable, and `false` sorts before `true`.
-        if selector.is_leader() {
-            order.sort_by_key(|node| Some(*node) != leader);
-            return order;
-        }
-        let now = Instant::now();
-        let is_remote = |node: &NodeId| !self.zone.is_empty() && placement.zone(*node) != Some(&self.zone);
-        let distance = |node: &NodeId| (is_remote(node), self.health.latency(*node, now));
-        match selector {
-            ReplicaSelector::Leader => {}
-            ReplicaSelector::WithView(viewer, _) | ReplicaSelector::OnlyView(viewer, _) => {
-                order.sort_by_cached_key(|node| (*node != viewer, distance(node)))
-            }
-            ReplicaSelector::AllowedBy(options) => match options.preference {
-                ReadPreference::Unspecified | ReadPreference::Leader => {
-                    order.sort_by_cached_key(|node| (Some(*node) != leader, distance(node)))
-                }
-                ReadPreference::Nearest => order.sort_by_cached_key(distance),
-                ReadPreference::Replica => {
-                    self.random.shuffle(&mut order);
-                    order.sort_by_key(|node| (Some(*node) == leader, is_remote(node)));
-                }
-            },
-        }
-        order
-    }
-
     /// How long to wait for one replica before the next one is called as well.
     fn attempt_timeout(&self, deadline: Deadline) -> Duration {
         (deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR).min(self.attempt_timeout_max)
-    }
-
-    fn cached_leader(&self, partition: PartitionId) -> Option<NodeId> {
-        self.leaders.read().get(&partition).copied()
-    }
-
-    fn cache_leader(&self, partition: PartitionId, node: NodeId) {
-        if self.cached_leader(partition) == Some(node) {
-            return;
-        }
-        let mut leaders = self.leaders.write();
-        if leaders.len() >= LEADERS_MAX {
-            leaders.clear();
-        }
-        leaders.insert(partition, node);
     }
 
     /// Waits before the next attempt. Fails if the deadline is earlier.
@@ -464,21 +424,6 @@ impl Fanout {
         }
         Ok(())
     }
-}
-
-/// Returns the replicas that may answer, in the order of the placement map, without duplicates.
-fn candidates(partition: &Partition, selector: ReplicaSelector<'_>) -> Vec<NodeId> {
-    // A replica that is being added may already lead although the map does not contain it yet.
-    let added = partition.change.and_then(|change| change.add);
-    let others: Vec<NodeId> =
-        if selector.is_leader() { added.into_iter().collect() } else { partition.learners.clone() };
-    let mut candidates = partition.replicas.clone();
-    for node in others {
-        if !candidates.contains(&node) {
-            candidates.push(node);
-        }
-    }
-    candidates
 }
 
 /// The status of a call that ran out of time.

@@ -28,8 +28,8 @@ use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
+use crate::nodes::call_queue::CallQueue;
 use crate::nodes::task::AbortOnDrop;
-use crate::nodes::write_queue::WriteQueue;
 
 /// The address of the node within the same process.
 pub const INPROC: &str = "inproc";
@@ -40,7 +40,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone, Debug)]
 pub enum NodeChannel {
     /// A network connection.
-    Remote(RemoteNode),
+    Remote(Arc<RemoteNode>),
     /// The services of this process.
     Local(Services),
 }
@@ -54,8 +54,9 @@ impl NodeChannel {
 
     /// Creates a transport that uses `channel` only for calls without a tenant or a key.
     pub(crate) fn with_connections(channel: AuthenticatedChannel, owners: OwnerConnections) -> NodeChannel {
-        let writes = Arc::new(WriteQueue::new(channel.clone()));
-        NodeChannel::Remote(RemoteNode { channel, owners: Arc::new(owners), writes })
+        let writes = CallQueue::new(channel.clone());
+        let reads = CallQueue::new(channel.clone());
+        NodeChannel::Remote(Arc::new(RemoteNode { channel, owners: Arc::new(owners), writes, reads }))
     }
 
     /// Returns a transport to `node` through the node at the other end of this connection.
@@ -77,12 +78,14 @@ impl NodeChannel {
     }
 }
 
-/// A connection to a node, and the queue of small writes to it.
-#[derive(Clone, Debug)]
+/// A connection to a node, and the queues of small calls to it.
+#[derive(Debug)]
 pub struct RemoteNode {
     channel: AuthenticatedChannel,
     owners: Arc<OwnerConnections>,
-    pub(crate) writes: Arc<WriteQueue>,
+    pub(crate) writes: CallQueue,
+    /// Separate, so that slow reads leave the backlog of the other stream to the writes.
+    pub(crate) reads: CallQueue,
 }
 
 /// The services of the node within this process.

@@ -5,7 +5,7 @@
 //! runs long work on its own threads in any case.) A traced call uses the [`NodeChannel`] in both cases, so
 //! its trace shows the same hops as in a cluster.
 //!
-//! Small writes to a node in another process share messages: see [`write_queue`](crate::nodes::write_queue).
+//! Small calls to a node in another process share messages: see [`call_queue`](crate::nodes::call_queue).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,20 @@ use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::checked_records::CheckedRecords;
+use flotilla_proto::shard::encoded_read::Method;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_proto::{call_timeout, shard};
-use tonic::{Response, Status};
+use futures::future::BoxFuture;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
 
+use crate::nodes::call_queue::{CALL_BYTES_MAX, CallQueue};
 use crate::nodes::node_channel::NodeChannel;
-use crate::nodes::write_queue::WriteQueue;
+
+/// A read of more records or hits probably has a response that is too large for a shared stream.
+const BATCHED_RECORDS_MAX: usize = 256;
 
 /// Expands to a closure that sends a request with this method of a gRPC client. The future owns the client.
 macro_rules! rpc {
@@ -45,9 +52,8 @@ pub struct CallContext {
 /// A client for the partition service of a node; see the module.
 #[derive(Clone)]
 pub enum NodeClient {
-    /// A node in another process, with its queue of small writes. Or a traced call to the node in this
-    /// process.
-    Remote(Box<ShardClient<NodeChannel>>, Option<Arc<WriteQueue>>),
+    /// A node in another process, or a traced call to the node in this process.
+    Remote(NodeChannel),
     /// The node in this process.
     Local(Arc<dyn Shard>),
 }
@@ -55,16 +61,7 @@ pub enum NodeClient {
 impl NodeClient {
     /// Creates a client for the node that `channel` connects to.
     pub fn new(channel: NodeChannel) -> NodeClient {
-        if let Some(client) = NodeClient::direct(&channel) {
-            return client;
-        }
-        let writes = match &channel {
-            NodeChannel::Remote(node) => Some(node.writes.clone()),
-            NodeChannel::Local(_) => None,
-        };
-        let client = ShardClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let client = client.max_encoding_message_size(MESSAGE_BYTES_MAX);
-        NodeClient::Remote(Box::new(client), writes)
+        NodeClient::direct(&channel).unwrap_or(NodeClient::Remote(channel))
     }
 
     /// Returns a client that calls the node in this process directly. Returns `None` for another node, and
@@ -91,12 +88,12 @@ impl NodeClient {
         decoded: Option<&CheckedRecords>,
     ) -> Result<Response<shard::WriteResponse>, Status> {
         write.target = Some(call.target.clone());
-        if let NodeClient::Remote(_, Some(queue)) = &self
+        if let NodeClient::Remote(NodeChannel::Remote(node)) = &self
             && flotilla_trace::exported_trace_id().is_none()
-            && let Some(_share) = queue.admit(&write)
+            && let Some(_share) = node.writes.admit(&write)
         {
             // Boxed for the same reason as the calls below.
-            return Box::pin(queue.write(write, call.timeout)).await.map(Response::new);
+            return Box::pin(node.writes.write(write, call.timeout)).await.map(Response::new);
         }
         match self {
             NodeClient::Remote(..) => self.write(call, write).await,
@@ -120,9 +117,51 @@ pub(crate) fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Implements the methods. A function after the response reserves its memory.
+fn small_search(search: &shard::SearchRequest) -> bool {
+    search
+        .search
+        .as_ref()
+        .and_then(|search| search.limit)
+        .is_none_or(|limit| limit as usize <= BATCHED_RECORDS_MAX)
+}
+
+/// Returns the queue for a read that can share a message. A read of an exported trace has its own call.
+fn read_queue<'a>(channel: &'a NodeChannel, read: &impl Message) -> Option<&'a CallQueue> {
+    let NodeChannel::Remote(node) = channel else { return None };
+    (flotilla_trace::exported_trace_id().is_none() && read.encoded_len() <= CALL_BYTES_MAX)
+        .then_some(&node.reads)
+}
+
+type SingleCall<M, R> =
+    fn(ShardClient<NodeChannel>, Request<M>) -> BoxFuture<'static, Result<Response<R>, Status>>;
+
+/// Sends a message over the shared stream if it has a `batched` method and a partition, or else with
+/// `single`.
+async fn call_remote<M: Message, R: Message + Default>(
+    channel: NodeChannel,
+    message: M,
+    mut timeout: Duration,
+    batched: Option<(Method, u64)>,
+    single: SingleCall<M, R>,
+) -> Result<Response<R>, Status> {
+    if let Some((method, partition)) = batched
+        && let Some(queue) = read_queue(&channel, &message)
+    {
+        let started = Instant::now();
+        if let Some(response) = queue.read(method, partition, message.encode_to_vec().into(), timeout).await?
+        {
+            return flotilla_proto::decode_message(response).map(Response::new);
+        }
+        timeout = timeout.saturating_sub(started.elapsed());
+    }
+    let client = ShardClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    single(client.max_encoding_message_size(MESSAGE_BYTES_MAX), call_timeout::request(message, timeout)).await
+}
+
+/// Implements the methods. Brackets contain the method in a shared stream, and the condition for its use. A
+/// function after the response reserves its memory.
 macro_rules! calls {
-    ($($verb:ident: $request:ident -> $response:ident $(=> $reserve:expr)?),* $(,)?) => {
+    ($($verb:ident $([$method:ident if $is_small:expr])?: $request:ident -> $response:ident $(=> $reserve:expr)?),* $(,)?) => {
         impl NodeClient {
             $(
                 /// Calls the method of this name, with the target and the timeout of `call`.
@@ -134,21 +173,26 @@ macro_rules! calls {
                     call: CallContext,
                     mut message: shard::$request,
                 ) -> impl Future<Output = Result<Response<shard::$response>, Status>> {
+                    let batched = None$(.or({
+                        let is_small: fn(&shard::$request) -> bool = $is_small;
+                        is_small(&message).then_some((Method::$method, call.target.partition))
+                    }))?;
                     message.target = Some(call.target);
-                    let request = call_timeout::request(message, call.timeout);
                     async move {
                         match self {
                             // Boxed, so that calls to the node in this process do not reserve space for the
                             // larger future.
-                            NodeClient::Remote(mut client, _) => {
-                                let response = Box::pin(client.$verb(request)).await;
+                            NodeClient::Remote(channel) => {
+                                let single: SingleCall<shard::$request, shard::$response> =
+                                    |mut client, request| Box::pin(async move { client.$verb(request).await });
+                                let response = Box::pin(call_remote(channel, message, call.timeout, batched, single)).await;
                                 $(let response = response.and_then(|mut response| {
                                     let reserve: fn(&mut shard::$response) -> Result<(), Status> = $reserve;
                                     reserve(response.get_mut()).map(|()| response)
                                 });)?
                                 response
                             }
-                            NodeClient::Local(service) => service.$verb(request).await,
+                            NodeClient::Local(service) => service.$verb(call_timeout::request(message, call.timeout)).await,
                         }
                     }
                 }
@@ -161,17 +205,20 @@ calls!(
     aggregate: AggregateRequest -> AggregateResponse => |response| {
         RequestAccount::reserve_for_response(response.counted.len()).map_err(Status::from)
     },
-    count: CountRequest -> CountResponse,
+    count [Count if |_| true]: CountRequest -> CountResponse,
     digests: DigestsRequest -> DigestsResponse,
     fork: ForkRequest -> ForkResponse,
-    get: GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
+    get [Get if |get| get.keys.len() <= BATCHED_RECORDS_MAX]:
+        GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
     scan: ScanRequest -> ScanResponse => |response| reserve_records(&mut response.records),
-    search: SearchRequest -> SearchResponse => |response| reserve_records(&mut response.records),
-    search_batch: SearchBatchRequest -> SearchBatchResponse => |batch| {
+    search [Search if small_search]:
+        SearchRequest -> SearchResponse => |response| reserve_records(&mut response.records),
+    search_batch [SearchBatch if |batch| batch.searches.iter().all(small_search)]:
+        SearchBatchRequest -> SearchBatchResponse => |batch| {
         batch.responses.iter_mut().try_for_each(|response| reserve_records(&mut response.records))
     },
     status: StatusRequest -> StatusResponse,
-    text_stats: TextStatsRequest -> TextStatsResponse,
+    text_stats [TextStats if |_| true]: TextStatsRequest -> TextStatsResponse,
     timeline: TimelineRequest -> TimelineResponse,
     unknown_fields: UnknownFieldsRequest -> UnknownFieldsResponse,
     write: WriteRequest -> WriteResponse,

@@ -10,19 +10,19 @@
 //! carry the latest state of each data folder that the router has seen, by which the nodes detect old copies
 //! of a folder.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::ids::{META_GROUP, NodeId};
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Node, Partition, PlacementMap};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{peer, shard, v1};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -39,6 +39,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that answers no poll for this time is down.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(5);
 const CONCURRENT_CALLS_MAX: usize = 64;
+/// Maximum number of partitions with a cached leader.
+const LEADERS_MAX: usize = 1 << 16;
 /// Reads that work without a quorum. A node that restarts without a quorum does not serve them.
 pub(crate) const ANY_READS: &str =
     "reads with the consistency `any` still work on nodes that have not restarted";
@@ -52,6 +54,7 @@ pub(crate) struct NodeMonitor {
     cluster: Arc<ClusterIdentity>,
     placement: Arc<Placement>,
     nodes: Mutex<BTreeMap<NodeId, NodeContact>>,
+    leaders: RwLock<HashMap<PartitionId, NodeId>>,
     outage: watch::Sender<Outage>,
 }
 
@@ -105,7 +108,14 @@ impl NodeMonitor {
         cluster: Arc<ClusterIdentity>,
         placement: Arc<Placement>,
     ) -> NodeMonitor {
-        NodeMonitor { pool, cluster, placement, nodes: Mutex::default(), outage: watch::Sender::default() }
+        NodeMonitor {
+            pool,
+            cluster,
+            placement,
+            nodes: Mutex::default(),
+            leaders: RwLock::default(),
+            outage: watch::Sender::default(),
+        }
     }
 
     /// Polls the nodes forever. The router aborts this task when it is dropped.
@@ -131,6 +141,11 @@ impl NodeMonitor {
             .iter()
             .map(|node| -> BoxFuture<'_, _> { Box::pin(self.request_state(&map, node, &request)) });
         let direct: Vec<_> = map.nodes.iter().zip(run_all(calls.collect()).await).collect();
+        // Followers answer reads without naming their leader.
+        for (node, answer) in &direct {
+            let led = answer.iter().flat_map(|answer| &answer.leads);
+            led.for_each(|partition| self.cache_leader(PartitionId(*partition), node.id));
+        }
         let calls = direct.iter().map(|(node, answer)| -> BoxFuture<'_, _> {
             Box::pin(async {
                 if answer.is_some() {
@@ -263,6 +278,29 @@ impl NodeMonitor {
     /// Whether the node has missed its latest poll.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         self.nodes.lock().get(&node).is_some_and(|contact| contact.silent_since.is_some())
+    }
+
+    pub(crate) fn cached_leader(&self, partition: PartitionId) -> Option<NodeId> {
+        self.leaders.read().get(&partition).copied()
+    }
+
+    pub(crate) fn cache_leader(&self, partition: PartitionId, node: NodeId) {
+        if self.cached_leader(partition) == Some(node) {
+            return;
+        }
+        let mut leaders = self.leaders.write();
+        if leaders.len() >= LEADERS_MAX {
+            leaders.clear();
+        }
+        leaders.insert(partition, node);
+    }
+
+    /// Whether the node is silent, or much slower than most others.
+    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
+        self.nodes.lock().get(&node).is_some_and(|contact| {
+            contact.silent_since.is_some()
+                || contact.answer.as_ref().is_some_and(|answer| answer.slow.contains_key(&node.0))
+        })
     }
 
     /// Returns the open partitions at the latest poll, and the sums over the closed ones of each node. `None`

@@ -446,10 +446,20 @@ impl Placement {
         if self.map().is_none() {
             // Nodes before 0.2.0 would ignore parts of requests. Only they lack this call.
             let result = deadline.enforce(meta.list_syncs(v1::ListSyncsRequest::default())).await;
-            if result.is_err_and(|status| status.code() == tonic::Code::Unimplemented) {
-                return Err(Status::failed_precondition(
-                    "the node runs a version before 0.2.0: upgrade the node",
-                ));
+            match result {
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    return Err(Status::failed_precondition(
+                        "the node runs a version before 0.2.0: upgrade the node",
+                    ));
+                }
+                // Without an answer, the version is still unknown.
+                Err(status)
+                    if status.code() == tonic::Code::DeadlineExceeded
+                        || std::error::Error::source(&status).is_some() =>
+                {
+                    return Err(status);
+                }
+                _ => {}
             }
         }
         while let Some(part) = next {

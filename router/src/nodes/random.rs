@@ -31,13 +31,6 @@ impl RandomSource {
         let fraction = (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
         duration.mul_f64(0.5 + fraction / 2.0)
     }
-
-    /// Puts `items` into random order.
-    pub(crate) fn shuffle<T>(&self, items: &mut [T]) {
-        for last in (1..items.len()).rev() {
-            items.swap(last, (self.next_u64() % (last as u64 + 1)) as usize);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -53,16 +46,11 @@ mod tests {
     }
 
     #[test]
-    fn jitter_and_shuffle_stay_in_range() {
+    fn jitter_stays_in_range() {
         let random = RandomSource::new(Some(1));
         let duration = Duration::from_millis(100);
         let times: Vec<Duration> = (0..100).map(|_| random.jitter(duration)).collect();
         assert!(times.iter().all(|time| (duration / 2..=duration).contains(time)));
         assert!(times.windows(2).any(|pair| pair[0] != pair[1]));
-        let mut items: Vec<u32> = (0..20).collect();
-        random.shuffle(&mut items);
-        assert_ne!(items, (0..20).collect::<Vec<u32>>());
-        items.sort_unstable();
-        assert_eq!(items, (0..20).collect::<Vec<u32>>());
     }
 }

@@ -21,10 +21,11 @@ use crate::nodes::deadline::Deadline;
 const PARTIAL_MARGIN_DIVISOR: u32 = 5;
 const PARTIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
-/// A checked `ReadOptions`. The default is a linearizable read from the leaders of all partitions.
+/// A checked `ReadOptions`. The default is for the reads of the router itself: linearizable, from the
+/// leaders.
 #[derive(Clone, Debug, PartialEq, Eq, SmartDefault)]
 pub struct ReadOptions {
-    /// The replicas that are called first.
+    /// The replicas that are called first. `Unspecified`: the least loaded ones.
     #[default(ReadPreference::Leader)]
     pub preference: ReadPreference,
     #[default(Consistency::Linearizable)]
@@ -47,12 +48,11 @@ impl ReadOptions {
     /// # Errors
     /// A violation with the field, its limit and its value.
     pub fn new(read: Option<&v1::ReadOptions>) -> Result<ReadOptions, Violation> {
-        let Some(read) = read else { return Ok(ReadOptions::default()) };
-        let preference = match ReadPreference::try_from(read.preference) {
-            Ok(ReadPreference::Unspecified) => ReadPreference::Leader,
-            Ok(preference) => preference,
-            Err(_) => return Err(Violation::range("read.preference", 0, 3, read.preference)),
+        let Some(read) = read else {
+            return Ok(ReadOptions { preference: ReadPreference::Unspecified, ..ReadOptions::default() });
         };
+        let preference = ReadPreference::try_from(read.preference)
+            .map_err(|_| Violation::range("read.preference", 0, 3, read.preference))?;
         let consistency = match Consistency::try_from(read.consistency) {
             Ok(Consistency::Unspecified) => Consistency::Linearizable,
             Ok(consistency) => consistency,
@@ -69,15 +69,15 @@ impl ReadOptions {
             let newest = at_least.entry(PartitionId(token.partition)).or_insert(0);
             *newest = token.log_index.max(*newest);
         }
-        let linearizable = ReadOptions { allows_partial, ..ReadOptions::default() };
+        let linearizable = ReadOptions { preference, allows_partial, ..ReadOptions::default() };
         if read.postgres_lsn.is_empty() {
-            return Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, ..linearizable });
+            return Ok(ReadOptions { consistency, max_lag_ms, at_least, ..linearizable });
         }
         let position = parse_lsn(&read.postgres_lsn).ok_or_else(|| {
             let reason = format!("must have the form 0/16B3748, got `{:.40}`", read.postgres_lsn);
             Violation::new("read.postgres_lsn", reason)
         })?;
-        // Only the leaders are sure to have applied the writes of the sync.
+        // Only a linearizable read is sure to see the writes of the sync.
         Ok(ReadOptions { postgres_lsn: Some(position), ..linearizable })
     }
 
@@ -91,7 +91,7 @@ impl ReadOptions {
         self.restriction.as_deref().filter(|restriction| restriction.filter().is_some())
     }
 
-    /// Whether only the leader can answer.
+    /// Whether the read must see all acknowledged writes.
     pub fn is_linearizable(&self) -> bool {
         self.consistency == Consistency::Linearizable
     }
@@ -107,6 +107,7 @@ impl ReadOptions {
             consistency: self.consistency.into(),
             max_lag_ms: self.max_lag_ms,
             at_least: self.at_least.get(&partition).copied().unwrap_or(0),
+            allows_follower: false,
         }
     }
 
@@ -144,8 +145,10 @@ mod tests {
 
     #[test]
     fn default_read_is_linearizable() {
-        assert_eq!(ReadOptions::new(None), Ok(ReadOptions::default()));
-        assert_eq!(ReadOptions::new(Some(&v1::ReadOptions::default())), Ok(ReadOptions::default()));
+        for read in [None, Some(&v1::ReadOptions::default())] {
+            let options = ReadOptions::new(read).unwrap();
+            assert!(options.is_linearizable() && options.preference == ReadPreference::Unspecified);
+        }
         let deadline = Deadline::after(Duration::from_secs(1));
         assert_eq!(ReadOptions::default().deadline(deadline).at(), deadline.at());
     }

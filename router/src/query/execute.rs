@@ -4,7 +4,8 @@
 //! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records.
 //!    The first call to a partition pins its [view](views), and all later calls read that view.
 //! 2. The [page] selects the hits or [groups] of the response, with their [passages].
-//! 3. The router fetches the [records] of these hits, once. A single partition returns them with its search.
+//! 3. The router fetches the [records] of these hits, once. A node that searches the whole collection in
+//!    one call returns them with its hits.
 //! 4. It adds the [highlights], and the total and the aggregations ([`summary`]).
 //!
 //! If a node has lost a view, another replica returns the records, because a record with the same version is
@@ -16,6 +17,7 @@ mod examples;
 mod execution;
 mod groups;
 mod highlights;
+mod joint_search;
 mod node_search;
 mod output;
 mod page;

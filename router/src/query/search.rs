@@ -6,10 +6,10 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed;
 use tonic::{Code, Status};
 
+use super::batch_calls::BatchCalls;
 use super::execute::{Attempt, Interruption, execute};
 pub(crate) use super::execute::{HighlightOptions, Output};
 use super::model_results::{QueryVectors, TextScores};
-use super::shared_calls::SharedCalls;
 use crate::nodes::placement::PlacementSequence;
 use crate::records::derived_vectors;
 use crate::request::read_context::ReadContext;
@@ -20,7 +20,7 @@ const ATTEMPTS_MAX: usize = 3;
 /// The work that a search shares with the other searches of a batch.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SharedWork<'a> {
-    pub(crate) calls: Option<&'a SharedCalls>,
+    pub(crate) calls: Option<&'a BatchCalls>,
     pub(crate) vectors: Option<&'a QueryVectors>,
 }
 

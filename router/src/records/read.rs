@@ -26,7 +26,7 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, unless_stale};
+use crate::nodes::fanout::{CallError, PlanGoal, unless_stale};
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
@@ -100,8 +100,10 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
     let content = if restriction.is_some() { &whole } else { &get.content };
     let chunks = split_keys(context.placement, keys, content.with_vectors)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
-    let calls = chunks.into_iter().map(|(partition, keys)| -> BoxFuture<'_, _> {
-        context.call("get", partition, move |shard, call| {
+    let plan = context
+        .plan(partitions.iter().filter_map(|id| context.placement.partition(*id)), PlanGoal::FewestNodes);
+    let calls = chunks.into_iter().enumerate().map(|(position, (partition, keys))| -> BoxFuture<'_, _> {
+        context.call("get", partition, plan.node(position), move |shard, call| {
             let keys = keys.iter().copied().map(key_to_wire).collect();
             let RecordContent { with_payload, with_vectors, fields } = content.clone();
             let message =

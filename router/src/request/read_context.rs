@@ -1,6 +1,7 @@
 //! The common parameters of all calls of one read.
 
-use flotilla_model::ids::{LogIndex, PartitionId};
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::Partition;
 use flotilla_proto::v1;
 use futures::future::BoxFuture;
 use tonic::{Response, Status};
@@ -8,7 +9,7 @@ use tonic::{Response, Status};
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::fanout::{CallError, PartitionCall, PlanGoal, ReadPlan, ReplicaSelector, run_all_or_fail};
 use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
@@ -25,19 +26,29 @@ pub(crate) struct ReadContext<'a> {
 }
 
 impl<'a> ReadContext<'a> {
-    /// Calls `partition` on any replica that the options allow. The call starts when the future is first
-    /// polled.
+    /// Selects a node for each of these partitions.
+    pub(crate) fn plan(
+        self,
+        partitions: impl IntoIterator<Item = &'a Partition>,
+        goal: PlanGoal,
+    ) -> ReadPlan {
+        self.router.fanout.plan(self.placement, self.options, &mut partitions.into_iter(), goal)
+    }
+
+    /// Calls `partition` on the `planned` node, or on another replica that the options allow. The call starts
+    /// when the future is first polled.
     pub(crate) fn call<T, F>(
         self,
         operation: &'static str,
         partition: PartitionId,
+        planned: Option<NodeId>,
         send: impl Fn(NodeClient, CallContext) -> F + Send + Sync + 'a,
     ) -> BoxFuture<'a, Result<PartitionResponse<T>, CallError>>
     where
         T: Send + 'a,
         F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
-        self.call_by(operation, partition, ReplicaSelector::AllowedBy(self.options), send)
+        self.call_by(operation, partition, ReplicaSelector::AllowedBy(self.options, planned), send)
     }
 
     /// Calls `partition` on the replicas that `replicas` selects. If the response may omit the partition, the
@@ -79,7 +90,12 @@ impl<'a> ReadContext<'a> {
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
         let partitions = &self.placement.partitions;
-        let calls = partitions.iter().map(|partition| self.call(operation, partition.id, &send)).collect();
+        let plan = self.plan(partitions, PlanGoal::Spread);
+        let calls = partitions
+            .iter()
+            .enumerate()
+            .map(|(n, partition)| self.call(operation, partition.id, plan.node(n), &send));
+        let calls = calls.collect();
         let mut coverage = CoverageBuilder::default();
         let mut responses = Vec::with_capacity(partitions.len());
         for (partition, result) in partitions.iter().zip(self.gather(calls).await?) {

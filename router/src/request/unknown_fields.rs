@@ -188,7 +188,7 @@ impl FieldChecker {
         let request =
             shard::UnknownFieldsRequest { target: None, fields: to_search.keys().cloned().collect() };
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            let replicas = ReplicaSelector::AllowedBy(options);
+            let replicas = ReplicaSelector::AllowedBy(options, None);
             let call = PartitionCall {
                 operation: "unknown_fields",
                 placement,

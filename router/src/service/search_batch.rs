@@ -3,7 +3,7 @@
 //! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits
 //! and metrics. All of them have the deadline of the call. The number of hits is limited for the whole call,
 //! so that its response is not larger than that of a single search. Consecutive searches share their calls to
-//! the partitions ([`SharedCalls`]), and all searches those to models ([`QueryVectors`]).
+//! the partitions ([`BatchCalls`]), and all searches those to models ([`QueryVectors`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use super::queries::search_with;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
+use crate::query::batch_calls::BatchCalls;
 use crate::query::model_results::QueryVectors;
 use crate::query::search::SharedWork;
-use crate::query::shared_calls::SharedCalls;
 use crate::request::model_budget::check_request_tokens;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
@@ -98,7 +98,7 @@ async fn run_searches(
 ) -> Result<Vec<passed::SearchResponse>, Status> {
     let router = &*router;
     let scope = &*scope;
-    let shared = SharedCalls::default();
+    let shared = BatchCalls::default();
     let vectors = &*vectors;
     let calls = (searches.len() > 1).then_some(&shared);
     let running = searches.into_iter().map(|(n, message)| async move {

@@ -96,6 +96,10 @@ fn any(preference: ReadPreference) -> v1::ReadOptions {
     read(Consistency::Any, preference)
 }
 
+fn from_leader() -> v1::ReadOptions {
+    read(Consistency::Linearizable, ReadPreference::Leader)
+}
+
 fn nodes_of(coverage: Option<v1::Coverage>) -> Vec<u64> {
     coverage.unwrap().indexes.iter().map(|index| index.node).collect()
 }
@@ -135,10 +139,29 @@ async fn read_preference_selects_replica() {
         [2, 3],
         "the router distributes the load over the replicas"
     );
-    for preference in [ReadPreference::Replica, ReadPreference::Nearest] {
+    cluster.nodes[0].lead(Some(3));
+    for (preference, is_leader) in [(ReadPreference::Leader, true), (ReadPreference::Replica, false)] {
         let response = cluster.count(read(Consistency::Linearizable, preference)).await.unwrap();
-        assert_eq!(nodes_of(response.coverage), [1], "linearizable reads always use the leader");
+        assert_eq!(nodes_of(response.coverage) == [3], is_leader);
     }
+}
+
+#[tokio::test]
+async fn long_read_runs_on_at_most_two_replicas() {
+    let mut cluster = Cluster::new(1, 10).await;
+    cluster.nodes.iter().for_each(|node| node.fault("count", Fault::Slow(ATTEMPT_TIMEOUT * 6)));
+    let router = cluster.router.clone();
+    let answers = async {
+        loop {
+            router.monitor.record_replica_answer(flotilla_model::ids::NodeId(1));
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        response = cluster.count(v1::ReadOptions::default()) => drop(response.unwrap()),
+        () = answers => {}
+    }
+    assert!(cluster.calls_per_node("count").contains(&0));
 }
 
 #[tokio::test]
@@ -252,7 +275,7 @@ async fn leader_change_is_transparent() {
     assert_eq!(written.unwrap().into_inner().upserted, 2);
     assert!((10..=12).contains(&counted.unwrap().count));
     elected.await.unwrap();
-    assert_eq!(nodes_of(cluster.count(v1::ReadOptions::default()).await.unwrap().coverage), [3]);
+    assert_eq!(nodes_of(cluster.count(from_leader()).await.unwrap().coverage), [3]);
 }
 
 #[tokio::test]
@@ -264,7 +287,7 @@ async fn dead_node_causes_no_error() {
         let mut request = Request::new(v1::SearchRequest { with_payload: true, ..nearest(5.0, 3) });
         request.set_timeout(Duration::from_secs(5));
         let response = cluster.search.search(request).await.unwrap().into_inner();
-        assert_eq!(nodes_of(response.coverage), [2, 2, 2]);
+        assert_eq!(nodes_of(response.coverage).iter().filter(|node| **node != 1).count(), 3);
     }
 }
 
@@ -310,14 +333,14 @@ async fn slow_read_is_hedged() {
     let linearizable = read(Consistency::Linearizable, ReadPreference::Leader);
     cluster.count(linearizable).await.unwrap();
     let hedges = cluster.router.metrics.hedges.with_label_values(&operation).get();
-    assert_eq!(hedges, 1, "linearizable reads are not hedged");
+    assert_eq!(hedges, 1, "reads from the leader are not hedged");
 }
 
 #[tokio::test]
 async fn slow_leader_can_still_answer() {
     let mut cluster = Cluster::new(1, 10).await;
     cluster.nodes[0].fault("count", Fault::Slow(ATTEMPT_TIMEOUT * 4));
-    let response = cluster.count(v1::ReadOptions::default()).await.unwrap();
+    let response = cluster.count(from_leader()).await.unwrap();
     assert_eq!(nodes_of(response.coverage), [1], "only the leader answers; the first attempt continues");
     assert_eq!(cluster.calls_per_node("count")[0], 1);
 }

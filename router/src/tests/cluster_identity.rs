@@ -89,3 +89,14 @@ async fn request_names_the_nodes_that_do_not_answer() {
     assert!(flotilla_proto::api_error::is_quorum_lost(&error), "clients do not retry: {error:?}");
     assert_eq!(router.placement.failure_text(), error.message());
 }
+
+#[tokio::test]
+async fn version_probe_is_repeated_after_a_timeout() {
+    let (nodes, addresses) = start_nodes(["a", "a"]).await;
+    (0..2).for_each(|_| nodes[0].fault("list_syncs", fake_node::Fault::Hang));
+    let (router, _) = start_router(addresses[..1].to_vec());
+    for _ in 0..2 {
+        tokio::time::timeout(SOON, nodes[0].cancelled()).await.unwrap();
+    }
+    router.ready(SOON).await.unwrap();
+}

@@ -256,7 +256,9 @@ impl FakeNode {
         if view > 0 && self.0.refused_views.lock().contains(&PartitionId(partition)) {
             return Err(ApiError::DataLoss("the view is damaged".into()).into());
         }
-        if fresh.is_none_or(|fresh| fresh.consistency() == v1::Consistency::Linearizable) {
+        if fresh.is_none_or(|fresh| {
+            fresh.consistency() == v1::Consistency::Linearizable && !fresh.allows_follower
+        }) {
             self.check_leader(PartitionId(partition))?;
         }
         let map = self.map();

@@ -78,7 +78,8 @@ async fn partitions_of_a_node_share_a_call_and_are_called_again_if_their_hits_en
         .unwrap();
     // The index of the fake node misses the other keys.
     harness.records.upsert(upsert((0..70).filter(|n| n % 7 != 3).map(record))).await.unwrap();
-    harness.search.search(nearest(0.0, 3)).await.unwrap();
+    harness.search.search(v1::SearchRequest { with_payload: true, ..nearest(0.0, 3) }).await.unwrap();
+    assert!(harness.fake.seen("get").is_empty(), "the call has returned the records");
     harness.search_batch(vec![nearest(0.0, 3); 8]).await.unwrap();
     assert_eq!(["search_batch", "search"].map(|name| harness.fake.seen(name).len()), [2, 27]);
 

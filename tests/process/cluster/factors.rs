@@ -35,7 +35,7 @@ async fn collection_has_requested_number_of_replicas() {
     }
     test.create(load::collection("default", 0)).await;
     let partitions = test.cluster.placement("default").await.unwrap().partitions.len();
-    assert_eq!(partitions, 5, "one partition per shard node");
+    assert_eq!(partitions, 1, "the number of nodes does not count");
     test.cluster.kill9(3);
     test.cluster.kill9(4);
     test.cluster.wait_for_leaders("factor-5", &[3, 4]).await.unwrap();

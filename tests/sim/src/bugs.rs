@@ -36,7 +36,7 @@ const OUTER_BUGS: [(&str, u64); 5] = [
     (STOP_UNCHECKED, Focus::RolloutInOutage.first_seed()),
 ];
 /// See `flotilla_env::planted`.
-const NODE_BUGS: [(&str, u64); 15] = [
+const NODE_BUGS: [(&str, u64); 16] = [
     ("ack-before-commit", 1),
     ("vote-forgotten", 1),
     ("delete-skipped", 1),
@@ -49,6 +49,7 @@ const NODE_BUGS: [(&str, u64); 15] = [
     ("cut-unconfirmed", Focus::SlowCuts.first_seed()),
     ("early-deletion", Focus::LaggingObjects.first_seed()),
     ("old-copy-votes", Focus::OldCopyInOutage.first_seed()),
+    ("early-read-index", Focus::FollowerReads.first_seed()),
     ("retry-storm", Focus::SlowImport.first_seed()),
     ("lease-survives-suspension", Focus::Suspensions.first_seed()),
     ("wall-clock-trusted", Focus::WrongClocks.first_seed()),

@@ -405,6 +405,7 @@ impl<'a> FaultInjector<'a> {
                 self.pending_ends.push((until, FaultEnd::ResetClock(index)));
             }
             FaultKind::TransferLeadership => self.registry.transfer_leaderships(&self.members[index]),
+            FaultKind::ToggleLearners => self.registry.toggle_learners(&self.members[index]),
             FaultKind::MoveReplica => has_effect = self.move_replica(index, selector),
             FaultKind::AddPartitions => {
                 let (collection, partitions) = match self.plan.has_groups && selector % 4 < 2 {

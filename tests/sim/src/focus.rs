@@ -14,8 +14,11 @@ const SEEDS_PER_FOCUS: u64 = 1_000;
 /// The value is the first seed, in thousands.
 #[derive(Clone, Copy, Debug)]
 pub enum Focus {
+    /// Many reads wait for the read indexes of followers, while links and nodes fail. Odd seeds also
+    /// add and drop learners, during moves.
+    FollowerReads = 36,
     /// An import crosses a slow link, while parts of the nodes are slow.
-    SlowImport = 37,
+    SlowImport,
     /// Slow nodes, and leaders that wake from a suspension.
     Suspensions,
     /// A clock is wrong for a while, and an undo follows.
@@ -40,7 +43,8 @@ pub enum Focus {
 }
 
 impl Focus {
-    const ALL: [Focus; 12] = [
+    const ALL: [Focus; 13] = [
+        Focus::FollowerReads,
         Focus::SlowImport,
         Focus::Suspensions,
         Focus::WrongClocks,
@@ -74,6 +78,26 @@ impl Focus {
             }));
         };
         match self {
+            Focus::FollowerReads => {
+                for kind in [FaultKind::SlowLink, FaultKind::Pause, FaultKind::Isolate] {
+                    add(1, kind, 200..1_400, 50..400);
+                }
+                if !seed.is_multiple_of(2) {
+                    add(12, FaultKind::ToggleLearners, 0..3_000, 1..2);
+                    for kind in [
+                        FaultKind::MoveReplica,
+                        FaultKind::AddPartitions,
+                        FaultKind::TransferLeadership,
+                        FaultKind::PowerCut,
+                    ] {
+                        add(1, kind, 500..3_000, 50..400);
+                    }
+                    plan = Plan { nodes: 5, partitions: 2, storm: Duration::from_millis(3_500), ..plan };
+                }
+                plan.clients = 12;
+                plan.pause = Duration::from_millis(5);
+                plan.latency = Duration::from_millis(10);
+            }
             Focus::SlowImport => {
                 let kind = [FaultKind::SlowLink, FaultKind::SlowCpu, FaultKind::SlowDisk][seed as usize % 3];
                 add(1, kind, 200..1_000, 4_000..9_000);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use flotilla_node::meta::catalogue::Change;
 use flotilla_node::server::{ClusterOptions, Node, Options};
 use flotilla_port::{PortKind, PortLimits, Ports};
 use flotilla_router::{Router, server};
@@ -58,17 +59,30 @@ struct ProcessHandle {
 /// Connects the fault injector with the running nodes.
 #[derive(Debug, Default)]
 pub struct NodeRegistry {
-    transfer_requests: Mutex<BTreeMap<String, Arc<Notify>>>,
+    requests: Mutex<BTreeMap<String, Arc<NodeRequests>>>,
     ready: Mutex<BTreeMap<String, u64>>,
     exits: Mutex<Vec<(String, String)>>,
     nodes: Mutex<BTreeMap<Arc<str>, ProcessHandle>>,
 }
 
+#[derive(Debug, Default)]
+struct NodeRequests {
+    transfer: Notify,
+    learners: Notify,
+}
+
 impl NodeRegistry {
     /// Requests that a node transfers its leaderships.
     pub fn transfer_leaderships(&self, name: &str) {
-        if let Some(notify) = self.transfer_requests.lock().get(name) {
-            notify.notify_one();
+        if let Some(requests) = self.requests.lock().get(name) {
+            requests.transfer.notify_one();
+        }
+    }
+
+    /// Requests that a node gets learners of all partitions, or loses them, as if the reads had changed.
+    pub fn toggle_learners(&self, name: &str) {
+        if let Some(requests) = self.requests.lock().get(name) {
+            requests.learners.notify_one();
         }
     }
 
@@ -146,17 +160,17 @@ impl Member {
     pub async fn run(self, registry: Arc<NodeRegistry>) -> turmoil::Result {
         let name = self.name.clone();
         conditions::enter(&name);
-        let transfer_request = Arc::new(Notify::new());
-        registry.transfer_requests.lock().insert(name.clone(), transfer_request.clone());
+        let requests = Arc::<NodeRequests>::default();
+        registry.requests.lock().insert(name.clone(), requests.clone());
         registry.ready.lock().remove(&name);
-        if let Err(error) = self.serve(&registry, &transfer_request).await {
+        if let Err(error) = self.serve(&registry, &requests).await {
             tracing::info!(name, %error, "the process exits");
             registry.exits.lock().push((name, error));
         }
         Ok(())
     }
 
-    async fn serve(self, registry: &NodeRegistry, transfer_request: &Notify) -> Result<(), String> {
+    async fn serve(self, registry: &NodeRegistry, requests: &NodeRequests) -> Result<(), String> {
         let to_text = |error: &dyn std::fmt::Display| error.to_string();
         let node = Node::open(self.options()).await.map_err(|error| to_text(&error))?;
         let data = net::listen(DATA).await.map_err(|error| to_text(&error))?;
@@ -188,7 +202,7 @@ impl Member {
         };
         let transfers = async {
             loop {
-                transfer_request.notified().await;
+                requests.transfer.notified().await;
                 node.transfer_leaderships(TRANSFER_TIMEOUT).await;
             }
         };
@@ -196,10 +210,28 @@ impl Member {
             result = peer_server => Err(format!("the peer port ended: {result:?}")),
             result = data_server => Err(format!("the data port ended: {result:?}")),
             () = transfers => Ok(()),
+            () = toggle_learners(&node, &requests.learners) => Ok(()),
             rejection = membership => {
                 node.stop().await;
                 Err(format!("{rejection}; the folder is reset: {:?}", node.reset_if_removed()))
             }
+        }
+    }
+}
+
+async fn toggle_learners(node: &Node, request: &Notify) {
+    loop {
+        request.notified().await;
+        for collection in node.map().collections.iter() {
+            let learners = collection.partitions.iter().map(|partition| {
+                let mut learners = partition.learners.clone();
+                learners.retain(|other| *other != node.id());
+                learners.extend((learners == partition.learners).then_some(node.id()));
+                learners
+            });
+            let change = Change::SetLearners(collection.id, collection.epoch, learners.collect());
+            let result = node.submit(change, TRANSFER_TIMEOUT).await;
+            tracing::info!(?result, "toggled the learners");
         }
     }
 }

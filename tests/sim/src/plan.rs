@@ -74,6 +74,8 @@ pub enum FaultKind {
     Suspend,
     /// A member's wall clock jumps, and later returns.
     ClockJump,
+    /// A shard node gets learners of all partitions, or loses them.
+    ToggleLearners,
 }
 
 pub const KINDS: [FaultKind; 23] = [

@@ -35,6 +35,8 @@ const FOCUS_SEEDS_STARTS: [u64; 9] = [41_000, 42_000, 43_000, 44_000, 45_000, 46
 /// The same for slow links, suspensions and wrong clocks. Four seeds cover the variants of each.
 const SLOWNESS_SEEDS_STARTS: [u64; 3] = [37_000, 38_000, 39_000];
 const SLOWNESS_SEEDS: SeedCount = SeedCount { default: 4, long: 40 };
+const FOLLOWER_READ_SEEDS_START: u64 = 36_000;
+const FOLLOWER_READ_SEEDS: SeedCount = SeedCount { default: 4, long: 60 };
 const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 30 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 4] = [
@@ -148,6 +150,12 @@ fn short_run_passes() {
 #[ignore = "slow"]
 fn focused_seeds_pass() {
     FOCUS_SEEDS_STARTS.into_iter().for_each(|first| sweep(first, FOCUS_SEEDS.get(), &[]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn followers_and_learners_serve_linearizable_reads() {
+    sweep(FOLLOWER_READ_SEEDS_START, FOLLOWER_READ_SEEDS.get(), &[]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub(super) fn description(spec: &CollectionSpec, replicas: u32, status: &Collect
     row(
         "partitions",
         format!(
-            "{partitions} (by default one per shard node; `flotilla grow` adds more, as does a single node for large collections)"
+            "{partitions} (by default 1; `flotilla grow` adds more, as does the server for much data or a lasting write load)"
         ),
     );
     row("replicas", format_replicas(replicas));

@@ -17,7 +17,7 @@ fn shard_delimiter_is_parsed_and_shown() {
     let status = CollectionStatus::default();
     let text = description(&spec, 1, &status);
     assert!(text.contains("1024 by the hash of the key up to the first `/`"), "{text}");
-    assert!(text.contains("partitions            0 (by default one per shard node"), "{text}");
+    assert!(text.contains("partitions            0 (by default 1;"), "{text}");
     assert!(text.contains("replicas              1: the data exists on one node only"), "{text}");
     let json = document(&spec, 3, &status);
     assert_eq!((&json["strategy"], &json["shard_delimiter"]), (&json!("shard_key"), &json!("/")));

@@ -704,7 +704,7 @@ export type CollectionSpec = {
    */
   name: string;
   /**
-   * 1 to 256; 0: the server's default, or else one per shard node
+   * 1 to 256; 0: the server's default, or else 1
    */
   partitions: number;
   /**
@@ -761,7 +761,7 @@ export type CollectionSpecInput = {
    */
   name?: string;
   /**
-   * 1 to 256; 0: the server's default, or else one per shard node
+   * 1 to 256; 0: the server's default, or else 1
    */
   partitions?: number;
   /**
@@ -900,7 +900,7 @@ export type Conflict = {
 /** How fresh the data of a read must be.
  *
  * - `unspecified`: linearizable
- * - `linearizable`: includes every write acknowledged before the call; only the leader can answer
+ * - `linearizable`: includes every write acknowledged before the call
  * - `bounded`: includes every write acknowledged more than max_lag_ms before the call
  * - `any`: the current state of any replica */
 export type Consistency = "unspecified" | "linearizable" | "bounded" | "any";
@@ -3043,7 +3043,7 @@ export type ReadOptions = {
 
 /** Which replicas a read tries first.
  *
- * - `unspecified`: leader
+ * - `unspecified`: the least loaded replica, preferably in the zone of the router
  * - `replica`: followers and learners; the leader if none of them answers
  * - `nearest`: the replica with the lowest recent latency */
 export type ReadPreference = "unspecified" | "leader" | "replica" | "nearest";

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::history::removed_at_ms;
-use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::limits::{
     CLUSTER_ANNOTATIONS_BYTES_MAX, CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX,
     SMALL_MAP_COLLECTIONS_MAX, TENANT_ANNOTATIONS_BYTES_MAX, TENANT_LISTS_BYTES_MAX,
@@ -81,7 +81,7 @@ impl Catalogue {
         spec.check()?;
         let tenancy = self.tenancy(&spec.name, owner)?;
         self.check_quotas(&spec, tenancy.as_ref())?;
-        let partitions = self.new_partitions(spec.partitions, spec.replication_factor, alive)?;
+        let partitions = self.new_partitions(&[], spec.partitions, spec.replication_factor, alive)?;
         let slots = initial_slots(&spec);
         let epoch = self.next_epoch();
         let slot_move = None;
@@ -126,6 +126,7 @@ impl Catalogue {
     /// Creates `count` partitions and places their replicas on reachable nodes.
     fn new_partitions(
         &mut self,
+        siblings: &[Partition],
         count: u32,
         replication_factor: u32,
         alive: &[NodeId],
@@ -144,7 +145,10 @@ impl Catalogue {
             );
             return Err(ChangeError::Invalid("spec.replication_factor".into(), reason));
         }
-        let chosen = replica_placement::place_replicas(&self.map, &nodes, count as usize, replicas as usize);
+        // The replay of an older log must have the same results.
+        let siblings = (self.command_set >= crate::LEARNERS_COMMAND_SET).then_some(siblings);
+        let chosen =
+            replica_placement::place_replicas(&self.map, &nodes, siblings, count as usize, replicas as usize);
         let learners = self.read_replicas();
         let first = self.next_partition;
         self.next_partition += u64::from(count);
@@ -191,6 +195,26 @@ impl Catalogue {
         let mut placement = self.collection(name)?.clone();
         replica_placement::check_replication_factor(&self.map, factor)?;
         placement.spec.replication_factor = factor;
+        Ok(self.store(placement))
+    }
+
+    pub(super) fn set_learners(
+        &mut self,
+        id: CollectionId,
+        epoch: Epoch,
+        learners: Vec<Vec<NodeId>>,
+    ) -> Result<Outcome, ChangeError> {
+        // The start of a move does not change the epoch of its collection.
+        let unchanged = self.map.collection_by_id(id).filter(|collection| {
+            collection.epoch == epoch
+                && collection.partitions.iter().all(|partition| partition.change.is_none())
+        });
+        let mut placement =
+            unchanged.ok_or_else(|| ChangeError::Stale("the collection has changed".into()))?.clone();
+        for (partition, mut learners) in placement.partitions.iter_mut().zip(learners) {
+            learners.retain(|node| self.map.node(*node).is_some() && !partition.replicas.contains(node));
+            partition.learners = learners;
+        }
         Ok(self.store(placement))
     }
 
@@ -252,7 +276,8 @@ impl Catalogue {
         split(&mut spec, &mut slots, splits);
         spec.partitions = partitions;
         spec.check()?;
-        let added = self.new_partitions(partitions - current, replication_factor, alive)?;
+        let added =
+            self.new_partitions(&placement.partitions, partitions - current, replication_factor, alive)?;
         placement.partitions.extend(added);
         if has_splits {
             placement.replacements.open.clear();

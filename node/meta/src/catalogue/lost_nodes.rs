@@ -79,7 +79,7 @@ impl Catalogue {
         }
         let learners = self.read_replicas();
         let count = map.partitions().filter(|(_, partition)| partition.replicas.is_empty()).count();
-        let mut placed = replica_placement::place_replicas(&map, &nodes, count, 1).into_iter();
+        let mut placed = replica_placement::place_replicas(&map, &nodes, None, count, 1).into_iter();
         update_partitions(&mut self.map, |partition| {
             if partition.replicas.is_empty()
                 && let Some(replicas) = placed.next()
@@ -105,11 +105,13 @@ fn needed_read_replica(map: &PlacementMap) -> Option<NodeId> {
     only_copy.or_else(|| map.nodes.first().filter(|_| !has_shard_node).map(|node| node.id))
 }
 
-/// Turns a read replica into a shard node, and its learners into voters.
+/// Turns a read replica into a shard node, and its learners into voters. On a shard node, only the last
+/// copies get a vote.
 fn make_shard_node(map: &mut PlacementMap, id: NodeId) {
+    let is_read_replica = map.node(id).is_some_and(|node| node.role == NodeKind::Replica);
     map.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = NodeKind::Shard);
     update_partitions(map, |partition| {
-        if partition.learners.contains(&id) {
+        if partition.learners.contains(&id) && (is_read_replica || partition.replicas.is_empty()) {
             partition.learners.retain(|node| *node != id);
             partition.replicas.push(id);
         }
@@ -194,6 +196,14 @@ mod tests {
         assert_eq!(replicas(&catalogue), [(1, vec![5]), (2, vec![1, 4])]);
         assert_eq!(catalogue.moves.open().count(), 0);
         assert!(catalogue.map.partitions().all(|(_, partition)| partition.change.is_none()));
+    }
+
+    #[test]
+    fn learner_of_a_shard_node_votes_only_if_it_is_the_last_copy() {
+        let mut catalogue = catalogue(&[&[4], &[1, 2, 3]]);
+        update_partitions(&mut catalogue.map, |partition| partition.learners = vec![NodeId(5)]);
+        remove(&mut catalogue, &[4]);
+        assert_eq!(replicas(&catalogue), [(1, vec![5]), (2, vec![1, 2, 3])]);
     }
 
     #[test]

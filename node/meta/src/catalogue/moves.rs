@@ -283,6 +283,8 @@ impl Catalogue {
                 if add.is_none() && partition.replicas.len() < 2 {
                     return Err("the last replica cannot be removed".into());
                 }
+                // A learner on that node keeps its data, and becomes the new voter.
+                partition.learners.retain(|node| Some(*node) != add);
                 partition.change = Some(ReplicaChange { id, add, remove });
             }
             MoveKind::Slots { from, to, slots } => {

@@ -1,4 +1,7 @@
 //! Chooses nodes for replicas: first in different zones, then by load relative to weight. Pure functions.
+//!
+//! The partitions of a collection prefer the same sets of nodes (Cidon et al., "Copysets", ATC 2013). One
+//! node of each set then suffices for a read.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -6,7 +9,7 @@ use std::collections::BTreeMap;
 use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::{REPLICATION_FACTOR_DEFAULT, REPLICATION_FACTORS};
-use flotilla_model::placement::{Node, PlacementMap};
+use flotilla_model::placement::{Node, Partition, PlacementMap};
 
 /// Load of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -58,21 +61,54 @@ pub fn loads(map: &PlacementMap) -> BTreeMap<NodeId, PlacementLoad> {
     loads
 }
 
+/// The number of partitions of one collection that each pair of nodes has in common.
+#[derive(Debug, Default)]
+pub struct SharedPartitions(BTreeMap<(NodeId, NodeId), i32>);
+
+impl SharedPartitions {
+    /// Counts a partition with replicas on these nodes.
+    pub fn add(&mut self, nodes: &[NodeId]) {
+        for pair in nodes.iter().flat_map(|a| nodes.iter().map(|b| (*a, *b))) {
+            *self.0.entry(pair).or_default() += 1;
+        }
+    }
+
+    /// Returns the sum for `node` and each of the `others`.
+    pub fn between(&self, node: NodeId, others: impl IntoIterator<Item = NodeId>) -> i32 {
+        others.into_iter().filter_map(|other| self.0.get(&(node, other))).sum()
+    }
+
+    /// Like [`compare`]: spreads the collection evenly, and then keeps its sets of nodes.
+    fn compare(&self, a: &Node, b: &Node, chosen: &[&Node]) -> Ordering {
+        let fill =
+            |node: &Node| f64::from(self.between(node.id, [node.id])) / node.weight.max(f64::MIN_POSITIVE);
+        let common = |node: &Node| self.between(node.id, chosen.iter().map(|other| other.id));
+        let by_zone = replicas_in_zone(a, chosen).cmp(&replicas_in_zone(b, chosen));
+        by_zone.then(fill(a).total_cmp(&fill(b))).then(common(b).cmp(&common(a)))
+    }
+}
+
 /// Chooses nodes for the replicas of `count` new partitions. `nodes` must contain at least `replicas` nodes.
-/// The first node of each partition is its preferred leader.
+/// The first node of each partition is its preferred leader. `siblings` are the other partitions of their
+/// collection; with `None`, each partition is placed by itself.
 pub fn place_replicas(
     map: &PlacementMap,
     nodes: &[&Node],
+    siblings: Option<&[Partition]>,
     count: usize,
     replicas: usize,
 ) -> Vec<Vec<NodeId>> {
     let mut loads = loads(map);
+    let mut shared = SharedPartitions::default();
+    siblings.into_iter().flatten().for_each(|partition| shared.add(&partition.target_replicas()));
     let mut placed = Vec::with_capacity(count);
     for _ in 0..count {
         let mut chosen: Vec<&Node> = Vec::with_capacity(replicas);
         while chosen.len() < replicas {
             let free = nodes.iter().copied().filter(|node| !chosen.iter().any(|c| c.id == node.id));
-            let Some(next) = free.min_by(|a, b| compare(a, b, &chosen, &loads)) else { break };
+            let best = free
+                .min_by(|a, b| shared.compare(a, b, &chosen).then_with(|| compare(a, b, &chosen, &loads)));
+            let Some(next) = best else { break };
             chosen.push(next);
         }
         put_preferred_leader_first(&mut chosen, &loads);
@@ -81,7 +117,11 @@ pub fn place_replicas(
             load.replicas += 1.0;
             load.leaders += if n == 0 { 1.0 } else { 0.0 };
         }
-        placed.push(chosen.iter().map(|node| node.id).collect());
+        let ids: Vec<NodeId> = chosen.iter().map(|node| node.id).collect();
+        if siblings.is_some() {
+            shared.add(&ids);
+        }
+        placed.push(ids);
     }
     placed
 }
@@ -142,7 +182,7 @@ mod tests {
     fn replicas_are_spread_over_nodes_and_zones() {
         let nodes: Vec<Node> = (1..=6).map(|id| node(id, ["a", "b", "c"][id as usize % 3], 1.0)).collect();
         let map = PlacementMap { nodes: nodes.clone(), ..Default::default() };
-        let placed = place_replicas(&map, &nodes.iter().collect::<Vec<_>>(), 12, 3);
+        let placed = place_replicas(&map, &nodes.iter().collect::<Vec<_>>(), Some(&[]), 12, 3);
         let mut replicas = BTreeMap::new();
         let mut leaders = BTreeMap::new();
         for partition in &placed {
@@ -158,6 +198,16 @@ mod tests {
     }
 
     #[test]
+    fn new_partitions_join_the_sets_of_their_siblings() {
+        let nodes: Vec<Node> = (1..=6).map(|id| node(id, "", 1.0)).collect();
+        let map = PlacementMap { nodes: nodes.clone(), ..Default::default() };
+        let sibling = Partition { replicas: [1, 3, 5].map(NodeId).into(), ..Default::default() };
+        for replicas in place_replicas(&map, &nodes.iter().collect::<Vec<_>>(), Some(&[sibling]), 7, 3) {
+            assert!(replicas.iter().all(|node| node.0 % 2 == replicas[0].0 % 2), "{replicas:?}");
+        }
+    }
+
+    #[test]
     fn default_number_of_replicas_depends_on_nodes() {
         assert_eq!([0, 1, 2, 3, 9].map(|nodes| replica_count(0, nodes)), [1, 1, 2, 3, 3]);
         assert_eq!(replica_count(5, 1), 5);
@@ -168,7 +218,7 @@ mod tests {
     fn heavier_nodes_get_more_replicas() {
         let nodes = [node(1, "", 1.0), node(2, "", 3.0)];
         let map = PlacementMap { nodes: nodes.to_vec(), ..Default::default() };
-        let placed = place_replicas(&map, &nodes.iter().collect::<Vec<_>>(), 8, 1);
+        let placed = place_replicas(&map, &nodes.iter().collect::<Vec<_>>(), Some(&[]), 8, 1);
         assert_eq!(placed.iter().filter(|p| p[0] == NodeId(2)).count(), 6);
     }
 }

@@ -9,6 +9,7 @@ use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::{Node, PlacementMap};
 
 use super::{MOVES_MAX, PlanInput, Planner};
+use crate::catalogue::replica_placement::SharedPartitions;
 
 /// Partitions that are smaller or less busy than this on average differ too little to be worth a move.
 const MEAN_BYTES_MIN: f64 = (16 << 20) as f64;
@@ -16,6 +17,8 @@ const MEAN_REQUESTS_PER_SECOND_MIN: f64 = 10.0;
 /// Two nodes must differ by this many times the cost of a partition before it moves. Above 1, so that it does
 /// not move back when its cost changes a little.
 const GAP_MIN: f64 = 1.5;
+/// Partitions are interchangeable in a move if their costs differ by less than this share.
+const SIMILAR_COST: f64 = 0.2;
 /// The cluster moves replicas by itself if two nodes differ by more than this share of the mean.
 const IMBALANCE_MAX: f64 = 0.2;
 /// Maximum number of partitions that one plan examines. Each transfer examines all of them.
@@ -163,16 +166,28 @@ impl Planner<'_> {
                 nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
             }
             recorded = self.planned.moves.len();
-            let transfer = distribution.next_transfer(&nodes, |id, from, to| {
+            let can_move = |id, from: &Node, to: &Node| {
                 let holders = replicas.get(&id).map_or(&[][..], Vec::as_slice);
                 holders.contains(&from.id)
                     && !holders.contains(&to.id)
                     && !self.without_quorum.contains(&id)
                     && self.keeps_zones(holders, from, to)
                     && self.has_space(to.id, id)
+            };
+            let Some((id, from, to)) = distribution.next_transfer(&nodes, can_move) else { return };
+            let Some((collection, _)) = map.partition(id) else { return };
+            // Of the similar partitions, the one moves that best keeps the copy sets of the collection.
+            let mut shared = SharedPartitions::default();
+            collection.partitions.iter().for_each(|partition| shared.add(&replicas[&partition.id]));
+            let similar = collection.partitions.iter().filter(|other| {
+                (distribution.cost(other.id) / distribution.cost(id) - 1.0).abs() < SIMILAR_COST
+                    && can_move(other.id, from, to)
             });
-            let Some((id, from, to)) = transfer else { return };
-            let Some((collection, partition)) = map.partition(id) else { return };
+            let best = similar.max_by_key(|other| {
+                let staying = replicas[&other.id].iter().copied().filter(|node| *node != from.id);
+                (shared.between(to.id, staying.clone()) - shared.between(from.id, staying), other.id == id)
+            });
+            let Some(partition) = best else { return };
             self.push(collection, partition, Some(to.id), Some(from.id), "rebalance");
         }
     }

@@ -6,7 +6,7 @@ use flotilla_model::schema::CollectionSpec;
 use super::*;
 use crate::catalogue::moves::{Move, MoveState};
 
-fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
+pub(crate) fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
     let nodes: Vec<Node> =
         (1..=nodes).map(|id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "h:1")).collect();
     let partition = |(n, replicas): (usize, &&[u64])| {
@@ -25,7 +25,7 @@ fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
     PlacementMap { nodes, collections: [collection].into(), ..Default::default() }
 }
 
-fn plan_input(map: &PlacementMap) -> PlanInput {
+pub(crate) fn plan_input(map: &PlacementMap) -> PlanInput {
     PlanInput { alive: map.nodes.iter().map(|node| node.id).collect(), ..PlanInput::default() }
 }
 
@@ -42,6 +42,21 @@ fn rebalance_fills_new_nodes() {
     assert!(planned.moves.iter().all(|m| matches!(m.kind, MoveKind::Replica { add: Some(NodeId(4)), .. })));
     let balanced = map(3, &[&[1, 2, 3], &[2, 3, 1]]);
     assert_eq!(plan(&balanced, &Goal::Rebalance, &plan_input(&balanced)), Ok(Plan::default()));
+}
+
+#[test]
+fn two_nodes_cover_a_collection_after_balancing_and_healing() {
+    let mut partitions = [[1, 2, 3]; 6];
+    for goal in [Goal::Rebalance, Goal::Drain(NodeId(1))] {
+        let before = map(6, &partitions.each_ref().map(|nodes| &nodes[..]));
+        let bytes = (1..=6).map(|id| (PartitionId(id), (100 + id * 5 % 7) << 20)).collect();
+        for planned in plan(&before, &goal, &PlanInput { bytes, ..plan_input(&before) }).unwrap().moves {
+            let (id, from, to) = planned.kind.relocation().unwrap();
+            *partitions[id.0 as usize - 1].iter_mut().find(|node| **node == from.0).unwrap() = to.0;
+        }
+        let covers = |a, b| partitions.iter().all(|nodes| nodes.contains(&a) || nodes.contains(&b));
+        assert!((2..=6).all(|a| (2..=6).any(|b| covers(a, b))), "{partitions:?}");
+    }
 }
 
 #[test]

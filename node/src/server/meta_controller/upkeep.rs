@@ -1,12 +1,12 @@
-//! Carries out healing and balancing after each survey.
+//! Carries out healing, balancing and the changes of learners after each survey.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_meta::catalogue::{Change, scaling};
-use flotilla_meta::healing;
 use flotilla_meta::plan::{PlanInput, balance};
+use flotilla_meta::{LEARNERS_COMMAND_SET, healing, learners};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 
@@ -71,6 +71,33 @@ impl MetaController {
         for node in plan.remove {
             self.node.meta.change(Change::RemoveNode { node }).await?;
             tracing::info!(node = node.0, "removed a node that has stopped");
+        }
+        Ok(())
+    }
+
+    /// Adds and drops the replicas that only serve reads. Adds the nodes with a short silence to `input`.
+    pub(super) async fn adjust_learners(
+        &self,
+        state: &LeaderState,
+        input: &mut PlanInput,
+        failed: &[(PartitionId, NodeId, String)],
+    ) -> Result<(), ApiError> {
+        let meta = &self.node.meta;
+        let map = meta.map();
+        if !self.node.peers.version().is_active(LEARNERS_COMMAND_SET)
+            || meta.read_catalogue(|catalogue| catalogue.moves.is_paused)
+        {
+            return Ok(());
+        }
+        // A restart must not cost a node its copies.
+        let recent = state.last_heard.iter().filter(|(_, at)| at.elapsed() < self.lost_after());
+        input.alive.extend(recent.map(|(node, _)| *node));
+        let failed = failed.iter().map(|(partition, node, _)| (*partition, *node)).collect();
+        let moves: Vec<_> = meta
+            .read_catalogue(|catalogue| catalogue.moves.open().map(|open| open.planned.clone()).collect());
+        for change in learners::plan(&map, input, &state.demand, &failed, &moves) {
+            tracing::info!(?change, "adjusting the replicas for reads");
+            meta.change(change).await?;
         }
         Ok(())
     }

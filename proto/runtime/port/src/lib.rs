@@ -28,6 +28,7 @@
 //! ones apply immediately, all others to new connections.
 
 mod accepted;
+pub mod batched_read;
 mod body;
 mod browser_policy;
 pub mod budget;

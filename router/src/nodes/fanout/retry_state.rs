@@ -81,7 +81,7 @@ impl<'a> RetryState<'a> {
             timer: None,
             began: Instant::now(),
             has_begun: false,
-            is_hedged: !matches!(call.replicas, ReplicaSelector::AllowedBy(_)) || call.replicas.is_leader(),
+            is_hedged: !matches!(call.replicas, ReplicaSelector::AllowedBy(..)) || call.needs_leader(),
             hedge: None,
             unresponsive: Vec::new(),
             failed: Vec::new(),
@@ -155,8 +155,7 @@ impl<'a> RetryState<'a> {
         }
         let recently = Instant::now().checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began);
         let since = self.began.max(recently);
-        // A node with a hung disk still answers polls, while another replica could serve the read.
-        let has_answered = if self.call.replicas.is_leader() {
+        let has_answered = if self.call.replicas.is_linearizable() {
             self.fanout.monitor.has_answered_since(node, since)
         } else {
             self.fanout.health.has_served_since(node, since)
@@ -174,6 +173,10 @@ impl<'a> RetryState<'a> {
 
     fn can_hedge(&self, now: Instant) -> bool {
         !self.is_hedged && self.queue.has_healthy_replica(|node| self.fanout.health.is_available(node, now))
+    }
+
+    pub(super) fn named_leader(&self) -> Option<NodeId> {
+        self.queue.named_leader
     }
 
     /// When to stop waiting for an attempt to end.
@@ -198,9 +201,18 @@ impl<'a> RetryState<'a> {
             }
             Some(RetryTimer::Unresponsive) => {
                 self.mark_unresponsive(now);
-                let is_hedge = !self.call.replicas.is_leader()
-                    && self.queue.running.iter().any(|node| self.is_working(*node));
-                if is_hedge && !self.fanout.hedges.take() {
+                let is_hedge =
+                    !self.call.needs_leader() && self.queue.running.iter().any(|node| self.is_working(*node));
+                let recently = now.checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began).max(self.began);
+                // A node with a hung disk still answers polls, so a second replica is free if it serves
+                // nothing.
+                let is_serving = self
+                    .queue
+                    .running
+                    .iter()
+                    .any(|node| self.fanout.health.has_served_since(*node, recently));
+                // A long read would otherwise run on all replicas.
+                if is_hedge && (self.queue.running.len() > 1 || is_serving && !self.fanout.hedges.take()) {
                     self.should_call = false;
                     self.timer =
                         Some((now + self.attempt_timeout().max(ROUND_PAUSE.1), RetryTimer::Unresponsive));
@@ -260,7 +272,7 @@ impl<'a> RetryState<'a> {
                 return Err(CallError::Failed(self.final_error()));
             }
             RetryDecision::Fail
-                if api_error::is_object_store_failure(&status) && !self.call.replicas.is_leader() =>
+                if api_error::is_object_store_failure(&status) && !self.call.needs_leader() =>
             {
                 self.store_failure = Some(status_for_caller(status.clone()));
             }
@@ -285,12 +297,15 @@ impl<'a> RetryState<'a> {
             RetryDecision::Damaged => self.damage = Some(status.clone()),
             RetryDecision::TryOtherReplica => {}
         }
+        if !self.call.needs_leader() {
+            self.fanout.load.record_refusal(node, self.call.partition, now);
+        }
         self.last_error = Some(status);
         if !self.failed.contains(&node) {
             self.failed.push(node);
         }
         // The followers would only name the slow leader again.
-        self.should_call = !self.call.replicas.is_leader()
+        self.should_call = !self.call.replicas.is_linearizable()
             || !self.queue.named_leader.is_some_and(|leader| self.is_working(leader));
         if !self.should_call {
             self.timer =

@@ -16,8 +16,8 @@ use super::output::Output;
 use super::text::{count_words, text_plan};
 use super::views::{Interruption, PinnedViews};
 use crate::nodes::task::reserve_if_large;
+use crate::query::batch_calls::BatchCalls;
 use crate::query::model_results::{QueryVectors, TextScores};
-use crate::query::shared_calls::SharedCalls;
 use crate::request::read_context::ReadContext;
 
 /// Warning for a text query with a prefix or edits that matches too many words.
@@ -31,7 +31,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) query: &'a Query,
     pub(crate) output: &'a Output,
     /// The calls of the other searches of a batch.
-    pub(crate) shared: Option<&'a SharedCalls>,
+    pub(crate) shared: Option<&'a BatchCalls>,
     pub(crate) query_vectors: &'a QueryVectors,
     pub(crate) text_scores: &'a TextScores,
     /// Whether no earlier attempt has lost a view.
@@ -43,7 +43,6 @@ pub(super) struct Execution<'a> {
     pub(super) query: &'a Query,
     pub(super) output: &'a Output,
     pub(super) views: PinnedViews<'a>,
-    pub(super) shared: Option<&'a SharedCalls>,
     /// See [`Attempt::is_first`].
     pub(super) is_first: bool,
     /// By the name of the derived vector, and by the text.
@@ -78,8 +77,7 @@ impl<'a> Execution<'a> {
         Execution {
             query: attempt.query,
             output: attempt.output,
-            views: PinnedViews::new(attempt.context),
-            shared: attempt.shared,
+            views: PinnedViews::new(attempt.context, attempt.shared),
             is_first: attempt.is_first,
             text_vectors: BTreeMap::new(),
             text_scores: attempt.text_scores,

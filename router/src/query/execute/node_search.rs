@@ -19,15 +19,16 @@ use flotilla_proto::convert::{
     filter_to_wire, key_from_wire, restricted_filter_to_wire, term_query_to_wire, vector_to_wire,
 };
 use flotilla_proto::{shard, v1};
-use futures::future::Either;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Response, Status};
 
 use super::execution::Execution;
+use super::joint_search::JointSearch;
 use super::text::weigh_sparse_query;
 use super::views::{Interruption, invalid_response};
+use crate::nodes::fanout::PlanGoal;
 use crate::nodes::merge::{self, CandidateHit};
 use crate::nodes::task::MemoryGrowth;
-use crate::query::shared_calls::SharedCalls;
 
 /// Maximum number of hits of all searches in one call to a node. They fit into a message even with the
 /// longest keys.
@@ -177,11 +178,21 @@ impl NodeSearch {
     }
 
     /// Whether the cost grows with the limit, so that it pays to request only shares.
-    fn uses_vector_index(&self) -> bool {
+    pub(super) fn uses_vector_index(&self) -> bool {
         let has_index = |vector: VectorSpec| {
             matches!(vector.form.of_query(), VectorForm::Dense(_)) && vector.index != IndexKind::Flat
         };
         self.vector.is_some_and(has_index) && !self.search.exact && self.scope.keys.is_none()
+    }
+
+    fn plan_goal(&self) -> PlanGoal {
+        match &self.search.vector {
+            Some(vector) if self.uses_vector_index() => {
+                PlanGoal::SameGroups(vector.values.iter().map(|value| u64::from(value.to_bits())).sum())
+            }
+            Some(vector) if vector.indices.is_empty() => PlanGoal::Spread,
+            _ => PlanGoal::FewestNodes,
+        }
     }
 
     /// Returns the request to a partition, without target and view.
@@ -235,6 +246,7 @@ pub(super) async fn search(
     if execution.views.partition_count() > 1 && search.uses_vector_index() {
         return Box::pin(search_shares(execution, search)).await;
     }
+    execution.views.plan(search.plan_goal());
     let mut requests = execution.views.for_each_partition(search);
     requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = Vec::with_capacity(requests.len());
@@ -297,18 +309,16 @@ async fn request_shares(
     // A missing node would enlarge the shares of the others, and leave no time to call them again.
     let is_share = !execution.views.context.options.allows_partial;
     let growth = MemoryGrowth::start();
-    let request = Arc::new(shard::SearchRequest { is_share, ..search.request(0, execution.output.explain) });
+    let request = shard::SearchRequest { is_share, ..search.request(0, execution.output.explain) };
     let _memory = growth.reserve()?;
-    let own_calls = SharedCalls::default();
-    let shared = execution.shared.unwrap_or(&own_calls);
-    let requests = execution.views.for_each_partition(&request);
-    let responses = execution.views.call("search", &requests, |request, view, shard, call| match view {
-        0 => Either::Left(shared.search(shard, call, Arc::clone(request))),
-        _ => {
-            Either::Right(Box::pin(shard.search(call, shard::SearchRequest { view, ..(***request).clone() })))
-        }
-    });
-    responses.await
+    let joint = JointSearch::new(&mut execution.views, search.plan_goal(), request);
+    let requests: Vec<_> = (0..execution.views.partition_count()).enumerate().collect();
+    execution
+        .views
+        .call("search", &requests, |partition, view, shard, call| {
+            joint.attempt(*partition, view, shard, call)
+        })
+        .await
 }
 
 /// Sends each search to its partition. Returns the responses of the partitions that answer.
@@ -317,19 +327,29 @@ pub(super) async fn call_partitions(
     requests: &[(usize, &NodeSearch)],
 ) -> Result<Vec<(usize, shard::SearchResponse)>, Interruption> {
     let explain = execution.output.explain;
-    let shared = execution.shared;
+    let batch = execution.views.batch;
     let requests: Vec<_> =
         requests.iter().map(|&(partition, search)| (partition, (partition, search))).collect();
-    let responses = execution.views.call("search", &requests, |(partition, search), view, shard, call| {
-        let request = search.request(*partition, explain);
-        async move {
-            match shared.filter(|_| view == 0) {
-                // Boxed, so that single searches do not reserve space for it.
-                Some(shared) => Box::pin(shared.search(shard, call, Arc::new(request))).await,
-                None => shard.search(call, shard::SearchRequest { view, ..request }).await,
+    let responses =
+        execution.views.call("search", &requests, |(partition, search), view, shard, mut call| {
+            let mut request = search.request(*partition, explain);
+            async move {
+                if let Some(batch) = batch.filter(|_| view == 0) {
+                    let started = Instant::now();
+                    let shared = Arc::new(request);
+                    let targets = vec![call.target.clone()];
+                    // Boxed, so that single searches do not reserve space for it.
+                    let responses =
+                        Box::pin(batch.search(shard.clone(), call.clone(), targets, shared.clone()));
+                    if let Some(response) = responses.await.pop() {
+                        return Ok(Response::new(response));
+                    }
+                    call.timeout = call.timeout.saturating_sub(started.elapsed());
+                    request = Arc::unwrap_or_clone(shared);
+                }
+                shard.search(call, shard::SearchRequest { view, ..request }).await
             }
-        }
-    });
+        });
     let responses = responses.await?;
     let mut answered = Vec::with_capacity(responses.len());
     for ((partition, _), response) in requests.iter().zip(responses) {

@@ -32,8 +32,8 @@ pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
         // Boxed, so that first pages do not reserve space for it.
         Box::pin(later_page(execution, Some(search), offset)).await?
     } else {
-        // Every hit of a single partition is in the response, so the search also returns the records.
-        if execution.views.partition_count() == 1 {
+        // If one call searches the whole collection, all its hits count, so it also returns the records.
+        if execution.views.partition_count() == 1 || offset == 0 && search.uses_vector_index() {
             let parts = execution.output.record_parts();
             search.search.offset = offset as u32;
             search.search.with_payload = parts.with_payload;

@@ -13,8 +13,9 @@ use prost::Message as _;
 use tonic::{Code, Response, Status};
 
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
-use crate::nodes::fanout::{CallError, ReplicaSelector};
+use crate::nodes::fanout::{CallError, PlanGoal, ReadPlan, ReplicaSelector};
 use crate::nodes::node_client::{CallContext, NodeClient};
+use crate::query::batch_calls::BatchCalls;
 use crate::request::read_context::ReadContext;
 
 /// Why an attempt of a query ended without a result.
@@ -101,6 +102,9 @@ enum PartitionState {
 /// The views of all partitions. A partition is identified by its position in the collection.
 pub(super) struct PinnedViews<'a> {
     pub(super) context: ReadContext<'a>,
+    /// The calls of the other searches of a batch.
+    pub(super) batch: Option<&'a BatchCalls>,
+    plan: Option<ReadPlan>,
     partitions: Vec<PartitionState>,
     has_changed: bool,
     /// For the responses of the latest call.
@@ -108,9 +112,28 @@ pub(super) struct PinnedViews<'a> {
 }
 
 impl<'a> PinnedViews<'a> {
-    pub(super) fn new(context: ReadContext<'a>) -> PinnedViews<'a> {
+    pub(super) fn new(context: ReadContext<'a>, batch: Option<&'a BatchCalls>) -> PinnedViews<'a> {
         let partitions = vec![PartitionState::NotCalled; context.placement.partitions.len()];
-        PinnedViews { context, partitions, has_changed: false, memory: Reservation::default() }
+        PinnedViews {
+            context,
+            batch,
+            plan: None,
+            partitions,
+            has_changed: false,
+            memory: Reservation::default(),
+        }
+    }
+
+    /// Returns the nodes for the first calls to the partitions. Only the first `goal` counts.
+    pub(super) fn plan(&mut self, goal: PlanGoal) -> &ReadPlan {
+        self.plan.get_or_insert_with(|| match self.batch {
+            Some(batch) => batch.plan(self.context, goal),
+            None => self.context.plan(&self.context.placement.partitions, goal),
+        })
+    }
+
+    pub(super) fn is_called(&self, partition: usize) -> bool {
+        !matches!(self.partitions[partition], PartitionState::NotCalled)
     }
 
     pub(super) fn partition_count(&self) -> usize {
@@ -166,7 +189,10 @@ impl<'a> PinnedViews<'a> {
         let mut uses_views = false;
         for (position, (partition, request)) in requests.iter().enumerate() {
             let (replicas, view) = match self.partitions[*partition] {
-                PartitionState::NotCalled => (ReplicaSelector::AllowedBy(context.options), 0),
+                PartitionState::NotCalled => {
+                    let planned = self.plan(PlanGoal::FewestNodes).node(*partition);
+                    (ReplicaSelector::AllowedBy(context.options, planned), 0)
+                }
                 PartitionState::Pinned(node, view) => (ReplicaSelector::WithView(node, view), view),
                 PartitionState::Missing(_) => continue,
             };

@@ -48,7 +48,7 @@ use super::{keys, records_per_call, token};
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, ReplicaSelector};
+use crate::nodes::fanout::{CallError, PlanGoal, ReplicaSelector};
 use crate::nodes::merge;
 use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
 use crate::nodes::placement::PinnedPlacement;
@@ -285,12 +285,14 @@ impl ScanState {
         let called: Vec<usize> = (0..cursors.runs.len())
             .filter(|ordinal| cursors.runs[*ordinal].records.is_empty() && cursors.runs[*ordinal].more)
             .collect();
+        let plan = context.plan(&context.placement.partitions, PlanGoal::Spread);
         let calls = called.iter().map(|ordinal| -> BoxFuture<'_, _> {
             let id = context.placement.partitions[*ordinal].id;
             let shown_view = shown.and_then(|shown| shown.get(&id).copied());
-            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
-                ReplicaSelector::OnlyView(shown.node, shown.log_index)
-            });
+            let replicas = shown_view
+                .map_or(ReplicaSelector::AllowedBy(options, plan.node(*ordinal)), |shown| {
+                    ReplicaSelector::OnlyView(shown.node, shown.log_index)
+                });
             let view = shown_view.map_or(0, |shown| shown.log_index);
             context.call_by("scan", id, replicas, move |shard, call| {
                 let message = shard::ScanRequest { limit, view, ..request.clone() };

@@ -172,6 +172,7 @@ impl Meta for FakeNode {
         &self,
         _: Request<v1::ListSyncsRequest>,
     ) -> Result<Response<v1::ListSyncsResponse>, Status> {
+        self.apply_fault("list_syncs").await?;
         Ok(Response::new(v1::ListSyncsResponse::default()))
     }
 

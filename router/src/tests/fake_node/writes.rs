@@ -1,18 +1,21 @@
 //! Writes of the fake node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::PartitionId;
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::record::{Key, Record};
+use flotilla_port::batched_read;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     edit_from_wire, key_from_wire, key_to_wire, patch_from_wire, record_from_encoded,
 };
+use flotilla_proto::shard::call_result::Outcome;
 use flotilla_proto::shard::shard_server::Shard as _;
 use flotilla_proto::shard::write_request::Command;
-use flotilla_proto::shard::write_result::Outcome;
 use flotilla_proto::shard::writes_server::Writes;
 use flotilla_proto::{shard, v1};
 use futures::StreamExt as _;
@@ -26,12 +29,12 @@ use crate::nodes::task::AbortOnDrop;
 
 #[flotilla_proto::async_service]
 impl Writes for FakeNode {
-    type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
+    type ApplyStream = BoxStream<'static, Result<shard::CallResults, Status>>;
 
     /// Runs each write on its own task, like a separate call.
     async fn apply(
         &self,
-        request: Request<Streaming<shard::WriteBatch>>,
+        request: Request<Streaming<shard::CallBatch>>,
     ) -> Result<Response<Self::ApplyStream>, Status> {
         let (results, outgoing) = mpsc::unbounded_channel();
         let fake = self.clone();
@@ -39,13 +42,15 @@ impl Writes for FakeNode {
         tokio::spawn(async move {
             let mut running = BTreeMap::new();
             while let Ok(Some(batch)) = incoming.message().await {
-                fake.0.write_batches.lock().push(batch.writes.len());
+                if batch.calls.iter().all(|call| call.read.is_none()) {
+                    fake.0.write_batches.lock().push(batch.calls.len());
+                }
                 let fault = fake.take_fault(|operation, _| *operation == "write_batch");
                 if let Some(Fault::Refuse(error)) = fault {
                     return drop(results.send(Err(error.into())));
                 }
                 running.retain(|ticket, _| !batch.cancelled.contains(ticket));
-                for write in batch.writes {
+                for write in batch.calls {
                     let ticket = write.ticket;
                     let fake = fake.clone();
                     let results = results.clone();
@@ -64,15 +69,23 @@ impl FakeNode {
         self.0.write_batches.lock().clone()
     }
 
-    async fn write_one(&self, batched: shard::BatchedWrite) -> shard::WriteResults {
+    async fn write_one(&self, batched: shard::BatchedCall) -> shard::CallResults {
+        if let Some(read) = batched.read {
+            let timeout = Duration::from_micros(batched.timeout_micros);
+            let account = RequestAccount::current_or_background();
+            let result = batched_read::serve(Arc::new(self.clone()), account, read, timeout).await;
+            return shard::CallResults {
+                results: vec![shard::CallResult { ticket: batched.ticket, ..result }],
+            };
+        }
         let mut request = Request::new(batched.write.unwrap());
         request.set_timeout(Duration::from_micros(batched.timeout_micros));
         let outcome = match self.write(request).await {
             Ok(response) => Outcome::Response(response.into_inner()),
             Err(status) => Outcome::Error(status.into()),
         };
-        let result = shard::WriteResult { ticket: batched.ticket, outcome: Some(outcome) };
-        shard::WriteResults { results: vec![result] }
+        let result = shard::CallResult { ticket: batched.ticket, outcome: Some(outcome), cost: None };
+        shard::CallResults { results: vec![result] }
     }
 
     /// Applies a write, once per request id.

@@ -77,7 +77,7 @@ pub struct Cluster {
     pub router_address: Option<String>,
     /// Partitions of new collections.
     pub sharding: Sharding,
-    /// Default number of partitions of new collections; 0 uses one per shard node, so one on a single node.
+    /// Default number of partitions of new collections; 0 starts with one.
     #[schemars(range(max = 256))]
     pub partitions: u32,
     /// Size at which a collection on a single node is split into 10 partitions, while it stays online. In a

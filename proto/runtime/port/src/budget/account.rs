@@ -155,6 +155,11 @@ impl RequestAccount {
         RequestAccount::within(Arc::downgrade(&self.0), self.0.budget.clone(), self.0.body_timeout)
     }
 
+    /// Creates an empty account in the same budget, for an independent request.
+    pub fn for_other_request(&self) -> RequestAccount {
+        RequestAccount::new(self.0.budget.clone(), self.0.body_timeout)
+    }
+
     /// Creates an account of the same owner, for a message of the current stream that is a request of its
     /// own. The new account receives the memory of the message.
     pub fn for_message() -> RequestAccount {
@@ -197,7 +202,7 @@ impl RequestAccount {
     }
 
     /// Outside of a request, returns a new account without limits.
-    pub(crate) fn current_or_background() -> RequestAccount {
+    pub fn current_or_background() -> RequestAccount {
         static UNLIMITED: LazyLock<Arc<MemoryBudget>> = LazyLock::new(Arc::default);
         RequestAccount::current()
             .unwrap_or_else(|| RequestAccount::new(UNLIMITED.clone(), Duration::from_secs(3_600)))
@@ -243,7 +248,7 @@ impl RequestAccount {
     }
 
     /// Adds a cost that metrics already contain, also to the outer request.
-    pub(crate) fn add_counted_cost(&self, cost: Cost) {
+    pub fn add_counted_cost(&self, cost: Cost) {
         let mut balance = self.0.balance.lock();
         balance.cost += cost;
         let memory_bytes = balance.cost.memory_bytes;

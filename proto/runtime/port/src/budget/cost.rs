@@ -95,6 +95,15 @@ impl From<Cost> for v1::RequestCost {
     }
 }
 
+impl From<v1::RequestCost> for Cost {
+    fn from(cost: v1::RequestCost) -> Cost {
+        let v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens, objects } = cost;
+        let v1::ObjectReads { requests, bytes, round_trips, cache_hits } = objects.unwrap_or_default();
+        let objects = ObjectReads { requests, bytes, round_trips, cache_hits };
+        Cost { cpu_time: Duration::from_micros(cpu_micros), memory_bytes, bytes_read, model_tokens, objects }
+    }
+}
+
 impl std::ops::AddAssign for Cost {
     fn add_assign(&mut self, other: Cost) {
         self.cpu_time = self.cpu_time.saturating_add(other.cpu_time);

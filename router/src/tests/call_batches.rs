@@ -12,13 +12,13 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::*;
-use crate::nodes::write_queue::WriteQueue;
+use crate::nodes::call_queue::CallQueue;
 use crate::tests::fake_node::Fault;
 
 /// A fake node with a collection, and a queue of writes to it. The queue has sent one message.
 struct TestQueue {
     fake: FakeNode,
-    queue: WriteQueue,
+    queue: CallQueue,
 }
 
 impl TestQueue {
@@ -26,7 +26,7 @@ impl TestQueue {
         let fake = TestRouter::with_collection().await.fake;
         let (connector, listener) = inproc::pair();
         fake.serve(listener);
-        let test_queue = TestQueue { fake, queue: WriteQueue::new(connector.channel().into()) };
+        let test_queue = TestQueue { fake, queue: CallQueue::new(connector.channel().into()) };
         assert_eq!(test_queue.write(0).await.unwrap().affected, 1);
         assert_eq!(test_queue.fake.write_batches(), [1]);
         test_queue
@@ -131,7 +131,7 @@ async fn broken_stream_is_reopened() {
 async fn failed_connection_fails_all_waiting_writes() {
     let (connector, listener) = inproc::pair();
     drop(listener);
-    let queue = WriteQueue::new(connector.channel().into());
+    let queue = CallQueue::new(connector.channel().into());
     for response in join_all((0..3).map(|_| queue.write(shard::WriteRequest::default(), SOON))).await {
         assert_eq!(response.unwrap_err().code(), Code::Unavailable);
     }
@@ -157,4 +157,32 @@ async fn stream_admits_only_a_short_backlog_of_cheap_writes() {
     assert_eq!(shares.len(), 1_024);
     shares.clear();
     assert!(queue.admit(&write).is_some());
+}
+
+#[tokio::test]
+async fn large_response_moves_the_reads_of_its_partition_to_single_calls() {
+    let mut harness = TestRouter::with_collection().await;
+    let get = v1::GetRequest {
+        collection: "vms".into(),
+        keys: vec![key(1)],
+        with_payload: true,
+        ..Default::default()
+    };
+    for (bytes, calls) in [(10, 1), (200_000, 3), (200_000, 4)] {
+        harness
+            .records
+            .upsert(upsert([record(1).field("text", "x".repeat(bytes))].into_iter()))
+            .await
+            .unwrap();
+        assert!(harness.records.get(get.clone()).await.unwrap().get_ref().encoded_len() > bytes);
+        assert_eq!(harness.fake.seen("get").len(), calls);
+    }
+}
+
+#[tokio::test]
+async fn malformed_read_does_not_end_the_stream() {
+    let node = TestQueue::new().await;
+    let read = node.queue.read(shard::encoded_read::Method::Get, 1, vec![0xff].into(), SOON);
+    let (read, written) = tokio::join!(read, node.write(1));
+    assert_eq!((read.unwrap_err().code(), written.unwrap().affected), (Code::Internal, 1));
 }

@@ -4,9 +4,9 @@ use flotilla_model::record::Record;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::{record_to_wire, spec_to_wire};
 use flotilla_proto::shard;
+use flotilla_proto::shard::call_result::Outcome;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::write_request::Command;
-use flotilla_proto::shard::write_result::Outcome;
 use flotilla_proto::shard::writes_client::WritesClient;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -19,9 +19,10 @@ const TIMEOUT_MICROS: u64 = 30_000_000;
 
 /// Sends the writes in one message, and returns their outcomes by ticket.
 async fn apply(node: &Node, writes: Vec<Option<shard::WriteRequest>>) -> Vec<Option<Outcome>> {
-    let batched = |(ticket, write)| shard::BatchedWrite { ticket, timeout_micros: TIMEOUT_MICROS, write };
+    let batched =
+        |(ticket, write)| shard::BatchedCall { ticket, timeout_micros: TIMEOUT_MICROS, write, read: None };
     let writes = (0..).zip(writes).map(batched).collect();
-    let messages = tokio_stream::iter([shard::WriteBatch { writes, cancelled: Vec::new() }]);
+    let messages = tokio_stream::iter([shard::CallBatch { calls: writes, cancelled: Vec::new() }]);
     let mut stream = WritesClient::new(node.routes()).apply(messages).await.unwrap().into_inner();
     let mut results = Vec::new();
     while let Some(message) = stream.message().await.unwrap() {
@@ -108,8 +109,9 @@ async fn writes_complete_while_the_router_reads_no_results() {
         WritesClient::new(single.node.routes()).apply(ReceiverStream::new(outgoing)).await.unwrap();
     for key in 1..=16 {
         let write = single.upsert(key);
-        let writes = vec![shard::BatchedWrite { ticket: key, timeout_micros: TIMEOUT_MICROS, write }];
-        messages.send(shard::WriteBatch { writes, cancelled: Vec::new() }).await.unwrap();
+        let writes =
+            vec![shard::BatchedCall { ticket: key, timeout_micros: TIMEOUT_MICROS, write, read: None }];
+        messages.send(shard::CallBatch { calls: writes, cancelled: Vec::new() }).await.unwrap();
         let written = async {
             while single.records() <= key {
                 clock::sleep(Duration::from_millis(2)).await;

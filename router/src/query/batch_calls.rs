@@ -1,0 +1,106 @@
+//! Lets the searches of a batch share one plan, and one message to each node. The node then scans its rows
+//! once for all of them, or uses its GPU.
+//!
+//! These searches run on one task, but each has its own admission, stages and errors. So a search waits once
+//! for the others before it sends its call.
+
+use std::sync::Arc;
+
+use flotilla_model::ids::{CollectionId, Epoch, NodeId};
+use flotilla_model::limits::PARTITION_SEARCHES_MAX;
+use flotilla_proto::shard;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use crate::nodes::fanout::{PlanGoal, ReadPlan};
+use crate::nodes::node_client::{CallContext, NodeClient};
+use crate::nodes::read_options::ReadOptions;
+use crate::nodes::task::MemoryGrowth;
+use crate::request::read_context::ReadContext;
+
+type PlanKey = (CollectionId, Epoch, usize, ReadOptions);
+
+/// The state that up to [`PARTITION_SEARCHES_MAX`] searches share.
+#[derive(Debug, Default)]
+pub(crate) struct BatchCalls {
+    last_plan: Mutex<Option<(PlanKey, ReadPlan)>>,
+    waiting: Mutex<Vec<WaitingSearch>>,
+}
+
+#[derive(Debug)]
+struct WaitingSearch {
+    node: NodeId,
+    targets: Vec<shard::Target>,
+    request: Arc<shard::SearchRequest>,
+    responses: oneshot::Sender<Vec<shard::SearchResponse>>,
+}
+
+impl BatchCalls {
+    /// Returns the plan of the previous search if it fits, or else a new one.
+    pub(crate) fn plan(&self, context: ReadContext<'_>, goal: PlanGoal) -> ReadPlan {
+        let ReadContext { placement, options, .. } = context;
+        let key = (placement.id, placement.epoch, placement.partitions.len(), options.clone());
+        let own = context.plan(&placement.partitions, goal);
+        let needs_groups = matches!(goal, PlanGoal::SameGroups(_));
+        let mut last = self.last_plan.lock();
+        last.take_if(|(known, plan)| *known != key || needs_groups && !plan.has_same_groups(&own));
+        last.get_or_insert((key, own)).1.clone()
+    }
+
+    /// Returns the response of each target. Returns none if the shared call fails, so that each search and
+    /// each partition can get its own error.
+    pub(crate) async fn search(
+        &self,
+        client: NodeClient,
+        call: CallContext,
+        targets: Vec<shard::Target>,
+        request: Arc<shard::SearchRequest>,
+    ) -> Vec<shard::SearchResponse> {
+        let (responses, receiver) = oneshot::channel();
+        self.waiting.lock().push(WaitingSearch {
+            node: call.node,
+            targets: targets.clone(),
+            request,
+            responses,
+        });
+        // Each partition of the search polls this future. The set lets only the end of the yield continue it.
+        FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
+        let batch: Vec<WaitingSearch> = {
+            let mut waiting = self.waiting.lock();
+            waiting.retain(|search| !search.responses.is_closed());
+            let equals =
+                waiting.extract_if(.., |search| search.node == call.node && search.targets == targets);
+            equals.take(PARTITION_SEARCHES_MAX).collect()
+        };
+        // It is empty if another search has sent this one.
+        if !batch.is_empty() {
+            let requests: Vec<_> = batch.iter().map(|search| &*search.request).collect();
+            let responses = search_together(client, call, targets, &requests).await.unwrap_or_default();
+            let mut lists = vec![Vec::new(); batch.len()];
+            for (position, response) in responses.into_iter().enumerate() {
+                lists[position % batch.len()].push(response);
+            }
+            // A search that was canceled has dropped its receiver.
+            batch.into_iter().zip(lists).for_each(|(search, list)| drop(search.responses.send(list)));
+        }
+        receiver.await.unwrap_or_default()
+    }
+}
+
+/// Returns the responses target by target, or none if the node prefers to search each partition alone.
+pub(crate) async fn search_together(
+    client: NodeClient,
+    mut call: CallContext,
+    mut targets: Vec<shard::Target>,
+    requests: &[&shard::SearchRequest],
+) -> Result<Vec<shard::SearchResponse>, Status> {
+    call.target = targets.remove(0);
+    let growth = MemoryGrowth::start();
+    let searches = requests.iter().copied().cloned().collect();
+    let _memory = growth.reserve()?;
+    let message = shard::SearchBatchRequest { target: None, searches, view: 0, other_targets: targets };
+    Ok(client.search_batch(call, message).await?.into_inner().responses)
+}
