@@ -6,8 +6,8 @@
 //! stays unnoticed. The Kubernetes checks in `deploy/checks` run this program while they disturb a cluster.
 //!
 //! Each line of the standard input is a number of additional clients that search without a pause. The load
-//! ends with the standard input, or after an hour. The program prints each failed or slow call, and then a
-//! summary as one line of JSON.
+//! ends with the standard input, or after an hour. The program prints each failed or slow call, the rate of
+//! these searches between two lines, and finally a summary as one line of JSON.
 
 use std::error::Error;
 use std::num::NonZeroU8;
@@ -156,6 +156,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut writes = JoinSet::new();
     let mut searchers = JoinSet::new();
+    let mut last_line = (started, 0);
     while started.elapsed() < DURATION_MAX {
         tokio::select! {
             _ = ticks.tick() => {
@@ -164,6 +165,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             count = counts.recv() => {
                 let Some(count) = count else { break };
                 searchers.shutdown().await;
+                let searches = load.exact_searches.load(Relaxed);
+                let rate = (searches - last_line.1) as f64 / last_line.0.elapsed().as_secs_f64();
+                log(&format!("searches per second: {rate:.0}"));
+                last_line = (Instant::now(), searches);
                 for _ in 0..count.min(SEARCHERS_MAX) {
                     searchers.spawn(load.clone().search_without_pause());
                 }

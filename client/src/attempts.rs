@@ -2,6 +2,7 @@
 //!
 //! These decisions do not depend on the type of the call, so they are not compiled again for each RPC.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_proto::api_error::is_not_sent;
@@ -38,6 +39,7 @@ impl<'a> CallAttempts<'a> {
         let started = Instant::now();
         let deadline = started + timeout;
         let hosts = channels.order(preference);
+        channels.running.fetch_add(1, Ordering::Relaxed);
         CallAttempts { channels, preference, deadline, try_timeout, backoff: RETRY_BACKOFF.0, hosts, started }
     }
 
@@ -88,6 +90,12 @@ impl<'a> CallAttempts<'a> {
         }
         self.started = Instant::now();
         Ok(())
+    }
+}
+
+impl Drop for CallAttempts<'_> {
+    fn drop(&mut self) {
+        self.channels.running.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

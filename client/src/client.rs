@@ -40,7 +40,7 @@ pub struct Options {
     /// Timeout of one attempt, after which the client retries the call. With several addresses, an attempt
     /// also gets at most half of the remaining time. Default: 10 s. See also [`Client::with_long_timeout`].
     pub try_timeout: Duration,
-    /// Default read options, used where a read does not set its own. Default: master, linearizable, no
+    /// Default read options, used where a read does not set its own. Default: balanced, linearizable, no
     /// partial answers.
     pub read: ReadOptions,
 }
@@ -94,10 +94,10 @@ impl Client {
     /// fails.
     pub async fn connect(url: &str) -> Result<Client> {
         let hosts = Hosts { master: vec![url.to_owned()], replicas: Vec::new() };
-        Client::connect_hosts(&hosts, ReadPreference::Master).await
+        Client::connect_hosts(&hosts, ReadPreference::Balanced).await
     }
 
-    /// Connects to several routers. Each call first uses a router with the matching role and fails over to
+    /// Connects to several routers. Those with the matching role take turns, and a call fails over to
     /// the others. `preference` is the default for reads that do not set one.
     ///
     /// ```no_run
@@ -128,7 +128,7 @@ impl Client {
     /// let key = std::env::var("FLOTILLA_API_KEY").ok().map(Secret::new);
     /// let credentials =
     ///     Credentials { api_key: key, ca_file: Some("ca.pem".into()), ..Credentials::default() };
-    /// let client = Client::connect_with(&hosts, ReadPreference::Master, &credentials).await?;
+    /// let client = Client::connect_with(&hosts, ReadPreference::Balanced, &credentials).await?;
     /// # Ok(())
     /// # }
     /// ```

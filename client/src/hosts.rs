@@ -2,8 +2,12 @@
 //!
 //! Every router can serve every call, so the roles only set the order: writes and master reads first use the
 //! `master` addresses, replica reads first use the `replicas` addresses. A host that failed moves to the end
-//! of the order for 2 s.
+//! of the order for 2 s. Equal hosts take turns.
+//!
+//! A load balancer such as a Kubernetes Service assigns whole connections. So a client with many concurrent
+//! calls opens several connections to each address.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +28,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILED_HOST_PENALTY: Duration = Duration::from_secs(2);
 /// Weight of the newest sample in the moving average of the latency.
 const LATENCY_SMOOTHING: f64 = 0.2;
+/// Number of consecutive calls to one host, and of concurrent calls on one connection.
+const CALLS_PER_TURN: usize = 8;
+/// Maximum number of connections to one host.
+const CONNECTIONS_MAX: usize = 8;
 
 /// Port of an address that has neither a scheme nor a port: that of `flotilla up`.
 const PORT_DEFAULT: u16 = 15_002;
@@ -32,20 +40,27 @@ const PORT_DEFAULT: u16 = 15_002;
 /// `localhost:15002`, uses TLS if the credentials contain a CA file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hosts {
-    /// Preferred for writes and for reads from masters.
+    /// Preferred for writes and for reads from masters. Balanced reads use both roles.
     pub master: Vec<String>,
     /// Preferred for reads from replicas.
     pub replicas: Vec<String>,
 }
 
 /// The connections to all hosts.
-#[derive(Debug)]
-pub(crate) struct HostChannels(Vec<Host>);
+#[derive(Debug, Default)]
+pub(crate) struct HostChannels {
+    hosts: Vec<Host>,
+    /// The numbers of all calls, and of the running ones.
+    calls: AtomicUsize,
+    pub(crate) running: AtomicUsize,
+}
 
 #[derive(Debug)]
 struct Host {
-    channel: AuthenticatedChannel,
+    /// Never empty. Each connects on its first use.
+    channels: Vec<AuthenticatedChannel>,
     is_master: bool,
+    calls: AtomicUsize,
     health: Mutex<HostHealth>,
     /// `None` for a channel that the caller has opened.
     probe: Option<ConnectionProbe>,
@@ -58,8 +73,8 @@ struct HostHealth {
 }
 
 impl Host {
-    fn new(channel: AuthenticatedChannel, is_master: bool) -> Host {
-        Host { channel, is_master, health: Mutex::default(), probe: None }
+    fn new(channels: Vec<AuthenticatedChannel>, is_master: bool) -> Host {
+        Host { channels, is_master, calls: AtomicUsize::new(0), health: Mutex::default(), probe: None }
     }
 
     fn health(&self) -> std::sync::MutexGuard<'_, HostHealth> {
@@ -70,7 +85,7 @@ impl Host {
 impl HostChannels {
     /// A single connection, used for all calls.
     pub(crate) fn single(channel: AuthenticatedChannel) -> HostChannels {
-        HostChannels(vec![Host::new(channel, true)])
+        HostChannels { hosts: vec![Host::new(vec![channel], true)], ..HostChannels::default() }
     }
 
     /// Connects to the first host that responds. The other connections are opened on first use.
@@ -99,43 +114,50 @@ impl HostChannels {
         let (connected_index, connected) = result?;
         let mut opened = Vec::with_capacity(endpoints.len());
         for (index, (url, endpoint, dialer, is_master)) in endpoints.iter().enumerate() {
-            let channel = match dialer.clone() {
-                _ if index == connected_index => connected.clone(),
-                Some(dialer) => endpoint.connect_with_connector_lazy(dialer),
-                None => endpoint.connect_lazy(),
-            };
+            let channels = (0..CONNECTIONS_MAX).map(|number| {
+                credentials.authenticated(match dialer.clone() {
+                    _ if index == connected_index && number == 0 => connected.clone(),
+                    Some(dialer) => endpoint.connect_with_connector_lazy(dialer),
+                    None => endpoint.connect_lazy(),
+                })
+            });
             let probe = Some(ConnectionProbe::new(url, dialer.clone()));
-            opened.push(Host { probe, ..Host::new(credentials.authenticated(channel)?, *is_master) });
+            opened.push(Host { probe, ..Host::new(channels.collect::<Result<_>>()?, *is_master) });
         }
-        Ok(HostChannels(opened))
+        Ok(HostChannels { hosts: opened, ..HostChannels::default() })
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.hosts.len()
     }
 
+    /// Returns the connection for the next call to `host`.
     pub(crate) fn channel(&self, host: usize) -> AuthenticatedChannel {
-        self.0[host].channel.clone()
+        let Host { channels, calls, .. } = &self.hosts[host];
+        let needed = self.running.load(Ordering::Relaxed).div_ceil(CALLS_PER_TURN).clamp(1, channels.len());
+        channels[calls.fetch_add(1, Ordering::Relaxed) % needed].clone()
     }
 
-    /// Returns the hosts in the order in which to try them.
+    /// Returns the hosts in the order in which the next call tries them.
     pub(crate) fn order(&self, preference: ReadPreference) -> Vec<usize> {
         let now = Instant::now();
-        let mut order: Vec<usize> = (0..self.0.len()).collect();
-        order.sort_by_key(|index| {
-            let host = &self.0[*index];
+        let ranks = self.hosts.iter().map(|host| {
             let health = *host.health();
             let is_penalized = health
                 .failed_at
                 .is_some_and(|since| now.saturating_duration_since(since) < FAILED_HOST_PENALTY);
-            let micros = (health.latency_s * 1e6) as u64;
             match preference {
-                ReadPreference::Master => (is_penalized, !host.is_master, 0),
-                ReadPreference::Replica => (is_penalized, host.is_master, 0),
-                ReadPreference::Nearest => (is_penalized, false, micros),
+                ReadPreference::Balanced => (is_penalized, 0),
+                ReadPreference::Master => (is_penalized, u64::from(!host.is_master)),
+                ReadPreference::Replica => (is_penalized, u64::from(host.is_master)),
+                ReadPreference::Nearest => (is_penalized, (health.latency_s * 1e6) as u64),
             }
         });
-        order
+        let mut order: Vec<_> = ranks.zip(0..).collect();
+        order.sort_unstable();
+        let equals = order.partition_point(|(rank, _)| *rank == order[0].0);
+        order[..equals].rotate_left(self.calls.fetch_add(1, Ordering::Relaxed) / CALLS_PER_TURN % equals);
+        order.into_iter().map(|(_, host)| host).collect()
     }
 
     /// Returns the reason for `status` if the connection failed, and all hosts reject all connections of this
@@ -144,7 +166,7 @@ impl HostChannels {
         let is_connection_error = is_connection_error(status);
         Box::pin(async move {
             let mut rejection = None;
-            for host in self.0.iter().filter(|_| is_connection_error) {
+            for host in self.hosts.iter().filter(|_| is_connection_error) {
                 let probe = host.probe.as_ref()?;
                 rejection = Some(rejected_connection(probe.url(), &probe.rejection().await?));
             }
@@ -154,7 +176,7 @@ impl HostChannels {
 
     /// Records a successful call and its latency.
     pub(crate) fn record_success(&self, host: usize, time: Duration) {
-        let mut health = self.0[host].health();
+        let mut health = self.hosts[host].health();
         let new = time.as_secs_f64();
         let old = if health.latency_s == 0.0 { new } else { health.latency_s };
         *health = HostHealth { failed_at: None, latency_s: old + (new - old) * LATENCY_SMOOTHING };
@@ -162,7 +184,7 @@ impl HostChannels {
 
     /// Records that a host failed or was unavailable.
     pub(crate) fn record_failure(&self, host: usize) {
-        self.0[host].health().failed_at = Some(Instant::now());
+        self.hosts[host].health().failed_at = Some(Instant::now());
     }
 }
 
@@ -241,9 +263,9 @@ mod tests {
 
     fn channels(roles: &[bool]) -> HostChannels {
         let host = |is_master: &bool| {
-            Host::new(Endpoint::from_static("http://127.0.0.1:1").connect_lazy().into(), *is_master)
+            Host::new(vec![Endpoint::from_static("http://127.0.0.1:1").connect_lazy().into()], *is_master)
         };
-        HostChannels(roles.iter().map(host).collect())
+        HostChannels { hosts: roles.iter().map(host).collect(), ..HostChannels::default() }
     }
 
     #[tokio::test]

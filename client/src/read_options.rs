@@ -1,6 +1,6 @@
 //! Read options: which replicas serve a read, and how fresh its answer must be.
 //!
-//! Options of the read override those of the client. The defaults are linearizable reads from the master.
+//! Options of the read override those of the client. The defaults are linearizable reads from any replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +11,10 @@ use flotilla_proto::v1;
 /// Which replicas a read uses first. It falls back to the others if those do not respond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadPreference {
-    /// The master, which accepts the writes.
+    /// The least loaded replicas, including the master.
     #[default]
+    Balanced,
+    /// The master, which accepts the writes.
     Master,
     /// The other replicas. Without an explicit [`Consistency`], answers may be up to 5 s stale.
     Replica,
@@ -23,7 +25,7 @@ pub enum ReadPreference {
 /// How fresh an answer must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Contains all writes acknowledged before the call. Only the master can serve such reads.
+    /// Contains all writes acknowledged before the call.
     Linearizable,
     /// Contains all writes acknowledged at least this long before the call: 1 ms to 1 h.
     Bounded(Duration),
@@ -136,14 +138,15 @@ impl ReadOptions {
 
     pub(crate) fn to_wire(&self) -> v1::ReadOptions {
         let preference = match self.preference_or_default() {
+            ReadPreference::Balanced => v1::ReadPreference::Unspecified,
             ReadPreference::Master => v1::ReadPreference::Leader,
             ReadPreference::Replica => v1::ReadPreference::Replica,
             ReadPreference::Nearest => v1::ReadPreference::Nearest,
         };
         let (consistency, max_lag_ms) = match self.consistency {
-            // Only the master serves linearizable reads, so a preference for replicas implies bounded
-            // staleness.
-            None if preference != v1::ReadPreference::Leader => (v1::Consistency::Bounded, 0),
+            None if matches!(preference, v1::ReadPreference::Replica | v1::ReadPreference::Nearest) => {
+                (v1::Consistency::Bounded, 0)
+            }
             None | Some(Consistency::Linearizable) => (v1::Consistency::Linearizable, 0),
             Some(Consistency::Bounded(lag)) => {
                 (v1::Consistency::Bounded, u64::try_from(lag.as_millis()).unwrap_or(u64::MAX).max(1))
@@ -195,7 +198,7 @@ mod tests {
         assert_eq!(wire.partial(), v1::PartialResults::Deny);
         let wire = ReadOptions::new().to_wire();
         assert_eq!(wire.consistency(), v1::Consistency::Linearizable);
-        assert_eq!(wire.preference(), v1::ReadPreference::Leader);
+        assert_eq!(wire.preference(), v1::ReadPreference::Unspecified);
     }
 
     #[test]

@@ -31,6 +31,8 @@ struct FakeServer {
     writes: Arc<std::sync::Mutex<Vec<v1::RequestId>>>,
     /// Number of read streams opened.
     pipelines: Arc<AtomicU32>,
+    /// Number of accepted connections.
+    connections: Arc<AtomicU32>,
     /// Read options of all received reads.
     reads: Arc<std::sync::Mutex<Vec<v1::ReadOptions>>>,
 }
@@ -209,7 +211,11 @@ async fn serve() -> (FakeServer, String) {
     let routes =
         axum::Router::new().route_service("/flotilla.v1.Records/{*rest}", RecordsServer::new(fake.clone()));
     let server = tonic::transport::Server::builder();
-    tokio::spawn(server.serve_with_incoming(routes, TcpListenerStream::new(listener)));
+    let connections = fake.connections.clone();
+    let incoming = TcpListenerStream::new(listener).inspect(move |_| {
+        connections.fetch_add(1, Ordering::SeqCst);
+    });
+    tokio::spawn(server.serve_with_incoming(routes, incoming));
     (fake, url)
 }
 
@@ -239,6 +245,16 @@ async fn client_fails_over_by_role() {
     assert_eq!(error.kind(), &ErrorKind::Retry);
     let error = Client::connect_hosts(&Hosts::default(), ReadPreference::Master).await.unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::FixRequest);
+}
+
+#[tokio::test]
+async fn concurrent_calls_open_further_connections() {
+    let (fake, client) = serve_and_connect().await;
+    for (concurrency, connections) in [(8, 1), (32, 4), (500, 8)] {
+        let gets = futures::stream::iter(0..500).map(|_| client.get("c", Get::new([7u64])));
+        gets.buffer_unordered(concurrency).try_collect::<Vec<_>>().await.unwrap();
+        assert_eq!(fake.connections.load(Ordering::SeqCst), connections);
+    }
 }
 
 #[tokio::test]

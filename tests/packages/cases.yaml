@@ -412,6 +412,17 @@ cases:
       - connect: {master: [a, b]}
       - {<<: *count, faults: [code: unavailable], attempts: [a, b]}
       - {<<: *count, attempts: [b]}
+    equal hosts take turns:
+      - connect: {master: [a, b]}
+      - &at_first_host {<<: *count, attempts: [a]}
+      - *at_first_host
+      - *at_first_host
+      - *at_first_host
+      - *at_first_host
+      - *at_first_host
+      - *at_first_host
+      - *at_first_host
+      - {<<: *count, attempts: [b]}
     write fails over to a replica host:
       - connect: {master: [a], replicas: [b]}
       - {<<: *insert, faults: *lost, attempts: [a, b], returns: {inserted: 1}}
@@ -428,6 +439,8 @@ cases:
       - {<<: *replace, returns: {written: 3}}
     read preference selects the host:
       - connect: {master: [a], replicas: [b]}
+      - {<<: *count, attempts: [a], reads: {preference: unspecified, tokens: 0}}
+      - connect: {master: [a], replicas: [b], read_preference: master}
       - {<<: *count, attempts: [a], reads: {preference: leader, tokens: 0}}
       - connect: {master: [a], replicas: [b], read_preference: replica}
       - {<<: *insert, attempts: [a]}

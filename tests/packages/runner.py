@@ -22,7 +22,7 @@ CLIENTS = {
 }
 DEFAULT_OPTIONS = {
     "replicas": [],
-    "read_preference": "master",
+    "read_preference": "balanced",
     "timeout_ms": 50_000,
     "try_timeout_ms": 20_000,
 }

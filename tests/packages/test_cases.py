@@ -120,5 +120,5 @@ def check_attempts(step, attempts):
         assert (later.started_s - earlier.started_s) * 1000 >= 0.9 * fault.get("retry_after_ms", 0)
     if "reads" in step:
         read = attempts[-1].request.get("read", {})
-        preference = read.get("preference", "leader").removeprefix("READ_PREFERENCE_").lower()
+        preference = read.get("preference", "unspecified").removeprefix("READ_PREFERENCE_").lower()
         assert {"preference": preference, "tokens": len(read.get("tokens", []))} == step["reads"]

@@ -44,10 +44,10 @@ enum ConsistencyArg {
 pub struct ReadArgs {
     #[command(flatten)]
     target: Target,
-    /// Which replicas to use first; the others serve as fallback [default: leader]
+    /// Which replicas to use first; the others serve as fallback [default: the least loaded]
     #[arg(long, value_enum, value_name = "WHICH")]
     prefer: Option<PreferenceArg>,
-    /// Required consistency [default: linearizable for leader, otherwise bounded]
+    /// Required consistency [default: bounded for replica and nearest, otherwise linearizable]
     #[arg(long, value_enum, value_name = "HOW")]
     consistency: Option<ConsistencyArg>,
     /// Maximum replica lag in ms, for bounded consistency: 1 to 3,600,000 [default: 5000]

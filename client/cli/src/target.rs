@@ -53,7 +53,7 @@ impl AccessArgs {
     /// Connects to the server at this address.
     pub async fn client(&self, url: &str) -> anyhow::Result<Client> {
         let hosts = Hosts { master: vec![url.to_owned()], replicas: Vec::new() };
-        let client = Client::connect_with(&hosts, ReadPreference::Master, &self.credentials()?).await;
+        let client = Client::connect_with(&hosts, ReadPreference::Balanced, &self.credentials()?).await;
         client.context("cannot connect; check --to and whether `flotilla up` is running")
     }
 }
@@ -100,7 +100,7 @@ impl Target {
                 let hosts = Hosts { master: vec![url], replicas: Vec::new() };
                 let credentials =
                     Credentials { api_key: Some(Secret::new(api_key)), ..Credentials::default() };
-                Client::connect_with(&hosts, ReadPreference::Master, &credentials).await.context(failure)
+                Client::connect_with(&hosts, ReadPreference::Balanced, &credentials).await.context(failure)
             }
         }
     }

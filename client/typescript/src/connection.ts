@@ -31,6 +31,7 @@ export interface Call {
 
 export class Connection {
   readonly #hosts: Host[];
+  #calls = 0;
   readonly #transport: Transport;
   readonly #headers: Record<string, string>;
   /** The running steps, by the signal of their caller. */
@@ -88,7 +89,7 @@ export class Connection {
     failures: Failures,
   ): AsyncGenerator<unknown, FlotillaError | undefined> {
     let lastError: FlotillaError | undefined;
-    for (const host of Host.order(this.#hosts, call.preference)) {
+    for (const host of Host.order(this.#hosts, call.preference, this.#calls++)) {
       const started = performance.now();
       if (lastError && started >= deadline) {
         break;

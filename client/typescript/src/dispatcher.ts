@@ -125,7 +125,7 @@ export class Dispatcher {
 
   async *#send(method: Method, request: RequestFields, options: MessageOptions): AsyncGenerator<unknown> {
     const rule = RULES[method];
-    const preference = options.readPreference ?? this.#options.readPreference ?? "master";
+    const preference = options.readPreference ?? this.#options.readPreference ?? "balanced";
     const collections = new Set<string>();
     const encode = (message: RequestFields) => {
       checkObject("request", message);
@@ -214,9 +214,12 @@ export class Dispatcher {
     const read = { ...request.read };
     read.postgres_lsn ??= lsn;
     const preference = preferenceOf(request, fallback);
-    read.preference ??= preference === "master" ? "leader" : preference;
-    // Only the master serves linearizable reads. They contain all acknowledged writes without tokens.
-    read.consistency ??= preference === "master" && !read.max_lag_ms ? "linearizable" : "bounded";
+    if (preference !== "balanced") {
+      read.preference ??= preference === "master" ? "leader" : preference;
+    }
+    const mayLag = preference === "replica" || preference === "nearest" || read.max_lag_ms;
+    // Linearizable reads contain all acknowledged writes without tokens.
+    read.consistency ??= mayLag ? "bounded" : "linearizable";
     if (this.#session && read.consistency !== "linearizable") {
       read.tokens = [...(read.tokens ?? []), ...this.#session.tokens(request.collection ?? "")];
     }
@@ -242,7 +245,10 @@ function checkCall(method: string, request: object, options: CallOptions, expect
 /** The field `read.preference` of a request overrides the options. */
 function preferenceOf(request: RequestFields, fallback: ReadPreference): ReadPreference {
   const preference = request.read?.preference ?? fallback;
-  return preference === "replica" || preference === "nearest" ? preference : "master";
+  if (preference === "leader" || preference === "master") {
+    return "master";
+  }
+  return preference === "replica" || preference === "nearest" ? preference : "balanced";
 }
 
 async function* encodeLines<T>(messages: Items<T>, encode: (message: T) => string): AsyncGenerator<string> {

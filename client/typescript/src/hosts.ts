@@ -7,6 +7,8 @@ import { checkNames, type Hosts, type ReadPreference } from "./options.js";
 const PENALTY_MS = 2_000;
 /** Weight of the newest sample in the moving average of the latency. */
 const LATENCY_SMOOTHING = 0.2;
+/** The number of consecutive calls to one of several equal hosts. */
+const CALLS_PER_TURN = 8;
 /** Port of an address that has neither a scheme nor a port: that of `flotilla up`. */
 const PORT_DEFAULT = "15002";
 
@@ -29,15 +31,21 @@ export class Host {
     this.#failedAt = performance.now();
   }
 
-  /** Returns the hosts in the order in which to try them. */
-  static order(hosts: Host[], preference: ReadPreference): Host[] {
+  /** Returns the hosts in the order in which the call with this number tries them. Equal ones take turns. */
+  static order(hosts: Host[], preference: ReadPreference, call: number): Host[] {
     const now = performance.now();
     const ranks = hosts.map((host) => ({
       host,
       penalty: Number(now - host.#failedAt < PENALTY_MS),
-      cost: preference === "nearest" ? host.#latencyMs : Number(host.role !== preference),
+      cost:
+        preference === "nearest"
+          ? host.#latencyMs
+          : Number(preference !== "balanced" && host.role !== preference),
     }));
-    return ranks.sort((a, b) => a.penalty - b.penalty || a.cost - b.cost).map(({ host }) => host);
+    const best = ranks.sort((a, b) => a.penalty - b.penalty || a.cost - b.cost)[0]!;
+    const equals = ranks.filter(({ penalty, cost }) => penalty === best.penalty && cost === best.cost);
+    const first = ranks.splice(Math.floor(call / CALLS_PER_TURN) % equals.length, 1);
+    return [...first, ...ranks].map(({ host }) => host);
   }
 }
 

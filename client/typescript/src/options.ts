@@ -2,8 +2,8 @@
 
 import { describe, invalid } from "./error.js";
 
-/** Which replicas serve a read. Except for `master`, the data can be up to `max_lag_ms` old. */
-export type ReadPreference = "master" | "replica" | "nearest";
+/** Which replicas serve a read. With `replica` and `nearest`, the data can be up to `max_lag_ms` old. */
+export type ReadPreference = "balanced" | "master" | "replica" | "nearest";
 
 /** Addresses by role, such as `http://router-0:15010`. Each call fails over to all other addresses. */
 export interface Hosts {
@@ -37,7 +37,7 @@ export interface ClientOptions {
   timeoutMs?: number;
   /** Timeout of one attempt of a request that the client can retry, in milliseconds. Default: 10,000. */
   attemptTimeoutMs?: number;
-  /** Default: `master`. */
+  /** Default: `balanced`, which selects the least loaded replicas. */
   readPreference?: ReadPreference;
   /** Receives the server's warnings, such as a filter on an unknown field. Default: `console.warn`. */
   onWarning?: (warning: string) => void;
@@ -102,10 +102,10 @@ export function checkOptions(options: ClientOptions, known: string[]): void {
       throw invalid(name, `must be 1 to ${TIMEOUT_MS_MAX}, got ${describe(value)}`);
     }
   }
-  if (![undefined, "master", "replica", "nearest"].includes(options.readPreference)) {
+  if (![undefined, "balanced", "master", "replica", "nearest"].includes(options.readPreference)) {
     throw invalid(
       "readPreference",
-      `must be master, replica or nearest, got ${describe(options.readPreference)}`,
+      `must be balanced, master, replica or nearest, got ${describe(options.readPreference)}`,
     );
   }
 }

@@ -41,7 +41,7 @@ _COLLECTIONS_MAX = 1_000_000
 class Options:
     timeout: float = 30
     attempt_timeout: float = 10
-    read_preference: ReadPreference = "master"
+    read_preference: ReadPreference = "balanced"
     consistency: Consistency | None = None
     max_lag_ms: int | None = None
     allow_partial: bool = False
@@ -51,15 +51,15 @@ class Options:
         for name, seconds in [("timeout", self.timeout), ("attempt_timeout", self.attempt_timeout)]:
             if not 0 < seconds <= TIMEOUT_S_MAX:
                 raise invalid(name, f"must be above 0 and at most {TIMEOUT_S_MAX} seconds, got {seconds}")
-        if self.read_preference not in ("master", "replica", "nearest"):
-            raise invalid(
-                "read_preference", f"must be master, replica or nearest, got {self.read_preference!r}"
-            )
+        if self.read_preference not in ("balanced", "master", "replica", "nearest"):
+            reason = f"must be balanced, master, replica or nearest, got {self.read_preference!r}"
+            raise invalid("read_preference", reason)
 
     def read_options(self) -> dict[str, Any]:
         read: dict[str, Any] = {}
-        if self.read_preference != "master":
-            # Only the leader serves linearizable reads.
+        if self.read_preference == "master":
+            read["preference"] = "leader"
+        elif self.read_preference != "balanced":
             read.update(preference=self.read_preference, consistency="bounded")
         if self.max_lag_ms is not None:
             read.update(max_lag_ms=self.max_lag_ms or 1, consistency="bounded")

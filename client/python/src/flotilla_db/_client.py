@@ -490,7 +490,7 @@ def connect(
     hosts: Hosts = "127.0.0.1:15002",
     *,
     api_key: str | None = None,
-    read_preference: ReadPreference = "master",
+    read_preference: ReadPreference = "balanced",
     timeout: float = 30,
     attempt_timeout: float = 10,
     ca_file: FilePath | None = None,
@@ -501,9 +501,9 @@ def connect(
 
     Args:
         hosts: An address such as `https://db:15002`, a list of them, or `{"master": ..., "replicas": ...}`.
-            A call starts at a host with the matching role, and fails over to the others.
+            The hosts with the matching role take turns, and a call fails over to the others.
         api_key: An API key or a token.
-        read_preference: The replicas that reads try first. Others than the master can lag behind.
+        read_preference: The replicas that reads try first. With `replica` and `nearest`, reads can lag.
         timeout: Seconds for each request, including its retries.
         attempt_timeout: Seconds after which the client retries a request.
         ca_file: The certificates to trust, as PEM. Default: those of the system.
@@ -522,7 +522,7 @@ def connect_async(
     hosts: Hosts = "127.0.0.1:15002",
     *,
     api_key: str | None = None,
-    read_preference: ReadPreference = "master",
+    read_preference: ReadPreference = "balanced",
     timeout: float = 30,
     attempt_timeout: float = 10,
     ca_file: FilePath | None = None,

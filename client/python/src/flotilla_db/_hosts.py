@@ -11,7 +11,7 @@ from ._connection import Connection, network_error
 from ._errors import invalid
 from ._runtime import Address, Runtime
 
-ReadPreference: TypeAlias = Literal["master", "replica", "nearest"]
+ReadPreference: TypeAlias = Literal["balanced", "master", "replica", "nearest"]
 Hosts: TypeAlias = str | Sequence[str] | Mapping[str, str | Sequence[str]]
 FilePath: TypeAlias = str | os.PathLike[str]
 
@@ -36,7 +36,7 @@ class Host:
         is_penalized = time.monotonic() < self._penalized_until
         if preference == "nearest":
             return is_penalized, self._latency_s
-        return is_penalized, self._is_master != (preference == "master")
+        return is_penalized, preference != "balanced" and self._is_master != (preference == "master")
 
     def record_success(self, latency_s: float) -> None:
         previous = self._latency_s or latency_s

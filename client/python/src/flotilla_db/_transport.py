@@ -1,5 +1,6 @@
 """Sends encoded requests: failover between hosts, retries, and the state that `fork` must not share."""
 
+import itertools
 import os
 import random
 import time
@@ -32,6 +33,8 @@ _LASTING = ("QUORUM_LOST", "OBJECT_STORE")
 _GRACE_S = 0.1
 # With a smaller share of the timeout, a retry would only replace the error by a misleading one.
 _RETRY_SHARE_MIN = 0.02
+# The number of consecutive calls to one of several equal hosts.
+_CALLS_PER_TURN = 8
 # Independent of `random.seed` and of `fork`.
 _random = random.SystemRandom()
 
@@ -86,6 +89,7 @@ class Transport:
         self.server = server
         self.tls_files = tls_files
         self._free_request_ids: list[dict[str, int]] = []
+        self._calls = itertools.count()
         self._is_closed = False
         _transports.add(self)
 
@@ -106,8 +110,11 @@ class Transport:
     def _order(self, call: Call) -> list[Host]:
         if len(self.hosts) == 1:
             return self.hosts
-        first = call.in_flight and call.in_flight[0]
-        return sorted(self.hosts, key=lambda host: (host is not first, host.rank(call.preference)))
+        ranks = {host: host.rank(call.preference) for host in self.hosts}
+        order = sorted(ranks, key=ranks.__getitem__)
+        equals = sum(rank == ranks[order[0]] for rank in ranks.values())
+        first = call.in_flight[0] if call.in_flight else order[next(self._calls) // _CALLS_PER_TURN % equals]
+        return sorted(order, key=lambda host: host is not first)
 
     def _attempt_timeout(self, call: Call, remaining: float) -> float:
         if call.attempt_timeout is None:

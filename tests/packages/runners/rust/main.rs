@@ -50,6 +50,7 @@ async fn connect(options: &Json) -> Result<Client> {
     let urls = |role: &str| list(&options[role], |url| text(url).to_owned());
     let hosts = Hosts { master: urls("master"), replicas: urls("replicas") };
     let preference = match text(&options["read_preference"]) {
+        "balanced" => ReadPreference::Balanced,
         "master" => ReadPreference::Master,
         "replica" => ReadPreference::Replica,
         "nearest" => ReadPreference::Nearest,
