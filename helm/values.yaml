@@ -185,7 +185,7 @@ shard:
     # rejects the change while one of them stores data. It sends no credentials, so it is not available with config.security.
     rolloutOperator: false
 
-# Read replicas (tier cluster): nodes that copy all partitions and do not vote.
+# Read replicas (tier cluster): nodes that copy all collections that fit, and do not vote.
 replica:
   enabled: false
   replicas: 2
@@ -206,14 +206,14 @@ replica:
   runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
-  # A new pod first copies all partitions. Use this for changes over a day, not over minutes.
+  # Reads spread evenly over all copies. With a target below the CPU threshold of the shard nodes, they add read replicas first.
   autoscaling:
     enabled: false
     # hpa or keda. A scale-in deletes the volume claim of the removed pod.
     kind: hpa
     minReplicas: 2
     maxReplicas: 5
-    # Target utilization in percent of the resource requests; 0 disables a metric. Every read replica stores all partitions, so more
+    # Target utilization in percent of the resource requests; 0 disables a metric. Every read replica stores all that fits, so more
     # of them do not lower the memory usage of one.
     cpu: 70
     memory: 0
@@ -275,8 +275,9 @@ router:
     # over the pods. 10m is 0.010 s. "" disables it. An HPA uses this value and queueDepth only with monitoring.adapter, and
     # KEDA only with keda.prometheusAddress.
     searchP99: 10m
-    # Target for the number of waiting requests per pod.
-    queueDepth: "100"
+    # Target for the number of waiting requests per pod, such as "100". Requests also wait for busy shard nodes, and more routers
+    # do not help then.
+    queueDepth: ""
     keda:
       # URL of Prometheus. Without it, KEDA uses only cpu and memory.
       prometheusAddress: ""

@@ -314,6 +314,8 @@ def check_pod_autoscalers(helm):
         assert ("HorizontalPodAutoscaler", name) not in with_keda and ("ScaledObject", name) not in with_hpa
     assert with_hpa["StatefulSet", "flotilla-replica"]["spec"]["persistentVolumeClaimRetentionPolicy"] == {
         "whenDeleted": "Retain", "whenScaled": "Delete"}
+    shard, replica = (with_hpa["StatefulSet", f"flotilla-{kind}"]["spec"]["template"]["spec"]["containers"][0]["resources"] for kind in ("shard", "replica"))
+    assert float(replica["requests"]["cpu"]) * 2 <= float(shard["limits"]["cpu"]), "reads must add read replicas before shard nodes"
     router, = with_hpa["Deployment", "flotilla-router"]["spec"]["template"]["spec"]["containers"]
     assert {"name": "FLOTILLA_SERVER_MAX_CONNECTION_AGE_MS", "value": "300000"} in router["env"]
     assert with_hpa["Service", "flotilla"]["spec"]["trafficDistribution"] == "PreferClose"

@@ -25,9 +25,9 @@ scaleDown:
 {{- end -}}
 
 {{- define "flotilla.replicaBehavior" -}}
-# A new replica first copies all partitions, so this adds one at a time and scales in slowly.
+# A new replica first copies the collections, so this waits between the steps, and scales in slowly.
 scaleUp:
-  policies: [{type: Pods, value: 1, periodSeconds: 300}]
+  policies: [{type: Percent, value: 50, periodSeconds: 120}]
 scaleDown:
   stabilizationWindowSeconds: 1800
   policies: [{type: Pods, value: 1, periodSeconds: 600}]

@@ -1,7 +1,7 @@
 {{- if and (eq .Values.tier "cluster") .Values.replica.enabled }}
 {{- $at := dict "root" . "component" "replica" "values" .Values.replica "port" "data" "hosts" "ScheduleAnyway" }}
 {{- $full := include "flotilla.fullname" . }}
-# Read replicas: they copy all partitions and never vote, so each can stop at any time. They have no SHARD_ID, because it would
+# Read replicas: they copy the collections and never vote, so each can stop at any time. They have no SHARD_ID, because it would
 # conflict with those of the shard nodes.
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,5 +1,6 @@
 {{- $component := include "flotilla.apiComponent" . }}
 # The API. A gRPC connection stays with one pod, until router.maxConnectionAgeSeconds makes the client connect again.
+# The clients of Flotilla open several connections for concurrent calls.
 apiVersion: v1
 kind: Service
 metadata:

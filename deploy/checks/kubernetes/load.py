@@ -3,10 +3,12 @@
 import contextlib
 import json
 import os
+import re
 import subprocess
+import time
 from pathlib import Path
 
-from kubernetes.release import COLLECTION
+from kubernetes.release import COLLECTION, until
 from report import Skip
 from tools import ROOT
 
@@ -21,14 +23,25 @@ def program():
 
 
 class Load:
-    def __init__(self, process):
+    def __init__(self, process, log):
         self.process = process
+        self.log = log
+        self.lines = 0
         self.summary = None
 
     def set_searchers(self, count):
         """Sets the number of additional clients that search without a pause."""
         self.process.stdin.write(f"{count}\n")
         self.process.stdin.flush()
+        self.lines += 1
+
+    def search_rate(self, searchers, seconds=15):
+        """Returns the searches per second of these clients, which continue afterwards."""
+        self.set_searchers(searchers)
+        time.sleep(seconds)
+        self.set_searchers(searchers)
+        rates = until(30, "the load prints its rate", lambda: re.findall(r"searches per second: (\d+)", self.log.read_text())[self.lines - 1:])
+        return int(rates[0])
 
     def __str__(self):
         return ("{failed} of {calls} calls failed, {lost} of {records} acknowledged records lost, "
@@ -41,7 +54,7 @@ def steady_load(release, write_ms_max=None, writes_per_second=10):
     log = release.folder / "load.log"
     with open(log, "w") as output, release.kubernetes.process(
             program(), release.url, COLLECTION, writes_per_second, stdin=subprocess.PIPE, stdout=output, stderr=output) as process:
-        load = Load(process)
+        load = Load(process, log)
         try:
             yield load
             assert process.poll() is None, "the load has ended early"

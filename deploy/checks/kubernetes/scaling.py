@@ -8,8 +8,9 @@ from kubernetes.prometheus import Prometheus
 from kubernetes.release import SHARDS, throughout, until
 
 DOWN_AFTER_SECONDS = 60
-# Four busy nodes with this limit fit on two processors.
-CPUS = 0.4
+# Five busy nodes with this limit fit on two processors.
+CPUS = 0.25
+SEARCHERS = 24
 # The shortest windows. Searches under such a limit are too slow for the default threshold of the latency, so only the CPU usage counts.
 # The steady load alone takes 20 to 30 % of the limit, so the threshold for a scale-in is above its default.
 AUTOSCALE = {"up_after_seconds": 10, "down_after_seconds": DOWN_AFTER_SECONDS, "p99_ms": 5000, "cpu_down_percent": 40}
@@ -23,10 +24,9 @@ def enable_autoscaling(release, prometheus):
 
 
 def autoscaling(release):
-    """Searches alone take the cluster from 3 to 5 nodes, and their end takes it back."""
+    """Searches alone take the cluster from 3 to 5 nodes, which answer more of them. Their end takes it back."""
     release.install({"config": {"autoscale": AUTOSCALE}, "shard": {"resources": {"limits": {"cpu": f"{CPUS * 1000:.0f}m"}}}})
-    # The leaders serve the searches. Three and four nodes each lead equal shares of 12 partitions, so all of them can be busy.
-    release.fill(100_000, partitions=12)
+    release.fill(100_000, partitions=1)
     prometheus = Prometheus(release)
     with prometheus.running():
         until(300, "the indexes are built", lambda: prometheus.query(f"sum(max_over_time(flotilla_cpu_usage[20s])) < {CPUS}"))
@@ -35,8 +35,10 @@ def autoscaling(release):
         with steady_load(release, WRITE_MS_MAX, writes_per_second=4) as load:
             throughout(3 * AUTOSCALE["up_after_seconds"], lambda: expect_replicas(release, 3))
             started = time.monotonic()
-            load.set_searchers(8)
+            rate_of_3 = load.search_rate(SEARCHERS)
+            expect_replicas(release, 3)
             release.settle(5, seconds=600)
+            rate_of_5 = until(180, "the new nodes raise the rate", lambda: (rate := load.search_rate(SEARCHERS)) > 1.3 * rate_of_3 and rate)
             out_seconds = time.monotonic() - started
             started = time.monotonic()
             load.set_searchers(0)
@@ -44,7 +46,7 @@ def autoscaling(release):
             in_seconds = time.monotonic() - started
             until(60, "the claims of the removed nodes are deleted", lambda: len(release.claims()) == 3)
     out_reason, in_reason = release.event("ScalingOut", "CPU"), release.event("Draining", "CPU")
-    return f"5 nodes with data {out_seconds:.0f} s after the searches began ({out_reason}), 3 nodes {in_seconds:.0f} s after their end ({in_reason}); {load}"
+    return f"{rate_of_3} searches per second on 3 nodes, {rate_of_5} on 5 nodes {out_seconds:.0f} s after the searches began ({out_reason}), 3 nodes {in_seconds:.0f} s after their end ({in_reason}); {load}"
 
 
 def expect_replicas(release, count):
