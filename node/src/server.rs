@@ -231,7 +231,8 @@ impl Node {
             let NodeHandles { registry, meta, peers } = handles.clone();
             let caller = ContactCaller { registry, meta, peers, heartbeat };
             tasks.push(task::spawn(caller.clone().run()));
-            tasks.push(task::spawn(speed::run(caller.peers.clone(), caller.meta.clone(), lanes.clone())));
+            let ContactCaller { registry, meta, peers, .. } = caller.clone();
+            tasks.push(task::spawn(speed::run(registry, peers, meta, lanes.clone())));
             let recovery = Arc::new(RollbackRecovery::new(caller, folder.path().to_owned(), marks));
             tasks.push(task::spawn(rollback.insert(recovery).clone().run()));
             let seeds = options.cluster.as_ref().map(|cluster| cluster.seeds.clone()).unwrap_or_default();

@@ -17,6 +17,8 @@ use flotilla_model::placement::NodeKind;
 use flotilla_proto::peer::NodeSpeed;
 use flotilla_raft::peers::Peers;
 
+use crate::partition::registry::Registry;
+
 /// No multiple of 100 ms, the period in which a CPU limit pauses a process.
 const TICK: Duration = Duration::from_millis(470);
 /// Weight of the newest measurement.
@@ -134,8 +136,19 @@ fn smooth(mean: &mut f64, value: f64) -> f64 {
     *mean
 }
 
+/// Whether this node sends a whole replica to another one. That loads its link and its CPU, and a new leader
+/// would only start the copy again.
+fn is_copying(registry: &Registry, peers: &Peers) -> bool {
+    let answering = peers.contacts().conditions();
+    registry.serving().iter().map(|replica| replica.group()).any(|group| {
+        let lacks_all =
+            |node| node != peers.node() && answering.contains_key(&node) && group.lag_of(node).is_none();
+        group.is_leader() && group.replica_nodes().into_iter().any(lacks_all)
+    })
+}
+
 /// Runs until the task is aborted.
-pub(super) async fn run(peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
+pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
     let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes] = [0.0; 5];
     let mut round_trips = RoundTrips::default();
     let mut state = SlowState::default();
@@ -172,7 +185,8 @@ pub(super) async fn run(peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lane
         let is_minority = (slow_nodes + 1) * 2 <= others.len();
         tracing::trace!(?own, is_late, ?latest, ?others, "speed");
         let was_slow = !state.reason.is_empty();
-        state.update(find_symptom(&own, is_late, &others).filter(|_| is_minority), sample.at);
+        let symptom = find_symptom(&own, is_late, &others);
+        state.update(symptom.filter(|_| is_minority && !is_copying(&registry, &peers)), sample.at);
         match (was_slow, state.reason.as_str()) {
             (true, "") => tracing::info!("this node is no longer slow"),
             (true, _) | (false, "") => {}
