@@ -20,6 +20,8 @@ use crate::nodes::read_options::ReadOptions;
 /// A node is busy if it has this number of reads in flight beyond twice the mean. Further reads then prefer
 /// more nodes, or another zone.
 const BUSY_READS_MIN: usize = 8;
+/// The read indexes for this number of searches cost a leader about as much as one search.
+const INDEXES_PER_READ: usize = 16;
 
 /// How a read uses several partitions.
 #[derive(Clone, Copy, Debug)]
@@ -169,7 +171,8 @@ fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, may_spread: bool, see
             .retain(|holder| group.iter().all(|position| holder.partitions.binary_search(position).is_ok()));
         let nearest = equals.iter().map(|holder| (is_busy(holder), holder.distance)).min();
         equals.retain(|holder| Some((is_busy(holder), holder.distance)) == nearest);
-        let node = least_loaded(&equals, nodes[group[0]], size).unwrap_or(largest.node);
+        let leaders: Vec<NodeId> = group.iter().map(|position| nodes[*position]).collect();
+        let node = least_loaded(&equals, &leaders).unwrap_or(largest.node);
         group.iter().for_each(|position| nodes[*position] = node);
         holders.retain_mut(|holder| {
             holder.partitions.retain(|position| group.binary_search(position).is_err());
@@ -182,11 +185,15 @@ fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, may_spread: bool, see
 /// Without a load, the leader answers: it needs no read index, and its caches stay warm. Otherwise the nodes
 /// take turns, except for those with a longer queue. The queues alone would favor the leader, whose reads
 /// wait for no other node.
-fn least_loaded(holders: &[&Holder], leader: NodeId, calls_per_read: usize) -> Option<NodeId> {
+fn least_loaded(holders: &[&Holder], leaders: &[NodeId]) -> Option<NodeId> {
+    let recent: usize = holders.iter().map(|holder| holder.calls.recent).sum();
     let in_flight: usize = holders.iter().map(|holder| holder.calls.in_flight).sum();
-    let calls_max = (3 * (in_flight + calls_per_read)).div_ceil(2 * holders.len().max(1));
+    let calls_max = (3 * (in_flight + leaders.len())).div_ceil(2 * holders.len().max(1));
     let best = holders.iter().min_by_key(|holder| {
-        (in_flight > 0 || holder.node != leader, holder.calls.in_flight >= calls_max, holder.calls.recent)
+        let led = leaders.iter().filter(|leader| **leader == holder.node).count();
+        let indexes = (recent - holder.calls.recent) * led / (leaders.len() * INDEXES_PER_READ);
+        let work = holder.calls.recent + indexes;
+        (in_flight > 0 || holder.node != leaders[0], holder.calls.in_flight >= calls_max, work)
     });
     best.map(|holder| holder.node)
 }
@@ -220,6 +227,8 @@ mod tests {
                 [3, 3, 3],
                 "2 is slow"
             );
+            let one = &all[..1];
+            assert_eq!(plan(&[(one, 6, 80), (one, 6, 85), (one, 6, 86)], false, seed), [2], "1 leads");
             let with_whole_copy = |in_flight| [(&all[..2], 0, 0), (&all[2..], 0, 0), (all, in_flight, 9)];
             assert_eq!(plan(&with_whole_copy(9), false, seed), [3, 3, 3]);
             assert_eq!(plan(&with_whole_copy(90), false, seed), [1, 1, 2], "3 is busy");
