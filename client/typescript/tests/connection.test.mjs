@@ -76,6 +76,20 @@ test("a session sends its newest tokens to the replicas, also in a batch of sear
   assert.deepEqual(master.requests[2].read, { preference: "leader", consistency: "linearizable" });
 });
 
+test("slow batches halve the next ones", async (t) => {
+  let delayMs = 0;
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + delayMs);
+  const slow = (response) => {
+    delayMs += 5_000;
+    response.end("{}");
+  };
+  const { items, requests } = await scripted(t, slow, slow, {});
+  await items.delete(Array.from({ length: 1_751 }, (_, key) => key));
+  const sizes = requests.map(({ keys }) => keys.length);
+  assert.deepEqual(sizes, [1_000, 500, 250, 1]);
+});
+
 test("a signal ends a running call, and leaves no listener", async (t) => {
   const controller = new AbortController();
   const { signal } = controller;
