@@ -7,7 +7,7 @@ cpu      the CPU time of each process per call, for each of --shapes: `single`, 
          `total` also contains the router. With --records, which need the fields `summary` and `month_num`, it adds text, hybrid
          and filtered searches. With --bench, it adds searches during 1,000 writes per second, and subtracts the time of these.
 room     the same for 3 and 6 nodes and one voting replica, on disks that hold half of the collection
-limited  searches per second of 1 to 6 nodes with --cores each
+limited  searches and gets per second of 1 to 6 nodes with --cores each
 
 The load keeps 32 calls in flight; with fewer, the figures would mostly measure how threads wake up. Prints one JSON line per
 measurement. Requires numpy, grpcio, grpcio-tools and matplotlib, and for the last two parts root on Linux.
@@ -219,13 +219,16 @@ def measure_limited(options, workload):
             recall = deployment.warm(workload)
             for group in groups:
                 group.limit(options.cores)
-            method, messages = workload.calls["vector"]
-            started = time.monotonic()
-            rates[nodes] = len(deployment.call(method, messages * 2 * nodes, IN_FLIGHT * nodes)) / (time.monotonic() - started)
-            report(nodes=nodes, searches_per_s=rates[nodes], of_one_node=rates[nodes] / rates[1], recall=str(recall))
+            for name, rounds in (("vector", 2), ("get", 4)):
+                method, messages = workload.calls[name]
+                started = time.monotonic()
+                rate = len(deployment.call(method, messages * rounds * nodes, IN_FLIGHT * nodes)) / (time.monotonic() - started)
+                rates.setdefault(name, {})[nodes] = rate
+                report(nodes=nodes, calls=name, per_s=rate, of_one_node=rate / rates[name][1], recall=str(recall))
             for group in groups:
                 group.limit(2)
     if options.plot:
+        rates = rates["vector"]
         pyplot.rcParams["svg.fonttype"] = "none"
         figure, panel = pyplot.subplots(figsize=(5.5, 3.2), layout="constrained")
         panel.plot(rates.keys(), rates.values(), marker="o", label="measured")
@@ -246,7 +249,7 @@ def main():
     parser.add_argument("--shapes", default="single,3,6,3+3", help="the first one is the reference")
     parser.add_argument("--calls", type=int, default=4_000)
     parser.add_argument("--warm", type=int, default=60, help="seconds in which the replicas may follow the load")
-    parser.add_argument("--cores", type=float, default=0.12)
+    parser.add_argument("--cores", type=float, default=0.08)
     parser.add_argument("--log", default=os.devnull, help="file for the logs of the servers")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:

@@ -3,7 +3,7 @@
 //! The memory estimate has three values: the formula `vectors × (M×2×4+16)` for the graph plus the raw
 //! vectors, the rule of thumb of 2.5 times the formula, and a measured value. The number of nodes uses the
 //! measured value. The CPU estimate has two values: the rule of thumb of 100 queries per second per CPU, and
-//! a measured value at a load that meets the target latency. The number of nodes uses the larger one.
+//! a measured value at a load that meets the target latency. The number of nodes uses the latter.
 
 use flotilla_model::limits::PARTITIONS_MAX;
 
@@ -20,6 +20,8 @@ const CPU_UTILIZATION_MAX: f64 = 0.7;
 const STORAGE_UTILIZATION_MAX: f64 = 0.8;
 /// Ratio of the 99th percentile to the mean latency, for exponentially distributed latencies.
 const P99_OVER_MEAN: f64 = 4.6;
+/// The limit of a router in the chart.
+pub const ROUTER_CPUS: f64 = 2.0;
 pub const GIB: f64 = (1_u64 << 30) as f64;
 
 /// The estimate. Sizes are in bytes per replica unless stated otherwise.
@@ -45,6 +47,10 @@ pub struct Estimate {
     pub disk_all: f64,
     /// Number of shard nodes.
     pub nodes: u64,
+    /// How many of them only add searches, and can be read replicas.
+    pub read_replicas: u64,
+    /// Number of routers, with a spare one.
+    pub routers: u64,
     /// The resource that determines the number of nodes: memory, disk, cpu, latency or replicas.
     pub nodes_limited_by: &'static str,
     /// Additional remarks.
@@ -54,8 +60,13 @@ pub struct Estimate {
 impl Estimate {
     /// Returns the CPU time of a search in all partitions together, in milliseconds.
     pub fn search_cpu_ms(&self) -> f64 {
-        self.costs.search_cpu_us.value * self.partitions as f64 / 1_000.0
+        search_us(&self.costs) * self.partitions as f64 / 1_000.0
     }
+}
+
+/// Returns the CPU time of a search in one partition. The figure of a graph is for the index alone.
+fn search_us(costs: &IndexCosts) -> f64 {
+    costs.search_cpu_us.value.max(measurements::SERVED_SEARCH.value)
 }
 
 /// Returns the plan with the fewest nodes that meets the target latency, if one does.
@@ -86,6 +97,8 @@ fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate 
         disk,
         disk_all: disk * replicas,
         nodes: 0,
+        read_replicas: 0,
+        routers: 0,
         nodes_limited_by: "",
         notes: Vec::new(),
     };
@@ -98,11 +111,10 @@ fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate 
     } else {
         workload.qps * estimate.search_cpu_ms() / 1_000.0 / CPU_UTILIZATION_MAX
     };
-    let cpus_needed = cpus_for_searches.max(estimate.cpus_rule / CPU_UTILIZATION_MAX);
     let nodes_by_resource = [
         ("memory", (memory_measured * replicas / memory_each).ceil()),
         ("disk", (estimate.disk_all / (node.disk_gb * GIB * STORAGE_UTILIZATION_MAX)).ceil()),
-        ("cpu", (cpus_needed / node.cpus).ceil()),
+        ("cpu", (cpus_for_searches / node.cpus).ceil()),
         ("latency", fan_out as f64),
     ];
     let limit = nodes_by_resource
@@ -110,6 +122,14 @@ fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate 
         .fold(("replicas", replicas - 1.0), |max, resource| if resource.1 > max.1 { *resource } else { max });
     estimate.nodes_limited_by = limit.0;
     estimate.nodes = limit.1.max(0.0) as u64 + 1;
+    // Each further node is a whole copy if the data fits on one.
+    let nodes_per_copy = (nodes_by_resource[0].1.max(nodes_by_resource[1].1) / replicas).ceil().max(1.0);
+    if limit.0 == "cpu" && nodes_per_copy == 1.0 {
+        estimate.read_replicas = estimate.nodes.saturating_sub(workload.replicas);
+    }
+    let calls = workload.qps * nodes_per_copy.max(fan_out as f64);
+    let router_cpus = calls * measurements::ROUTED_SEARCH.value / 1e6 / CPU_UTILIZATION_MAX;
+    estimate.routers = (router_cpus / ROUTER_CPUS).ceil() as u64 + 1;
     estimate.notes = notes(workload, &estimate);
     estimate
 }
@@ -129,7 +149,7 @@ fn partitions_min(workload: &Workload) -> u64 {
 }
 
 fn cpus(workload: &Workload, partitions: u64, fan_out: u64) -> f64 {
-    let search_s = IndexCosts::new(workload, partitions).search_cpu_us.value / 1e6;
+    let search_s = search_us(&IndexCosts::new(workload, partitions)) / 1e6;
     let latency_s = search_s * partitions.div_ceil(fan_out) as f64;
     let utilization =
         (1.0 - P99_OVER_MEAN * latency_s / (workload.p99_ms / 1_000.0)).min(CPU_UTILIZATION_MAX);

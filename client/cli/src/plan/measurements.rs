@@ -125,13 +125,27 @@ pub const GRAPH_QPS: Measurement = Measurement {
     text: "recall@10 0.99: flotilla 4137 QPS/CPU-s",
 };
 
+/// CPU time of the nodes per search of a small collection, in microseconds. It includes the records of the
+/// hits.
+pub const SERVED_SEARCH: Measurement = Measurement {
+    value: 818.0,
+    file: "benches/results/2027-01-03-scaleout.txt",
+    text: "818 µs on the nodes",
+};
+
+/// CPU time of a router per call to a node, in microseconds.
+pub const ROUTED_SEARCH: Measurement =
+    Measurement { value: 353.0, file: SERVED_SEARCH.file, text: "353 µs in the router" };
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn measurements_match_result_files() {
-        for measurement in [PLAIN_GRAPH_MEMORY, GRAPH_MEMORY, GRAPH_DISK, RECORD, GRAPH_QPS] {
+        for measurement in
+            [PLAIN_GRAPH_MEMORY, GRAPH_MEMORY, GRAPH_DISK, RECORD, GRAPH_QPS, SERVED_SEARCH, ROUTED_SEARCH]
+        {
             let path = format!("{}/../../{}", env!("CARGO_MANIFEST_DIR"), measurement.file);
             let file = std::fs::read_to_string(&path).unwrap();
             assert!(

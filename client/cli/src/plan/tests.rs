@@ -48,7 +48,8 @@ fn node_count_covers_replicas_and_load() {
     let few = estimate::calculate(&workload("--vectors 10 --qps 1").unwrap(), &NODE);
     assert_eq!((few.nodes, few.nodes_limited_by), (3, "replicas"));
     let busy = estimate::calculate(&workload("--vectors 10 --qps 56000").unwrap(), &NODE);
-    assert_eq!((busy.nodes, busy.nodes_limited_by), (101, "cpu"));
+    assert_eq!((busy.nodes, busy.nodes_limited_by), (11, "cpu"));
+    assert_eq!([few, busy].map(|estimate| (estimate.read_replicas, estimate.routers)), [(0, 2), (8, 16)]);
     assert!(estimate::calculate(&workload("--p99-ms 0.5").unwrap(), &NODE).cpus_measured.is_infinite());
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::estimate::{Estimate, GIB};
+use super::estimate::{Estimate, GIB, ROUTER_CPUS};
 use super::index_costs::Figure;
 use super::storage_costs::{self, StorageCosts};
 use super::{NodeSize, Workload, measurements};
@@ -89,9 +89,20 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     let size =
         format!("{} GiB memory, {} CPUs and {} GiB disk each", node.memory_gb, node.cpus, node.disk_gb);
     sheet.row("shard nodes", estimate.nodes.to_string(), &size);
+    if estimate.read_replicas > 0 {
+        sheet.row(
+            "of these, possible read replicas",
+            estimate.read_replicas.to_string(),
+            "they only add searches",
+        );
+    }
+    let routed = measurements::ROUTED_SEARCH;
+    let detail = format!("{ROUTER_CPUS} CPUs each; {} µs per search and node, measured", routed.value);
+    sheet.row("routers", estimate.routers.to_string(), &detail);
 
     let figures = [estimate.costs.memory_bytes, estimate.costs.search_cpu_us, *disk];
-    let files: std::collections::BTreeSet<&str> = figures.iter().map(|figure| figure.file).collect();
+    let files: std::collections::BTreeSet<&str> =
+        figures.iter().map(|figure| figure.file).chain([routed.file]).collect();
     let sources = files.iter().map(|file| format!("measurements: {file}"));
     let notes = estimate.notes.iter().cloned().chain(sources);
     notes.fold(sheet.0.render(), |text, note| format!("{text}  {note}\n"))
@@ -134,7 +145,7 @@ pub fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> ser
         "storage_usd": {"month_on_disks": on_disks, "month_with_objects": with_objects, "cold_search": cold_search},
         "nodes": {
             "count": estimate.nodes, "by": estimate.nodes_limited_by, "memory_gb": node.memory_gb, "cpus": node.cpus,
-            "disk_gb": node.disk_gb,
+            "disk_gb": node.disk_gb, "read_replicas": estimate.read_replicas, "routers": estimate.routers,
         },
         "notes": estimate.notes,
     })
