@@ -82,6 +82,8 @@ impl Focus {
                 for kind in [FaultKind::SlowLink, FaultKind::Pause, FaultKind::Isolate] {
                     add(1, kind, 200..1_400, 50..400);
                 }
+                // A read index then arrives after later writes, which the other follower has confirmed.
+                add(8, FaultKind::Hold, 200..1_400, 150..350);
                 if !seed.is_multiple_of(2) {
                     add(12, FaultKind::ToggleLearners, 0..3_000, 1..2);
                     for kind in [
