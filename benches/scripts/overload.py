@@ -118,7 +118,7 @@ class Deployment:
 
     def import_s(self, name, *arguments):
         started = time.monotonic()
-        self.run("import", name, f"--vectors={self.options.vectors}", *arguments)
+        self.run("import", f"--collection={name}", f"--vectors={self.options.vectors}", *arguments)
         return time.monotonic() - started
 
     def start_load(self, *arguments):
