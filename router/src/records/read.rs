@@ -100,8 +100,8 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
     let content = if restriction.is_some() { &whole } else { &get.content };
     let chunks = split_keys(context.placement, keys, content.with_vectors)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
-    let plan = context
-        .plan(partitions.iter().filter_map(|id| context.placement.partition(*id)), PlanGoal::FewestNodes);
+    let plan =
+        context.plan(partitions.iter().filter_map(|id| context.placement.partition(*id)), PlanGoal::Lookup);
     let calls = chunks.into_iter().enumerate().map(|(position, (partition, keys))| -> BoxFuture<'_, _> {
         context.call("get", partition, plan.node(position), move |shard, call| {
             let keys = keys.iter().copied().map(key_to_wire).collect();

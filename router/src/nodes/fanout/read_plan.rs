@@ -20,15 +20,20 @@ use crate::nodes::read_options::ReadOptions;
 /// A node is busy if it has this number of reads in flight beyond twice the mean. Further reads then prefer
 /// more nodes, or another zone.
 const BUSY_READS_MIN: usize = 8;
-/// The read indexes for this number of searches cost a leader about as much as one search.
-const INDEXES_PER_READ: usize = 16;
+/// The read indexes for this number of reads cost a leader about as much as one of them.
+const INDEXES_PER_SEARCH: usize = 16;
+const INDEXES_PER_LOOKUP: usize = 4;
+/// A lookup costs less than its messages. This number of them keep a node busy for about a millisecond.
+const TURN_LOOKUPS_MIN: usize = 32;
 
 /// How a read uses several partitions.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum PlanGoal {
     FewestNodes,
-    /// The same, and equal values select equal groups. The hits of an approximate search depend on the
-    /// partitions that are searched together, so all its pages need the same value.
+    /// The same, for reads by key.
+    Lookup,
+    /// Like `FewestNodes`, and equal values select equal groups. The hits of an approximate search depend on
+    /// the partitions that are searched together, so all its pages need the same value.
     SameGroups(u64),
     /// The work grows with the rows, so idle leaders share it.
     Spread,
@@ -107,7 +112,7 @@ impl Fanout {
             }
         }
         let seed = if let PlanGoal::SameGroups(seed) = goal { seed } else { self.random.next_u64() };
-        ReadPlan(cover(holders, leaders, matches!(goal, PlanGoal::Spread), seed))
+        ReadPlan(cover(holders, leaders, goal, seed))
     }
 
     fn likely_leader(&self, partition: &Partition) -> NodeId {
@@ -156,15 +161,16 @@ impl Fanout {
 }
 
 /// Replaces the leaders in `nodes` with the planned nodes. A partition without a holder keeps its leader.
-fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, may_spread: bool, seed: u64) -> Vec<NodeId> {
+fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, goal: PlanGoal, seed: u64) -> Vec<NodeId> {
     let in_flight: usize = holders.iter().map(|holder| holder.calls.in_flight).sum();
-    let calls_max = 2 * in_flight / holders.len().max(1) + BUSY_READS_MIN * nodes.len();
+    let busy_min = if goal == PlanGoal::Lookup { TURN_LOOKUPS_MIN } else { BUSY_READS_MIN };
+    let calls_max = 2 * in_flight / holders.len().max(1) + busy_min * nodes.len();
     let is_busy = |holder: &Holder| holder.calls.in_flight > calls_max;
     while let Some(largest) = holders.iter().min_by_key(|holder| {
         let lot = RandomSource::new(Some(seed ^ holder.node.0)).next_u64();
         (is_busy(holder), Reverse(holder.partitions.len()), holder.distance.0, lot)
     }) {
-        let size = if may_spread && in_flight == 0 { 1 } else { largest.partitions.len() };
+        let size = if goal == PlanGoal::Spread && in_flight == 0 { 1 } else { largest.partitions.len() };
         let group = largest.partitions[..size].to_vec();
         let mut equals: Vec<&Holder> = holders.iter().collect();
         equals
@@ -172,7 +178,7 @@ fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, may_spread: bool, see
         let nearest = equals.iter().map(|holder| (is_busy(holder), holder.distance)).min();
         equals.retain(|holder| Some((is_busy(holder), holder.distance)) == nearest);
         let leaders: Vec<NodeId> = group.iter().map(|position| nodes[*position]).collect();
-        let node = least_loaded(&equals, &leaders).unwrap_or(largest.node);
+        let node = least_loaded(&equals, &leaders, goal).unwrap_or(largest.node);
         group.iter().for_each(|position| nodes[*position] = node);
         holders.retain_mut(|holder| {
             holder.partitions.retain(|position| group.binary_search(position).is_err());
@@ -185,25 +191,36 @@ fn cover(mut holders: Vec<Holder>, mut nodes: Vec<NodeId>, may_spread: bool, see
 /// Without a load, the leader answers: it needs no read index, and its caches stay warm. Otherwise the nodes
 /// take turns, except for those with a longer queue. The queues alone would favor the leader, whose reads
 /// wait for no other node.
-fn least_loaded(holders: &[&Holder], leaders: &[NodeId]) -> Option<NodeId> {
+///
+/// A turn is about as long as the mean queue, so that no node runs out of work. Its reads share their
+/// messages, their read index, and the caches of the CPU.
+fn least_loaded(holders: &[&Holder], leaders: &[NodeId], goal: PlanGoal) -> Option<NodeId> {
+    let (turn_min, indexes_per_read) = match goal {
+        PlanGoal::Lookup => (TURN_LOOKUPS_MIN, INDEXES_PER_LOOKUP),
+        _ => (1, INDEXES_PER_SEARCH),
+    };
     let recent: usize = holders.iter().map(|holder| holder.calls.recent).sum();
     let in_flight: usize = holders.iter().map(|holder| holder.calls.in_flight).sum();
-    let calls_max = (3 * (in_flight + leaders.len())).div_ceil(2 * holders.len().max(1));
+    let count = holders.len().max(1);
+    // The rounding keeps the length stable while the queues change.
+    let turn = in_flight.div_ceil(count).max(turn_min).next_power_of_two();
+    let calls_max = (2 * (in_flight + leaders.len())).div_ceil(count).max(turn_min);
     let best = holders.iter().min_by_key(|holder| {
         let led = leaders.iter().filter(|leader| **leader == holder.node).count();
-        let indexes = (recent - holder.calls.recent) * led / (leaders.len() * INDEXES_PER_READ);
-        let work = holder.calls.recent + indexes;
-        (in_flight > 0 || holder.node != leaders[0], holder.calls.in_flight >= calls_max, work)
+        let indexes = (recent - holder.calls.recent) * led / (leaders.len() * indexes_per_read);
+        let turns = (holder.calls.recent + indexes) / turn;
+        (in_flight > 0 || holder.node != leaders[0], holder.calls.in_flight >= calls_max, turns)
     });
     best.map(|holder| holder.node)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::PlanGoal::{FewestNodes, Lookup, Spread};
     use super::*;
 
     /// Each node has its partitions, its calls in flight and its recent calls. Node n leads partition n - 1.
-    fn plan(nodes: &[(&[usize], usize, usize)], may_spread: bool, seed: u64) -> Vec<u64> {
+    fn plan(nodes: &[(&[usize], usize, usize)], goal: PlanGoal, seed: u64) -> Vec<u64> {
         let holders = (1..).zip(nodes).map(|(id, &(partitions, in_flight, recent))| Holder {
             node: NodeId(id),
             partitions: partitions.to_vec(),
@@ -212,7 +229,7 @@ mod tests {
         });
         let last = *nodes.iter().flat_map(|node| node.0).max().unwrap() as u64;
         let leaders = (1..=last + 1).map(NodeId).collect();
-        cover(holders.collect(), leaders, may_spread, seed).into_iter().map(|node| node.0).collect()
+        cover(holders.collect(), leaders, goal, seed).into_iter().map(|node| node.0).collect()
     }
 
     #[test]
@@ -220,19 +237,30 @@ mod tests {
         let all = &[0, 1, 2][..];
         for seed in 0..20 {
             let idle = [(all, 0, 90), (all, 0, 0), (all, 0, 0)];
-            assert_eq!([plan(&idle, false, seed), plan(&idle, true, seed)], [[1, 1, 1], [1, 2, 3]]);
-            assert_eq!(plan(&[(all, 6, 90), (all, 9, 80), (all, 6, 85)], true, seed), [2, 2, 2]);
+            assert_eq!([plan(&idle, FewestNodes, seed), plan(&idle, Spread, seed)], [[1, 1, 1], [1, 2, 3]]);
+            assert_eq!(plan(&[(all, 6, 90), (all, 9, 70), (all, 6, 85)], Spread, seed), [2, 2, 2]);
             assert_eq!(
-                plan(&[(all, 6, 90), (all, 30, 10), (all, 6, 85)], false, seed),
+                plan(&[(all, 6, 99), (all, 30, 10), (all, 6, 85)], FewestNodes, seed),
                 [3, 3, 3],
                 "2 is slow"
             );
             let one = &all[..1];
-            assert_eq!(plan(&[(one, 6, 80), (one, 6, 85), (one, 6, 86)], false, seed), [2], "1 leads");
+            assert_eq!(plan(&[(one, 1, 80), (one, 1, 85), (one, 1, 86)], FewestNodes, seed), [2], "1 leads");
             let with_whole_copy = |in_flight| [(&all[..2], 0, 0), (&all[2..], 0, 0), (all, in_flight, 9)];
-            assert_eq!(plan(&with_whole_copy(9), false, seed), [3, 3, 3]);
-            assert_eq!(plan(&with_whole_copy(90), false, seed), [1, 1, 2], "3 is busy");
+            assert_eq!(plan(&with_whole_copy(9), FewestNodes, seed), [3, 3, 3]);
+            assert_eq!(plan(&with_whole_copy(90), FewestNodes, seed), [1, 1, 2], "3 is busy");
         }
+    }
+
+    #[test]
+    fn turns_grow_with_the_queues() {
+        let turn_of_node_2 = |goal, in_flight| {
+            let nodes =
+                |recent| [(&[0][..], in_flight, 900), (&[0], in_flight, recent), (&[0], in_flight, 64)];
+            (64..).take_while(|recent| plan(&nodes(*recent), goal, 0) == [2]).count()
+        };
+        assert_eq!([1, 4, 60].map(|in_flight| turn_of_node_2(FewestNodes, in_flight)), [1, 4, 64]);
+        assert_eq!([1, 4, 60].map(|in_flight| turn_of_node_2(Lookup, in_flight)), [32, 32, 64]);
     }
 
     #[test]
@@ -241,8 +269,11 @@ mod tests {
             [[1, 1, 2], [3, 3, 1], [1, 2, 2]].map(|ids| ReadPlan(ids.map(NodeId).into()));
         assert!(first.has_same_groups(&second) && !first.has_same_groups(&third));
         let groups = |seed, load: [usize; 3]| {
-            let nodes =
-                plan(&[(&[0, 1], load[0], 0), (&[1, 2], load[1], 0), (&[0, 2], load[2], 0)], false, seed);
+            let nodes = plan(
+                &[(&[0, 1], load[0], 0), (&[1, 2], load[1], 0), (&[0, 2], load[2], 0)],
+                FewestNodes,
+                seed,
+            );
             [nodes[0] == nodes[1], nodes[1] == nodes[2]]
         };
         assert!((0..20).all(|seed| groups(seed, [0; 3]) == groups(seed, [9, 0, 4])));
