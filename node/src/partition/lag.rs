@@ -16,16 +16,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_meta::LEARNERS_COMMAND_SET;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::LAG_MS_DEFAULT;
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
+use flotilla_raft::peers::append_queue::Append;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use prost::Message as _;
 use smart_default::SmartDefault;
 use tokio::sync::watch;
+use tonic::Status;
 
 use super::Replica;
 use super::registry::Registry;
@@ -34,7 +38,9 @@ use super::scan_pause::ScanPause;
 /// Maximum number of stored answers with a log index that is not applied yet.
 const PENDING_ANSWERS_MAX: usize = 128;
 /// Timeout of a request. The next round then asks the node again.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Marks a request for read indexes in a stream of appends.
+pub const READ_INDEXES_GROUP: PartitionId = PartitionId(u64::MAX);
 
 /// Minimum time between two requests for an idle replica.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -292,9 +298,8 @@ pub(super) async fn update_lag(
         // If the leader adopted its own answer, these efforts would never expire.
         peer::ReadIndexesResponse { efforts: Vec::new(), ..registry.read_indexes(&request).await }
     } else {
-        let call = async { peers.peer(leader)?.read_indexes(request).await };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
-            Ok(Ok(response)) => response.into_inner(),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, ask_leader(peers, leader, request)).await {
+            Ok(Ok(response)) => response,
             failure => {
                 tracing::debug!(leader = leader.0, ?failure, "a leader did not return its read indexes");
                 return Vec::new();
@@ -308,6 +313,20 @@ pub(super) async fn update_lag(
         indexes.push((replica.id(), index));
     }
     indexes
+}
+
+/// Uses the stream of the heartbeats, which costs a fraction of a call. Version 0.2.0 only has the call.
+async fn ask_leader(
+    peers: &Peers,
+    leader: NodeId,
+    request: peer::ReadIndexesRequest,
+) -> Result<peer::ReadIndexesResponse, Status> {
+    if !peers.version().is_active(LEARNERS_COMMAND_SET) {
+        return Ok(peers.peer(leader)?.read_indexes(request).await?.into_inner());
+    }
+    let head = request.encode_to_vec().into();
+    let append = Append { group: READ_INDEXES_GROUP, head, entries: Vec::new(), delay_max: Duration::ZERO };
+    flotilla_proto::decode_message(peers.append_client(leader, None, 0)?.append(append).await?)
 }
 
 #[cfg(test)]

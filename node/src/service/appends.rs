@@ -3,6 +3,7 @@
 //!
 //! The appends of a message run concurrently. Each result is sent as soon as it is ready, together with all
 //! others that are ready. While [`UNANSWERED_MAX`] appends are unanswered, the stream is not read.
+//! The stream also carries the requests for [read indexes](crate::partition::read_index).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,16 +11,18 @@ use std::sync::Arc;
 use flotilla_env::task;
 use flotilla_meta::COMMAND_SET;
 use flotilla_model::ids::PartitionId;
-use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::node_handles::{NodeHandles, check_target};
+use super::with_timeout;
+use crate::partition::lag::{READ_INDEXES_GROUP, RESPONSE_TIMEOUT};
 
 /// Maximum number of unanswered appends per stream.
 const UNANSWERED_MAX: usize = 512;
@@ -80,14 +83,18 @@ async fn serve(
 
 async fn append_to(groups: Arc<NodeHandles>, append: peer::Append) -> peer::AppendAnswer {
     let peer::Append { ticket, group, head, entries } = append;
-    let result: Result<_, ApiError> = match groups.group(PartitionId(group)).await {
-        Ok(handler) => handler.append(head, entries).await,
-        Err(error) => Err(error),
-    };
+    let result: Result<_, Status> = async {
+        if PartitionId(group) != READ_INDEXES_GROUP {
+            return Ok(groups.group(PartitionId(group)).await?.append(head, entries).await?);
+        }
+        let request = flotilla_proto::decode_message(head)?;
+        let answer = async { Ok(groups.registry.read_indexes(&request).await) };
+        Ok(with_timeout(RESPONSE_TIMEOUT, answer).await?.encode_to_vec().into())
+    }
+    .await;
     match result {
         Ok(body) => peer::AppendAnswer { ticket, body, ..Default::default() },
-        Err(error) => {
-            let status = Status::from(error);
+        Err(status) => {
             let refused = status.message().to_owned();
             peer::AppendAnswer { ticket, code: status.code().into(), refused, ..Default::default() }
         }
