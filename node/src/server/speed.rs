@@ -31,7 +31,7 @@ const LATENESS_MIN: f64 = 0.015;
 const CPUS_MIN: f64 = 0.1;
 /// Smaller differences between syncs and between round trips do not count, in microseconds.
 const SYNC_MICROS_MIN: f64 = 10_000.0;
-const ROUND_TRIP_MICROS_MIN: f64 = 5_000.0;
+const ROUND_TRIP_MICROS_MIN: f64 = 7_000.0;
 /// The number of round trips to each node that count.
 const ROUND_TRIPS_MAX: usize = 12;
 /// The number of ticks with a symptom must exceed that of the others by this number.
@@ -39,24 +39,42 @@ const EVIDENCE_MIN: u32 = 10;
 /// A node stays slow for this time after its last symptom: the first time, and at most.
 const HOLD: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1_920));
 
-/// Returns why `own` is much slower than most of the `others`. `is_late`: the process lacks CPU time.
-fn find_symptom(own: &NodeSpeed, is_late: bool, others: &[NodeSpeed]) -> Option<String> {
+/// What a node knows about itself beyond its [`NodeSpeed`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Circumstances {
+    /// The process lacks CPU time.
+    is_late: bool,
+    /// See [`is_copying`].
+    is_copying: bool,
+    /// The shortest round trip since the start, in microseconds.
+    path_micros: u64,
+}
+
+/// Returns why `own` is much slower than most of the `others`.
+fn find_symptom(own: &NodeSpeed, circumstances: Circumstances, others: &[NodeSpeed]) -> Option<String> {
+    let Circumstances { is_late, is_copying, path_micros } = circumstances;
     let most = |is_faster: &dyn Fn(&NodeSpeed) -> bool| {
         others.iter().filter(|other| is_faster(other)).count() * 2 > others.len()
     };
     let is_shorter = |other: u64, own: u64, margin: f64| {
         other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + margin && !is_late
     };
+    // On busy machines, most of a short round trip is the wait for a CPU. It counts only half, so that it
+    // does not hide a slow link.
+    let is_nearer = |other: &NodeSpeed| {
+        let micros = other.round_trip_micros.midpoint(other.round_trip_micros.min(path_micros));
+        is_shorter(micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN)
+    };
+    let has_more_cpus = |other: &NodeSpeed| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN);
     // The syncs of a node with much more data take longer on the same disk.
     let writes_as_much = |other: &NodeSpeed| other.log_bytes_per_second * 2 >= own.log_bytes_per_second;
-    let symptom = if is_late && most(&|other| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN)) {
+    let symptom = if is_late && !is_copying && most(&has_more_cpus) {
         format!("its CPU is slow: it gets {:.2} cores", own.cpus)
     } else if most(&|other| {
         is_shorter(other.sync_micros, own.sync_micros, SYNC_MICROS_MIN) && writes_as_much(other)
     }) {
         format!("its disk is slow: a sync of the log takes {} ms", own.sync_micros / 1_000)
-    } else if most(&|other| is_shorter(other.round_trip_micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN))
-    {
+    } else if !is_copying && most(&is_nearer) {
         format!("its network is slow: a call to the nearest node takes {} ms", own.round_trip_micros / 1_000)
     } else {
         return None;
@@ -151,6 +169,7 @@ fn is_copying(registry: &Registry, peers: &Peers) -> bool {
 pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
     let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes] = [0.0; 5];
     let mut round_trips = RoundTrips::default();
+    let mut path_micros = u64::MAX;
     let mut state = SlowState::default();
     let mut last = SpeedSample::take(&lanes);
     let mut limit = memory::cpu_limit();
@@ -171,7 +190,8 @@ pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<Me
         let map = meta.map();
         let can_lead = |id: NodeId| map.node(id).is_some_and(|node| node.role != NodeKind::Replica);
         others.retain(|id, _| *id != peers.node() && can_lead(*id) && can_lead(peers.node()));
-        let latest = others.iter().map(|(node, other)| (*node, other.round_trip_micros)).collect();
+        let latest: BTreeMap<_, _> =
+            others.iter().map(|(node, other)| (*node, other.round_trip_micros)).collect();
         let mut own = NodeSpeed {
             cpus: if is_late { used } else { limit },
             sync_micros: if syncs < 0.1 { 0 } else { 1.max((sync_micros / syncs) as u64) },
@@ -185,8 +205,12 @@ pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<Me
         let is_minority = (slow_nodes + 1) * 2 <= others.len();
         tracing::trace!(?own, is_late, ?latest, ?others, "speed");
         let was_slow = !state.reason.is_empty();
-        let symptom = find_symptom(&own, is_late, &others);
-        state.update(symptom.filter(|_| is_minority && !is_copying(&registry, &peers)), sample.at);
+        path_micros = latest.into_values().filter(|micros| *micros > 0).fold(path_micros, u64::min);
+        // Only a symptom justifies a look at all replicas.
+        let symptom =
+            |is_copying| find_symptom(&own, Circumstances { is_late, is_copying, path_micros }, &others);
+        let symptom = symptom(false).and_then(|_| symptom(is_copying(&registry, &peers)));
+        state.update(symptom.filter(|_| is_minority), sample.at);
         match (was_slow, state.reason.as_str()) {
             (true, "") => tracing::info!("this node is no longer slow"),
             (true, _) | (false, "") => {}
@@ -220,13 +244,29 @@ mod tests {
             (NodeSpeed { round_trip_micros: 40_000, ..healthy() }, false, "network"),
         ];
         for (slow, is_late, part) in cases {
-            assert!(find_symptom(&slow, is_late, &[healthy(), healthy()]).unwrap().contains(part));
-            assert_eq!(find_symptom(&slow, is_late, &[healthy(), slow.clone()]), None);
-            assert_eq!(find_symptom(&slow, is_late, &[NodeSpeed::default(), NodeSpeed::default()]), None);
-            assert_eq!(find_symptom(&healthy(), is_late, &[slow.clone(), slow]), None);
+            let usual = Circumstances { is_late, is_copying: false, path_micros: 300 };
+            assert!(find_symptom(&slow, usual, &[healthy(), healthy()]).unwrap().contains(part));
+            let copying =
+                find_symptom(&slow, Circumstances { is_copying: true, ..usual }, &[healthy(), healthy()]);
+            assert_eq!(copying.is_some(), part == "disk");
+            assert_eq!(find_symptom(&slow, usual, &[healthy(), slow.clone()]), None);
+            assert_eq!(find_symptom(&slow, usual, &[NodeSpeed::default(), NodeSpeed::default()]), None);
+            assert_eq!(find_symptom(&healthy(), usual, &[slow.clone(), slow]), None);
         }
         let busy = NodeSpeed { sync_micros: 20_000, log_bytes_per_second: 10_000, ..healthy() };
-        assert_eq!(find_symptom(&busy, false, &[healthy(), healthy()]), None);
+        assert_eq!(find_symptom(&busy, Circumstances::default(), &[healthy(), healthy()]), None);
+    }
+
+    #[test]
+    fn busy_machines_hide_no_slow_link() {
+        let [own, other] =
+            [25_000, 7_000].map(|round_trip_micros| NodeSpeed { round_trip_micros, ..healthy() });
+        let is_slow = |path_micros| {
+            let circumstances = Circumstances { path_micros, ..Default::default() };
+            find_symptom(&own, circumstances, &[other.clone(), other.clone()]).is_some()
+        };
+        assert!(is_slow(300));
+        assert!(!is_slow(24_000), "it is only in another region");
     }
 
     #[test]
