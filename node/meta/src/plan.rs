@@ -260,7 +260,10 @@ impl<'a> Planner<'a> {
             return reject("it already has a replica of the same partitions");
         }
         let bytes: u64 = moving.iter().filter_map(|partition| self.input.bytes.get(&partition.id)).sum();
-        if let Some(free) = self.missing_space(successor, bytes) {
+        // The learners of the successor become voters, or make room.
+        let learned = self.map.partitions_where(|partition, _| partition.learners.contains(&successor));
+        let spare: u64 = learned.filter_map(|(_, partition)| self.input.bytes.get(&partition.id)).sum();
+        if let Some(free) = self.missing_space(successor, bytes.saturating_sub(spare)) {
             return reject(&format!("they need {bytes} bytes, and it has only {free} free"));
         }
         if !present.is_empty() {

@@ -134,6 +134,8 @@ fn chosen_node_receives_the_replicas_or_is_rejected_with_the_reason() {
     input.free.insert(NodeId(4), 1_100);
     let error = replace(&map, &input, 4).unwrap_err().to_string();
     assert!(error.contains("they need 1000 bytes, and it has only 1100 free"), "{error}");
+    map.collections.first_mut().unwrap().partitions[0].learners.push(NodeId(4));
+    assert!(replace(&map, &input, 4).is_ok(), "its learner has the data");
     map.collections.first_mut().unwrap().partitions.remove(0);
     let error = replace(&map, &input, 4).unwrap_err().to_string();
     assert!(error.contains("it already has a replica of the same partitions"), "{error}");
