@@ -28,8 +28,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILED_HOST_PENALTY: Duration = Duration::from_secs(2);
 /// Weight of the newest sample in the moving average of the latency.
 const LATENCY_SMOOTHING: f64 = 0.2;
-/// Number of consecutive calls to one host, and of concurrent calls on one connection.
+/// Number of consecutive calls to one host.
 const CALLS_PER_TURN: usize = 8;
+/// Number of concurrent calls for which one connection suffices.
+const CALLS_PER_CONNECTION: usize = 8;
 /// Maximum number of connections to one host.
 const CONNECTIONS_MAX: usize = 8;
 
@@ -134,7 +136,8 @@ impl HostChannels {
     /// Returns the connection for the next call to `host`.
     pub(crate) fn channel(&self, host: usize) -> AuthenticatedChannel {
         let Host { channels, calls, .. } = &self.hosts[host];
-        let needed = self.running.load(Ordering::Relaxed).div_ceil(CALLS_PER_TURN).clamp(1, channels.len());
+        let needed =
+            self.running.load(Ordering::Relaxed).div_ceil(CALLS_PER_CONNECTION).clamp(1, channels.len());
         channels[calls.fetch_add(1, Ordering::Relaxed) % needed].clone()
     }
 

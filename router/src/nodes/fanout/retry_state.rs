@@ -147,14 +147,18 @@ impl<'a> RetryState<'a> {
         kind
     }
 
+    /// Returns the time from which an answer shows that a node is working.
+    fn answers_since(&self) -> Instant {
+        Instant::now().checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began).max(self.began)
+    }
+
     /// Whether an attempt is running on a node that answers other calls.
     fn is_working(&self, node: NodeId) -> bool {
         #[cfg(feature = "planted")]
         if crate::PLANTED_RETRY_STORM.get().is_some() {
             return false;
         }
-        let recently = Instant::now().checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began);
-        let since = self.began.max(recently);
+        let since = self.answers_since();
         let has_answered = if self.call.replicas.is_linearizable() {
             self.fanout.monitor.has_answered_since(node, since)
         } else {
@@ -203,14 +207,13 @@ impl<'a> RetryState<'a> {
                 self.mark_unresponsive(now);
                 let is_hedge =
                     !self.call.needs_leader() && self.queue.running.iter().any(|node| self.is_working(*node));
-                let recently = now.checked_sub(ANSWER_AGE_MAX).unwrap_or(self.began).max(self.began);
                 // A node with a hung disk still answers polls, so a second replica is free if it serves
                 // nothing.
                 let is_serving = self
                     .queue
                     .running
                     .iter()
-                    .any(|node| self.fanout.health.has_served_since(*node, recently));
+                    .any(|node| self.fanout.health.has_served_since(*node, self.answers_since()));
                 // A long read would otherwise run on all replicas.
                 if is_hedge && (self.queue.running.len() > 1 || is_serving && !self.fanout.hedges.take()) {
                     self.should_call = false;
