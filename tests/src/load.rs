@@ -430,9 +430,9 @@ impl Client {
         self.record_call("delete", invoked, None, vec![], result);
     }
 
-    async fn get(&mut self, key: Option<Key>) {
+    /// Reads `key` or random keys linearizably, with the default preference, on the leader or on a follower.
+    pub async fn get(&mut self, key: Option<Key>) {
         let keys = key.map_or_else(|| self.keys(), |key| vec![key]);
-        // The default, the leader, or a follower.
         let options = v1::ReadOptions { preference: self.rng.random_range(0..3), ..Default::default() };
         self.get_keys("get", keys, Freshness::Linearizable, vec![], Some(options)).await;
     }

@@ -83,7 +83,9 @@ impl Focus {
                     add(1, kind, 200..1_400, 50..400);
                 }
                 // A read index then arrives after later writes, which the other follower has confirmed.
-                add(8, FaultKind::Hold, 200..1_400, 150..350);
+                add(1, FaultKind::Latency, 0..100, 1_400..1_500);
+                add(2, FaultKind::Hold, 200..1_400, 150..350);
+                plan.keys = 4;
                 if !seed.is_multiple_of(2) {
                     add(12, FaultKind::ToggleLearners, 0..3_000, 1..2);
                     for kind in [
@@ -94,7 +96,13 @@ impl Focus {
                     ] {
                         add(1, kind, 500..3_000, 50..400);
                     }
-                    plan = Plan { nodes: 5, partitions: 2, storm: Duration::from_millis(3_500), ..plan };
+                    plan = Plan {
+                        nodes: 5,
+                        partitions: 2,
+                        keys: 16,
+                        storm: Duration::from_millis(3_500),
+                        ..plan
+                    };
                 }
                 plan.clients = 12;
                 plan.pause = Duration::from_millis(5);

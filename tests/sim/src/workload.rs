@@ -124,13 +124,18 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     let seed = Seed::fixed(plan.seed);
     let mut clients = Vec::new();
     let start = tokio::time::Instant::now();
-    for _ in 0..plan.clients {
+    for number in 0..plan.clients {
+        let only_reads = matches!(Focus::of(plan.seed), Some(Focus::FollowerReads)) && number % 3 > 0;
         let mut client = Client::from_connections(&recorder, routers.clone(), &seed, &work);
         let state = state.clone();
         let plan = plan.clone();
         clients.push(tokio::spawn(async move {
             while !state.must_stop_clients.load(Ordering::SeqCst) {
-                client.step().await;
+                if only_reads {
+                    client.get(None).await;
+                } else {
+                    client.step().await;
+                }
                 tokio::time::sleep(client.pause() + plan.rest_at(start.elapsed())).await;
             }
         }));
