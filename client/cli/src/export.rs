@@ -46,6 +46,10 @@ const ATTEMPTS_MAX: f64 = 5.0;
 /// An overloaded server still works, so its refusals count as one attempt per this time.
 const OVERLOAD_TIME_PER_ATTEMPT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The number of records in a page of the server.
+const PAGE_RECORDS_MAX: u32 = 1_000;
+/// After a failure, the pages are smaller, and each one that takes less time doubles the next one.
+const FAST_PAGE: Duration = Duration::from_secs(1);
 
 /// Arguments of `flotilla export`.
 #[derive(Args, Debug)]
@@ -96,6 +100,8 @@ pub struct ExportArgs {
     /// Format of the summary
     #[command(flatten)]
     pub summary: SummaryArgs,
+    #[arg(skip = PAGE_RECORDS_MAX)]
+    first_page_records: u32,
 }
 
 /// Lines that the export has printed to standard error. An export to CSV or Parquet reads the records twice,
@@ -291,13 +297,17 @@ impl ExportArgs {
     ) -> anyhow::Result<usize> {
         let mut after = String::new();
         let mut attempts = 0.0;
+        let mut page_records = self.first_page_records;
         // After a reconnection, a missing partition may answer again, but its earlier records remain missing.
         let mut missing = BTreeMap::new();
         // With selected fields, the server warns about names that no record has.
         let all_fields = field_arg::all(&self.field_lists);
         let fields = if all_fields.len() <= PROJECTION_MAX { &all_fields[..] } else { &[] };
         'stream: loop {
-            let scan = Scan::new().with(parts).fields(fields).after(after.clone());
+            // The limit of a stream counts all its records, so a smaller page needs its own stream.
+            let limit = if page_records < PAGE_RECORDS_MAX { page_records } else { 0 };
+            let started = Instant::now();
+            let scan = Scan::new().with(parts).fields(fields).after(after.clone()).limit(limit);
             let scan = self.filter.iter().fold(scan, |scan, filter| scan.filter(filter.clone()));
             // A stream that cannot start returns this error as its first item.
             let mut pages = pin!(client.scan_pages(self.collection.get(), scan).try_flatten_stream());
@@ -306,6 +316,7 @@ impl ExportArgs {
                     Ok(page) => page,
                     Err(error) => {
                         wait_before_retry(&mut attempts, error).await?;
+                        page_records = page_records.div_ceil(4);
                         continue 'stream;
                     }
                 };
@@ -320,6 +331,10 @@ impl ExportArgs {
                 match next {
                     Some(next) => after = next,
                     None => break 'stream,
+                }
+                if limit > 0 {
+                    page_records *= if started.elapsed() < FAST_PAGE { 2 } else { 1 };
+                    continue 'stream;
                 }
             }
             bail!("the record stream ended before its last page; run the export again");

@@ -32,6 +32,8 @@ pub struct Connection {
     /// For calls that read a whole partition. Short calls detect a lost node meanwhile.
     pub(crate) long: Client,
     pub(crate) timeout: Duration,
+    /// The steps of a restore that an overloaded server has refused run one at a time.
+    pub(crate) refused_steps: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Connection {
@@ -40,7 +42,7 @@ impl Connection {
         let [short, long] = [timeout, LONG_TIMEOUT].map(|timeout| {
             client.clone().with_options(Options { timeout, try_timeout: timeout, ..Options::default() })
         });
-        Connection { short, long, timeout }
+        Connection { short, long, timeout, refused_steps: Arc::default() }
     }
 
     /// Returns a connection with at most this timeout.

@@ -143,6 +143,23 @@ fn unusual_spec() -> CollectionSpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn smaller_pages_return_the_same_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = flotilla::open(dir.path().join("data")).await.unwrap();
+    client.create_collection(&spec("c")).await.unwrap();
+    client.upsert("c", (0..2_500_u64).map(Record::new).collect::<Vec<_>>()).await.unwrap();
+    let args = ExportArgs { first_page_records: 1, ..Line::parse_from(["export", "c", "--file", "-"]).args };
+    let mut pages = Vec::new();
+    let keep = |records| {
+        pages.push(records);
+        Ok(())
+    };
+    args.pages(&client, RecordParts::ALL, &mut PrintedNotes::default(), keep).await.unwrap();
+    assert_eq!(pages[0].len(), 1);
+    assert!(pages.concat().into_iter().map(|record| record.key).eq((0..2_500_u64).map(Key::from)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_restores_an_equal_collection() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();

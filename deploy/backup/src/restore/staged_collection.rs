@@ -78,13 +78,18 @@ impl<'a> StagedCollection<'a> {
         let node = self.target.nodes[ordinal];
         let collection_id = self.target.id.to_string();
         let request = v1::StageRequest { node, collection_id, ordinal: ordinal as u32, step: Some(step) };
-        let started = Instant::now();
+        let mut turn = None;
+        let mut started = Instant::now();
         loop {
             let result = self.server.long.stage_restore(request.clone()).await;
             match result.as_ref().map_err(flotilla_client::Error::kind) {
                 Err(ErrorKind::Wait(delay))
                     if *delay <= OVERLOAD_DELAY_MAX && started.elapsed() < OVERLOAD_TIMEOUT =>
                 {
+                    if turn.is_none() {
+                        turn = Some(self.server.refused_steps.lock().await);
+                        started = Instant::now();
+                    }
                     tokio::time::sleep(*delay).await
                 }
                 _ => return Ok(result?),
