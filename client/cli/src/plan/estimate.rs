@@ -45,6 +45,8 @@ pub struct Estimate {
     pub disk: f64,
     /// Disk space of all replicas.
     pub disk_all: f64,
+    /// The voting replicas, and the learners that the searches need.
+    pub copies: u64,
     /// Number of shard nodes.
     pub nodes: u64,
     /// How many of them only add searches, and can be read replicas.
@@ -96,6 +98,7 @@ fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate 
         cpus_measured: cpus(workload, partitions, fan_out),
         disk,
         disk_all: disk * replicas,
+        copies: workload.replicas,
         nodes: 0,
         read_replicas: 0,
         routers: 0,
@@ -126,6 +129,10 @@ fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate 
     let nodes_per_copy = (nodes_by_resource[0].1.max(nodes_by_resource[1].1) / replicas).ceil().max(1.0);
     if limit.0 == "cpu" && nodes_per_copy == 1.0 {
         estimate.read_replicas = estimate.nodes.saturating_sub(workload.replicas);
+    }
+    if limit.0 == "cpu" {
+        estimate.copies = estimate.copies.max(estimate.nodes / nodes_per_copy as u64);
+        estimate.disk_all = disk * estimate.copies as f64;
     }
     let calls = workload.qps * nodes_per_copy.max(fan_out as f64);
     let router_cpus = calls * measurements::ROUTED_SEARCH.value / 1e6 / CPU_UTILIZATION_MAX;

@@ -49,6 +49,7 @@ fn node_count_covers_replicas_and_load() {
     assert_eq!((few.nodes, few.nodes_limited_by), (3, "replicas"));
     let busy = estimate::calculate(&workload("--vectors 10 --qps 56000").unwrap(), &NODE);
     assert_eq!((busy.nodes, busy.nodes_limited_by), (11, "cpu"));
+    assert_eq!([few.disk_all, busy.disk_all], [3.0 * few.disk, 11.0 * busy.disk]);
     assert_eq!([few, busy].map(|estimate| (estimate.read_replicas, estimate.routers)), [(0, 2), (8, 16)]);
     assert!(estimate::calculate(&workload("--p99-ms 0.5").unwrap(), &NODE).cpus_measured.is_infinite());
 }

@@ -75,7 +75,7 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     let disk = &estimate.costs.disk_bytes;
     let detail = format!("{:.0} bytes per vector, and the records", disk.value);
     sheet.figure_row("disk per replica", gib(estimate.disk), &detail, disk);
-    sheet.row("disk in total", gib(estimate.disk_all), &format!("{} replicas", workload.replicas));
+    sheet.row("disk in total", gib(estimate.disk_all), &format!("{} replicas", estimate.copies));
     let costs = StorageCosts::of(workload, estimate);
     let detail = format!("${} per GiB of SSD", storage_costs::DISK_PRICE);
     sheet.row("storage per month, on disks", format!("${:.2}", costs.on_disks), &detail);
