@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// When a node reaches this number of recent calls, the numbers of all nodes are halved.
-const RECENT_MAX: usize = 1_024;
+pub(super) const RECENT_MAX: usize = 1_024;
 /// A replica that lags, is cold or fails gets no planned reads for this time.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 

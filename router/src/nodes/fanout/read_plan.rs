@@ -11,7 +11,7 @@ use flotilla_model::placement::Partition;
 use flotilla_proto::v1::ReadPreference;
 use tokio::time::Instant;
 
-use super::read_load::NodeCalls;
+use super::read_load::{NodeCalls, RECENT_MAX};
 use super::{Fanout, PartitionCall, ReplicaSelector};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::random::RandomSource;
@@ -203,7 +203,7 @@ fn least_loaded(holders: &[&Holder], leaders: &[NodeId], goal: PlanGoal) -> Opti
     let in_flight: usize = holders.iter().map(|holder| holder.calls.in_flight).sum();
     let count = holders.len().max(1);
     // The rounding keeps the length stable while the queues change.
-    let turn = in_flight.div_ceil(count).max(turn_min).next_power_of_two();
+    let turn = in_flight.div_ceil(count).clamp(turn_min, RECENT_MAX / 8).next_power_of_two();
     let calls_max = (2 * (in_flight + leaders.len())).div_ceil(count).max(turn_min);
     let best = holders.iter().min_by_key(|holder| {
         let led = leaders.iter().filter(|leader| **leader == holder.node).count();
@@ -259,7 +259,7 @@ mod tests {
                 |recent| [(&[0][..], in_flight, 900), (&[0], in_flight, recent), (&[0], in_flight, 64)];
             (64..).take_while(|recent| plan(&nodes(*recent), goal, 0) == [2]).count()
         };
-        assert_eq!([1, 4, 60].map(|in_flight| turn_of_node_2(FewestNodes, in_flight)), [1, 4, 64]);
+        assert_eq!([1, 4, 60, 900].map(|in_flight| turn_of_node_2(FewestNodes, in_flight)), [1, 4, 64, 64]);
         assert_eq!([1, 4, 60].map(|in_flight| turn_of_node_2(Lookup, in_flight)), [32, 32, 64]);
     }
 
