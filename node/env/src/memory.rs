@@ -57,6 +57,22 @@ pub fn cpu_limit() -> f64 {
     quotas.reduce(f64::min).unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
 }
 
+/// Returns the share of a processor that each runnable thread of this machine gets now; 1 if it is unknown.
+pub fn processor_share() -> f64 {
+    static PROCESSORS: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+        let counters = real::read_to_string("/proc/stat").unwrap_or_default();
+        counters.lines().skip(1).filter(|line| line.starts_with("cpu")).count().max(1)
+    });
+    let runnable = || {
+        let load = real::read_to_string("/proc/loadavg").ok()?;
+        load.split([' ', '/']).nth(3)?.parse::<usize>().ok()
+    };
+    if is_simulated() {
+        return 1.0;
+    }
+    *PROCESSORS as f64 / runnable().unwrap_or(0).max(*PROCESSORS) as f64
+}
+
 fn read(folder: &Path, file: &str) -> Option<String> {
     real::read_to_string(folder.join(file)).ok()
 }

@@ -29,9 +29,11 @@ const SLOWDOWN_MIN: f64 = 4.0;
 const LATENESS_MIN: f64 = 0.015;
 /// Nodes with less CPU time per second are too slow to relieve another one.
 const CPUS_MIN: f64 = 0.1;
+/// A machine is crowded if its threads get a smaller share of a processor.
+const CROWDED_SHARE: f64 = 0.75;
 /// Smaller differences between syncs and between round trips do not count, in microseconds.
 const SYNC_MICROS_MIN: f64 = 10_000.0;
-const ROUND_TRIP_MICROS_MIN: f64 = 7_000.0;
+const ROUND_TRIP_MICROS_MIN: f64 = 5_000.0;
 /// The number of round trips to each node that count.
 const ROUND_TRIPS_MAX: usize = 12;
 /// The number of ticks with a symptom must exceed that of the others by this number.
@@ -39,32 +41,26 @@ const EVIDENCE_MIN: u32 = 10;
 /// A node stays slow for this time after its last symptom: the first time, and at most.
 const HOLD: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1_920));
 
-/// What a node knows about itself beyond its [`NodeSpeed`].
-#[derive(Clone, Copy, Debug, Default)]
-struct Circumstances {
-    /// The process lacks CPU time.
-    is_late: bool,
-    /// See [`is_copying`].
-    is_copying: bool,
-    /// The shortest round trip since the start, in microseconds.
-    path_micros: u64,
+/// Returns the CPU time per second that the process could get. On a crowded machine, the nodes with little
+/// work are punctual, but they would get no more than a late one.
+fn available_cpus(used: f64, limit: f64, is_late: bool, processor_share: f64) -> f64 {
+    match processor_share {
+        _ if is_late => used,
+        ..CROWDED_SHARE => used.max(processor_share.min(limit)),
+        _ => limit,
+    }
 }
 
-/// Returns why `own` is much slower than most of the `others`.
-fn find_symptom(own: &NodeSpeed, circumstances: Circumstances, others: &[NodeSpeed]) -> Option<String> {
-    let Circumstances { is_late, is_copying, path_micros } = circumstances;
+/// Returns why `own` is much slower than most of the `others`. `is_late`: the process lacks CPU time.
+fn find_symptom(own: &NodeSpeed, is_late: bool, is_copying: bool, others: &[NodeSpeed]) -> Option<String> {
     let most = |is_faster: &dyn Fn(&NodeSpeed) -> bool| {
         others.iter().filter(|other| is_faster(other)).count() * 2 > others.len()
     };
     let is_shorter = |other: u64, own: u64, margin: f64| {
         other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + margin && !is_late
     };
-    // On busy machines, most of a short round trip is the wait for a CPU. It counts only half, so that it
-    // does not hide a slow link.
-    let is_nearer = |other: &NodeSpeed| {
-        let micros = other.round_trip_micros.midpoint(other.round_trip_micros.min(path_micros));
-        is_shorter(micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN)
-    };
+    let is_nearer =
+        |other: &NodeSpeed| is_shorter(other.round_trip_micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN);
     let has_more_cpus = |other: &NodeSpeed| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN);
     // The syncs of a node with much more data take longer on the same disk.
     let writes_as_much = |other: &NodeSpeed| other.log_bytes_per_second * 2 >= own.log_bytes_per_second;
@@ -169,7 +165,7 @@ fn is_copying(registry: &Registry, peers: &Peers) -> bool {
 pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<MetaGroup>, lanes: Arc<Lanes>) {
     let [mut lateness, mut used, mut syncs, mut sync_micros, mut bytes] = [0.0; 5];
     let mut round_trips = RoundTrips::default();
-    let mut path_micros = u64::MAX;
+    let mut share = 1.0;
     let mut state = SlowState::default();
     let mut last = SpeedSample::take(&lanes);
     let mut limit = memory::cpu_limit();
@@ -190,10 +186,9 @@ pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<Me
         let map = meta.map();
         let can_lead = |id: NodeId| map.node(id).is_some_and(|node| node.role != NodeKind::Replica);
         others.retain(|id, _| *id != peers.node() && can_lead(*id) && can_lead(peers.node()));
-        let latest: BTreeMap<_, _> =
-            others.iter().map(|(node, other)| (*node, other.round_trip_micros)).collect();
+        let latest = others.iter().map(|(node, other)| (*node, other.round_trip_micros)).collect();
         let mut own = NodeSpeed {
-            cpus: if is_late { used } else { limit },
+            cpus: available_cpus(used, limit, is_late, smooth(&mut share, memory::processor_share())),
             sync_micros: if syncs < 0.1 { 0 } else { 1.max((sync_micros / syncs) as u64) },
             log_bytes_per_second: smooth(&mut bytes, (sample.log.bytes - last.log.bytes) as f64 / seconds)
                 as u64,
@@ -205,10 +200,8 @@ pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<Me
         let is_minority = (slow_nodes + 1) * 2 <= others.len();
         tracing::trace!(?own, is_late, ?latest, ?others, "speed");
         let was_slow = !state.reason.is_empty();
-        path_micros = latest.into_values().filter(|micros| *micros > 0).fold(path_micros, u64::min);
         // Only a symptom justifies a look at all replicas.
-        let symptom =
-            |is_copying| find_symptom(&own, Circumstances { is_late, is_copying, path_micros }, &others);
+        let symptom = |is_copying| find_symptom(&own, is_late, is_copying, &others);
         let symptom = symptom(false).and_then(|_| symptom(is_copying(&registry, &peers)));
         state.update(symptom.filter(|_| is_minority), sample.at);
         match (was_slow, state.reason.as_str()) {
@@ -244,29 +237,25 @@ mod tests {
             (NodeSpeed { round_trip_micros: 40_000, ..healthy() }, false, "network"),
         ];
         for (slow, is_late, part) in cases {
-            let usual = Circumstances { is_late, is_copying: false, path_micros: 300 };
-            assert!(find_symptom(&slow, usual, &[healthy(), healthy()]).unwrap().contains(part));
-            let copying =
-                find_symptom(&slow, Circumstances { is_copying: true, ..usual }, &[healthy(), healthy()]);
-            assert_eq!(copying.is_some(), part == "disk");
-            assert_eq!(find_symptom(&slow, usual, &[healthy(), slow.clone()]), None);
-            assert_eq!(find_symptom(&slow, usual, &[NodeSpeed::default(), NodeSpeed::default()]), None);
-            assert_eq!(find_symptom(&healthy(), usual, &[slow.clone(), slow]), None);
+            let symptom = |own, others: &[NodeSpeed]| find_symptom(own, is_late, false, others);
+            assert!(symptom(&slow, &[healthy(), healthy()]).unwrap().contains(part));
+            assert_eq!(find_symptom(&slow, is_late, true, &[healthy(), healthy()]).is_some(), part == "disk");
+            assert_eq!(symptom(&slow, &[healthy(), slow.clone()]), None);
+            assert_eq!(symptom(&slow, &[NodeSpeed::default(), NodeSpeed::default()]), None);
+            assert_eq!(find_symptom(&healthy(), is_late, false, &[slow.clone(), slow.clone()]), None);
         }
         let busy = NodeSpeed { sync_micros: 20_000, log_bytes_per_second: 10_000, ..healthy() };
-        assert_eq!(find_symptom(&busy, Circumstances::default(), &[healthy(), healthy()]), None);
+        assert_eq!(find_symptom(&busy, false, false, &[healthy(), healthy()]), None);
     }
 
     #[test]
-    fn busy_machines_hide_no_slow_link() {
-        let [own, other] =
-            [25_000, 7_000].map(|round_trip_micros| NodeSpeed { round_trip_micros, ..healthy() });
-        let is_slow = |path_micros| {
-            let circumstances = Circumstances { path_micros, ..Default::default() };
-            find_symptom(&own, circumstances, &[other.clone(), other.clone()]).is_some()
+    fn busy_leader_is_not_slow_if_its_followers_are_as_crowded() {
+        let is_slow = |used, processor_share| {
+            let follower = NodeSpeed { cpus: available_cpus(0.05, 2.0, false, processor_share), ..healthy() };
+            let leader = NodeSpeed { cpus: available_cpus(used, 2.0, true, 0.2), ..healthy() };
+            find_symptom(&leader, true, false, &[follower.clone(), follower]).is_some()
         };
-        assert!(is_slow(300));
-        assert!(!is_slow(24_000), "it is only in another region");
+        assert_eq!([is_slow(0.3, 0.2), is_slow(0.3, 1.0), is_slow(0.03, 0.2)], [false, true, true]);
     }
 
     #[test]
