@@ -31,6 +31,8 @@ use crate::{Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens};
 
 /// A bulk write stops after this number of timeouts without an acknowledged batch.
 const IDLE_TIMEOUTS_MAX: u32 = 4;
+/// The pause before a bulk write repeats a batch after the loss of a quorum.
+const QUORUM_PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of a [`Client`].
 #[derive(Clone, Debug)]
@@ -390,11 +392,17 @@ impl Client {
                 }
             };
             let Err(error) = result else { return result };
-            let idle = self.bulk.as_ref().map(|window| window.succeeded_at().max(began).elapsed());
+            let succeeded_at = self.bulk.as_ref().map(|window| window.succeeded_at());
+            let idle = succeeded_at.map(|at| at.unwrap_or(began).max(began).elapsed());
+            let has_begun = succeeded_at.flatten().is_some();
             match error.kind() {
                 ErrorKind::Wait(pause) if waits(&error) => tokio::time::sleep(*pause).await,
                 _ if error.is_timeout && idle.is_some_and(|idle| idle < IDLE_TIMEOUTS_MAX * timeout) => {
                     batch_timeout = (2 * batch_timeout).min(IDLE_TIMEOUTS_MAX * timeout);
+                }
+                // Nodes that stall for a few seconds, for example on a busy disk, look like lost ones.
+                _ if error.is_quorum_lost && has_begun && idle.is_some_and(|idle| idle < timeout) => {
+                    tokio::time::sleep(QUORUM_PAUSE).await;
                 }
                 _ => return Err(error),
             }

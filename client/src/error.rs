@@ -41,6 +41,7 @@ pub struct Error {
     tenant_limit: Option<String>,
     is_cancelled: bool,
     pub(crate) is_timeout: bool,
+    pub(crate) is_quorum_lost: bool,
 }
 
 impl Error {
@@ -53,6 +54,7 @@ impl Error {
             tenant_limit: None,
             is_cancelled: false,
             is_timeout: false,
+            is_quorum_lost: false,
         }
     }
 
@@ -114,6 +116,7 @@ impl From<Status> for Error {
             tenant_limit: tenant_limit(&status),
             is_cancelled,
             is_timeout: status.code() == Code::DeadlineExceeded || is_timeout(&status),
+            is_quorum_lost: is_quorum_lost(&status),
         }
     }
 }

@@ -31,7 +31,7 @@ struct WindowState {
     limit_max: f64,
     batch_divisor: usize,
     reduced_at: Instant,
-    succeeded_at: Instant,
+    succeeded_at: Option<Instant>,
 }
 
 impl CallWindow {
@@ -43,7 +43,7 @@ impl CallWindow {
             limit_max,
             batch_divisor: 1,
             reduced_at: now,
-            succeeded_at: now,
+            succeeded_at: None,
         };
         CallWindow { state: Mutex::new(state), has_room: Notify::new() }
     }
@@ -75,7 +75,7 @@ impl CallWindow {
     }
 
     /// Returns the time of the last acknowledged batch.
-    pub fn succeeded_at(&self) -> Instant {
+    pub fn succeeded_at(&self) -> Option<Instant> {
         self.lock().succeeded_at
     }
 }
@@ -111,7 +111,7 @@ impl RunningCall {
         let now = Instant::now();
         let latency = now - self.started;
         if error.is_none() {
-            state.succeeded_at = now;
+            state.succeeded_at = Some(now);
         }
         // The batches from before a reduction do not show its effect.
         if self.started < state.reduced_at {

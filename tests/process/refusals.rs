@@ -78,6 +78,9 @@ async fn failures_of_nodes_are_explained() {
     };
     client.upsert_records("c", rows(0..100)).await.unwrap();
     let router = cluster.router(0).url();
+    let bulk = flotilla_client::Client::connect(&router).await.unwrap().bulk(1);
+    let batch = || vec![flotilla_client::Record::new(0).vector("default", unit_vector(0, 4))];
+    bulk.upsert("c", batch()).await.unwrap();
     let router_address = cluster.router(0).address();
     let nodes = || -> Value {
         let listed = finish(&["ctl", "nodes", "--output", "json", "--to", &router]);
@@ -184,7 +187,10 @@ async fn failures_of_nodes_are_explained() {
     .unwrap();
     cluster.kill9(0);
 
-    cluster.restart_all().await.unwrap();
+    // A bulk write that has made progress outlasts a short outage.
+    let (continued, restarted) = tokio::join!(bulk.upsert("c", batch()), cluster.restart_all());
+    restarted.unwrap();
+    continued.unwrap();
     eventually("the cluster works again", NOTICE_TIMEOUT, async || {
         client.count_matching("c", None).await.ok().filter(|count| *count == 200)
     })
