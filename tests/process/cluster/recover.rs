@@ -121,6 +121,31 @@ async fn one_of_three_nodes_continues_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn survivor_replaces_a_claim_that_its_catalogue_lacks() {
+    let store = tempfile::tempdir().unwrap();
+    let environment = vec![
+        ("FLOTILLA_STORAGE_OBJECTS", store.path().display().to_string()),
+        ("FLOTILLA_STORAGE_UPLOAD_SECONDS", "1".to_owned()),
+    ];
+    let options = ClusterOptions { environment, ..ClusterOptions::with_members(3, 0, 1) };
+    let mut test = ClusterTest::start("cluster::recover::", options).await;
+    let claims = store.path().join("claims");
+    let first = async || std::fs::read_dir(&claims).ok()?.next()?.ok()?.file_name().into_string().ok();
+    let name = eventually("the cluster claims the store", PROGRESS_TIMEOUT, first).await.unwrap();
+    test.cluster.wait_until_caught_up(COLLECTION).await.unwrap();
+    let lost = ids(&test, &[1, 2]);
+    (0..3).for_each(|index| test.cluster.kill9(index));
+    // The lost nodes have committed this one.
+    let later = claims.join(format!("{}.1000000.1", name.split_once('.').unwrap().0));
+    std::fs::write(&later, "").unwrap();
+    assert_eq!(recover(&test, 0, &lost, &["--yes"]).code, Some(0));
+    test.cluster.restart(0).await.unwrap();
+    let is_replaced = async || (!later.exists()).then_some(());
+    eventually("the survivor replaces the claim", PROGRESS_TIMEOUT, is_replaced).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn newest_log_of_two_survivors_wins() {
     const EVERYWHERE: &str = "five-replicas";
     const SINGLE: &str = "one-replica";

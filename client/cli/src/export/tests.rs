@@ -147,7 +147,9 @@ async fn smaller_pages_return_the_same_records() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
     client.create_collection(&spec("c")).await.unwrap();
-    client.upsert("c", (0..2_500_u64).map(Record::new).collect::<Vec<_>>()).await.unwrap();
+    for first in (0..2_500_u64).step_by(500) {
+        client.upsert("c", (first..first + 500).map(Record::new).collect::<Vec<_>>()).await.unwrap();
+    }
     let args = ExportArgs { first_page_records: 1, ..Line::parse_from(["export", "c", "--file", "-"]).args };
     let mut pages = Vec::new();
     let keep = |records| {
