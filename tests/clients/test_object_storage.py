@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import threading
 import time
 import urllib.request
 import uuid
@@ -261,6 +262,35 @@ def test_outage_affects_only_cold_data(store):
         print(failure(docs, 5), f"after {time.monotonic() - started:.2f} s")
         store.proxy.reset()
         wait_until(lambda: not failure(docs, 5), "the node uses the store again")
+
+
+def test_open_replacement_does_not_block_its_partition_during_an_outage(store):
+    with store.server() as client:
+        store.load(client)
+    is_checked = threading.Event()
+
+    def records():
+        yield from ({"key": ROWS + n, "n": 0, "vector": VECTORS[n], "padding": "x" * 5_000} for n in range(3_000))
+        is_checked.wait(TIMEOUT_S)
+
+    with store.server() as client, flotilla_db.connect(store.url) as other, ThreadPoolExecutor(1) as pool:
+        applied = store.metric("raft_applied_index")
+        replacement = pool.submit(other["docs"].replace, "n < 10", records())
+        try:
+            wait_until(lambda: replacement.done() or store.metric("raft_applied_index") > applied + 8, "the node has staged some parts")
+            assert not replacement.done(), replacement.result()
+            store.proxy.inject(error(503, "SlowDown"), lambda request: True)
+            docs = client.with_options(timeout=10)["docs"]
+            # The node would copy the old record into the replacement.
+            with pytest.raises(flotilla_db.FlotillaError, match="object store"):
+                docs.upsert([{"key": 5, "n": 20}], vectors={})
+            docs.upsert([{"key": 10 * ROWS, "n": 20}], vectors={})
+            store.proxy.reset()
+            wait_until(lambda: not failure(docs, 5), "the node uses the store again")
+        finally:
+            is_checked.set()
+        replacement.result()
+        assert docs.count("n < 10") == 3_000
 
 
 def test_lost_object_is_restored_from_the_cache_or_reported_by_name(store):
