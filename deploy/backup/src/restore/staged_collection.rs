@@ -22,6 +22,9 @@ use crate::{Connection, Repository, TransferProgress};
 /// Memory for the unsent pages of a collection, and the smallest limit of one page, in bytes.
 const BUFFER_BYTES: usize = 16 << 20;
 const PAGE_BYTES_MIN: usize = 64 << 10;
+/// The size of the first step that writes files. Fast steps double it, and slow ones halve it.
+const FIRST_STEP_BYTES: usize = 256 << 10;
+const SLOW_STEP: Duration = Duration::from_secs(4);
 /// A step waits this long for a busy server. A full disk advises a longer delay, and needs an operator.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -121,10 +124,25 @@ impl<'a> StagedCollection<'a> {
             });
         progress.skip(present.iter().map(|chunk| chunk.bytes).sum());
         let mut chunks = repository.read_chunks(missing);
-        while let Some((chunk, data)) = chunks.try_next().await? {
-            self.step(ordinal, Step::Write(v1::StagedFiles { pieces: file_pieces(stored, &chunk, &data) }))
-                .await?;
-            progress.advance(chunk.bytes);
+        let mut step_bytes = FIRST_STEP_BYTES;
+        while let Some((mut chunk, mut data)) = chunks.try_next().await? {
+            loop {
+                let part = data.split_to(step_bytes.min(data.len()));
+                chunk.bytes = part.len() as u64;
+                let pieces = file_pieces(stored, &chunk, &part);
+                let started = Instant::now();
+                self.step(ordinal, Step::Write(v1::StagedFiles { pieces })).await?;
+                if started.elapsed() > SLOW_STEP {
+                    step_bytes = PAGE_BYTES_MIN.max(step_bytes / 2);
+                } else if started.elapsed() < SLOW_STEP / 4 {
+                    step_bytes = step_bytes.max(2 * part.len());
+                }
+                progress.advance(chunk.bytes);
+                chunk.offset += chunk.bytes;
+                if data.is_empty() {
+                    break;
+                }
+            }
         }
         Ok(())
     }
