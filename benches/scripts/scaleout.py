@@ -3,9 +3,11 @@
   python scaleout.py --bin FLOTILLA --vectors base.npy --queries query.npy [--records base.jsonl --bench FLOTILLA_BENCH] cpu room limited
 
 cpu      the CPU time of each process per call, for each of --shapes: `single`, a number of shard nodes, or shard nodes + read replicas.
+         `6x` is the control: six independent servers, which scale perfectly, but share the cores and caches of this machine too.
          Each process could have its own machine, so `gain` is the time of the single server divided by that of the busiest node.
          `total` also contains the router. With --records, which need the fields `summary` and `month_num`, it adds text, hybrid
-         and filtered searches. With --bench, it adds searches during 1,000 writes per second, and subtracts the time of these.
+         and filtered searches. With --bench, it adds searches while 1,000 records per second are written, and subtracts the
+         time of these. With --previous, it adds a single server of that program.
 room     the same for 3 and 6 nodes and one voting replica, on disks that hold half of the collection
 limited  searches and gets per second of 1 to 6 nodes with --cores each
 
@@ -17,12 +19,15 @@ import contextlib
 import itertools
 import json
 import os
+import re
+import shutil
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+from operator import methodcaller
 from pathlib import Path
 
 import grpc
@@ -50,7 +55,9 @@ class Deployment:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.nodes, self.routers, self.ports = [], [], []
         self.port = free_port()
-        if shape == "single":
+        self.program = options.previous if shape == "previous" else options.bin
+        self.copies = int(shape[:-1]) if shape.endswith("x") else 1
+        if shape in ("single", "previous") or self.copies > 1:
             self.nodes.append(self.start("up", "--data=data", f"--port={self.port}"))
         else:
             shards, replicas = map(int, f"{shape}+0".split("+")[:2])
@@ -58,7 +65,14 @@ class Deployment:
                 self.add_node(role)
             self.routers.append(self.start("router", f"--port={self.port}", *(f"--node=127.0.0.1:{port}" for port, _ in self.ports[:shards])))
             self.run("ctl", "health", f"--nodes={shards}", "--wait=120")
-        self.channel = stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{self.port}"))
+        self.channels = [stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{self.port}"))]
+
+    def add_copies(self, count):
+        """Starts further single servers with the same data."""
+        for port in [free_port() for _ in range(count)]:
+            shutil.copytree(self.folder / "data", self.folder / str(port))
+            self.nodes.append(self.start("up", f"--data={port}", f"--port={port}"))
+            self.channels.append(self.stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{port}")))
 
     def add_node(self, role):
         port, peer_port = free_port(), free_port()
@@ -72,22 +86,23 @@ class Deployment:
     def start(self, *arguments):
         log = self.stack.enter_context(open(self.options.log, "a"))
         variables = os.environ | {"FLOTILLA_CACHE_ENABLED": "false"}
-        process = subprocess.Popen([self.options.bin, *arguments], cwd=self.folder, env=variables, stdout=subprocess.PIPE, stderr=log)
+        process = subprocess.Popen([self.program, *arguments], cwd=self.folder, env=variables, stdout=subprocess.PIPE, stderr=log)
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
         assert process.stdout.readline(), f"a process did not start: see {self.options.log}"
         return process
 
     def run(self, *arguments):
-        done = subprocess.run([self.options.bin, *arguments, f"--to=127.0.0.1:{self.port}"], capture_output=True, text=True)
+        done = subprocess.run([self.program, *arguments, f"--to=127.0.0.1:{self.port}"], capture_output=True, text=True)
         assert done.returncode == 0, done.stderr[-500:]
 
     def fill(self, workload, *settings):
         """Returns the CPU seconds of each process until the indexes are built."""
         fields = ["--field=summary:text", "--field=month_num:integer"] if self.options.records else []
         self.run("collections", "create", "c", f"--vector=default:{workload.dims}:cosine", *fields, *settings)
-        self.run("import", "c", *workload.files, "--row-numbers", "--workers=2")
+        self.run("import", "--collection=c", *workload.files, "--row-numbers", "--workers=2")
         self.wait_until_idle(15 + workload.rows // 20_000)
+        self.add_copies(self.copies - 1)
         return self.cpu_seconds()
 
     def cpu_seconds(self):
@@ -102,40 +117,47 @@ class Deployment:
 
     def call(self, method, messages, in_flight=IN_FLIGHT):
         """Returns the responses as bytes."""
-        send, slots, futures = self.channel.unary_unary(method), threading.Semaphore(in_flight), []
-        for message in messages:
+        slots, futures = threading.Semaphore(in_flight), []
+        for message, send in zip(messages, itertools.cycle([channel.unary_unary(method) for channel in self.channels])):
             slots.acquire()
             futures.append(send.future(message, timeout=120))
             futures[-1].add_done_callback(lambda _: slots.release())
         return [future.result() for future in futures]
 
     def warm(self, workload):
-        """Searches until each node takes its share, for at most --warm seconds. Returns the recall."""
+        """Searches until each node takes its share of whole searches, for at most --warm seconds. Returns the recall."""
         end = time.monotonic() + self.options.warm
         while True:
             responses = [search_pb2.SearchResponse.FromString(response) for response in self.call(*workload.calls["vector"])]
             nodes = [index.node for response in responses for index in response.coverage.indexes]
-            if np.count_nonzero(np.bincount(nodes) > len(nodes) / len(self.nodes) / 2) == len(self.nodes) or time.monotonic() > end:
+            is_even = np.count_nonzero(np.bincount(nodes) > len(nodes) / len(self.nodes) / 2) == len(self.nodes) // self.copies
+            is_whole = all(len({index.node for index in response.coverage.indexes}) == 1 for response in responses)
+            if is_even and is_whole or time.monotonic() > end:
                 break
         self.wait_until_idle(3)
         found = [{hit.record.key.number for hit in response.hits} for response in responses]
         return round(np.mean([len(keys & truth) / 10 for keys, truth in zip(found, workload.truth)]), 3)
 
-    def micros_per_call(self, method, messages, in_flight=IN_FLIGHT, other_cores=0):
-        self.call(method, messages, in_flight)
-        repeated = list(itertools.islice(itertools.cycle(messages), self.options.calls * min(in_flight, 4) // 4))
+    def micros_per_call(self, method, messages, in_flight=IN_FLIGHT, other_cores=0, rounds=1):
+        self.call(method, messages[: 4 * in_flight], in_flight)
+        repeated = list(itertools.islice(itertools.cycle(messages), rounds * self.options.calls * min(in_flight, 4) // 4))
         before, started = self.cpu_seconds(), time.monotonic()
         self.call(method, repeated, in_flight)
         return (self.cpu_seconds() - before - other_cores * (time.monotonic() - started)) * 1e6 / len(repeated)
 
     def micros_during_writes(self, workload):
-        command = [self.options.bench, "load", f"--to=127.0.0.1:{self.port}", "--collection=c", f"--dims={workload.dims}", "--batch=1"]
-        with subprocess.Popen([*command, "--rate=1000", "--clients=1", "--keys=2000", "--seconds=600"], stdout=subprocess.DEVNULL) as writer:
+        # Single writes would share more messages beside the searches, and then cost less than the time that is subtracted.
+        command = [self.options.bench, "load", f"--to=127.0.0.1:{self.port}", "--collection=c", f"--dims={workload.dims}", "--batch=50"]
+        with subprocess.Popen([*command, "--rate=20", "--clients=1", "--keys=2000", "--seconds=600"], stdout=subprocess.DEVNULL) as writer:
             try:
-                time.sleep(4)
-                before = self.cpu_seconds()
-                time.sleep(6)
-                return self.micros_per_call(*workload.calls["vector"], other_cores=(self.cpu_seconds() - before) / 6)
+                time.sleep(3)
+                rounds = []
+                for _ in range(3):
+                    before = self.cpu_seconds()
+                    time.sleep(2)
+                    rounds.append(self.micros_per_call(*workload.calls["vector"], other_cores=(self.cpu_seconds() - before) / 2))
+                # The median omits a round with the build of an index.
+                return np.median(rounds, axis=0)
             finally:
                 writer.kill()
 
@@ -172,19 +194,22 @@ class Workload:
 
 
 def measure_cpu(options, workload):
-    single = {}
-    for shape in options.shapes.split(","):
-        with contextlib.ExitStack() as stack:
-            deployment = Deployment(stack, options, shape)
-            load = deployment.fill(workload, *[f"--partitions={options.partitions}"] * bool(options.partitions))
-            report(shape=shape, load_cpu_s=deployment.summary(load), recall=str(deployment.warm(workload)))
-            micros = {name: deployment.micros_per_call(*calls) for name, calls in workload.calls.items()}
-            micros["lone client"] = deployment.micros_per_call(*workload.calls["vector"], in_flight=1)
-            if options.bench:
-                micros["during writes"] = deployment.micros_during_writes(workload)
-            for name, values in micros.items():
-                cost = deployment.summary(values)
-                alone = single.setdefault(name, cost["total"])
+    with contextlib.ExitStack() as stack:
+        deployments = {shape: Deployment(stack, options, shape) for shape in ["previous"] * bool(options.previous) + options.shapes.split(",")}
+        settings = [f"--partitions={options.partitions}"] * bool(options.partitions)
+        loads = [deployment.fill(workload, *settings) for deployment in deployments.values()]
+        for (shape, deployment), load in zip(deployments.items(), loads):
+            report(shape=shape, load_cpu_s=load.round(1).tolist(), recall=str(deployment.warm(workload)))
+        kinds = {name: methodcaller("micros_per_call", *calls) for name, calls in workload.calls.items()}
+        kinds["lone client"] = methodcaller("micros_per_call", *workload.calls["vector"], in_flight=1)
+        if options.bench:
+            kinds["during writes"] = methodcaller("micros_during_writes", workload)
+        for name, measure in (kind for kind in kinds.items() if re.search(options.kinds, kind[0])):
+            # The speed of a shared machine drifts, so the shapes take turns.
+            rounds = [[measure(deployment) for deployment in deployments.values()] for _ in range(1 if "writes" in name else options.rounds)]
+            costs = {shape: deployments[shape].summary(np.mean(micros, axis=0)) for shape, micros in zip(deployments, zip(*rounds))}
+            alone = costs[options.shapes.split(",")[0]]["total"]
+            for shape, cost in costs.items():
                 report(shape=shape, calls=name, **cost, gain=alone / cost["busiest"], total_of_single=cost["total"] / alone)
 
 
@@ -202,7 +227,7 @@ def measure_room(options, workload):
             for disk, used, own in zip(disks, sizes(""), stored):
                 shell(f"mount -o remount,size={used - own + sum(stored) // 2} {disk}")
             recall = deployment.warm(workload)
-            cost = deployment.summary(deployment.micros_per_call(*workload.calls["vector"]))
+            cost = deployment.summary(deployment.micros_per_call(*workload.calls["vector"], rounds=options.rounds))
             report(shape=shape, **cost, recall=str(recall), largest_share=max(sizes("data/partitions")) / sum(stored))
 
 
@@ -242,12 +267,14 @@ def main():
     parts = {"cpu": measure_cpu, "room": measure_room, "limited": measure_limited}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="+", choices=parts)
-    for name in ("bin", "vectors", "queries", "records", "bench", "plot"):
+    for name in ("bin", "previous", "vectors", "queries", "records", "bench", "plot"):
         parser.add_argument(f"--{name}", type=os.path.abspath, required=name in ("bin", "vectors", "queries"))
     parser.add_argument("--rows", type=int)
     parser.add_argument("--partitions", type=int)
     parser.add_argument("--shapes", default="single,3,6,3+3", help="the first one is the reference")
-    parser.add_argument("--calls", type=int, default=4_000)
+    parser.add_argument("--calls", type=int, default=1_500)
+    parser.add_argument("--kinds", default="", help="a pattern for the names of the calls")
+    parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--warm", type=int, default=60, help="seconds in which the replicas may follow the load")
     parser.add_argument("--cores", type=float, default=0.08)
     parser.add_argument("--log", default=os.devnull, help="file for the logs of the servers")
