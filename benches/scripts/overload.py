@@ -132,6 +132,9 @@ class Deployment:
         pages = [urllib.request.urlopen(f"http://{address}/metrics").read().decode() for address in self.addresses]
         return sum(float(term) for page in pages for term in re.findall(r"^flotilla_raft_term\S* (\S+)", page, re.M))
 
+    def cpu_seconds(self):
+        return np.array([time.clock_gettime(~process.pid << 3 | 2) for process in self.processes])
+
     def peak_mib(self):
         return max(int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())[1]) for process in self.processes) >> 10
 
@@ -158,14 +161,18 @@ def measure_load(options):
 
                 normal = offer(0.5)
                 rates = {"client": {0.5: normal["calls_per_s"]}, "plain gRPC": {}}
+                # The share of its limit that each process uses. The router is the last one.
+                used = {}
                 for way, factor in [("client", 1), ("plain gRPC", 1), ("plain gRPC", 2), ("client", 2), ("client", 5), ("client", 10)]:
-                    rates[way][factor] = offer(factor, *["--plain"] * (way != "client"))["calls_per_s"]
-                    rates[way][factor] = round(rates[way][factor], 1)
+                    before = deployment.cpu_seconds()
+                    rates[way][factor] = round(offer(factor, *["--plain"] * (way != "client"))["calls_per_s"], 1)
+                    used[f"{way} {factor}"] = ((deployment.cpu_seconds() - before) / options.seconds / cores).round(2).tolist()
                 after = deployment.load(*arguments, "--clients=2", f"--rate={capacity / 2}", "--seconds=5")["per_second"]
                 peak = max(rate for curve in rates.values() for rate in curve.values())
                 lowest = min(rate for curve in rates.values() for factor, rate in curve.items() if factor > 1)
-                report(nodes=nodes, calls=calls, capacity=capacity, rates=rates, lowest_of_peak=lowest / peak)
-                latencies = {"normal_p50_ms": normal["p50_ms"], "p50_ms_after": [round(p50_ms, 1) for _, p50_ms in after]}
+                report(nodes=nodes, calls=calls, capacity=capacity, rates=rates, lowest_of_peak=lowest / peak, cpu_used=used)
+                by_second = [round(p50_ms) for _, p50_ms in normal["per_second"]]
+                latencies = {"normal_p50_ms": normal["p50_ms"], "normal_by_second": by_second, "p50_ms_after": [round(p50_ms, 1) for _, p50_ms in after]}
                 report(**latencies, elections=deployment.terms() - terms, peak_mib=deployment.peak_mib())
                 for way, curve in rates.items():
                     curves[calls][f"{nodes} node{'s' * (nodes > 1)}, {way}"] = {factor: rate / peak for factor, rate in curve.items()}
@@ -227,15 +234,17 @@ def measure_slow_node(options):
 
 def measure_healthy(options):
     figures = collections.defaultdict(lambda: collections.defaultdict(list))
-    for program in [options.previous, options.bin] * 3:
+    for program in [options.previous, options.bin] * 5:
         with contextlib.ExitStack() as stack:
             deployment = Deployment(stack, options, 3, 2, program=program)
+            # Otherwise, some imports wait for the first election.
+            deployment.run("count", "--collection=read")
             figures["import_s"][program].append(deployment.import_s("read"))
             for calls, arguments in CALLS.items():
                 figures[f"{calls}, p50_ms"][program].append(deployment.load(*arguments, "--clients=1", "--seconds=2")["p50_ms"])
     for name, values in figures.items():
         previous, present = (statistics.median(values[program]) for program in (options.previous, options.bin))
-        report(figure=name, previous=previous, present=present, ratio=present / previous)
+        report(figure=name, previous=previous, present=present, ratio=present / previous, runs=[np.round(runs, 2).tolist() for runs in values.values()])
 
 
 def main():
