@@ -201,13 +201,8 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         leads.extend(registry.closed_ids().into_iter().filter(|id| registry.is_unused(*id)).map(|id| id.0));
     }
     let mut leaderless: Vec<u64> = registry.quarantined().into_iter().map(|(id, _)| id.0).collect();
+    let mut replicas_behind = registry.closed_behind();
     let map = meta.map();
-    // The learners of a shard node are optional, so they delay no restart.
-    let is_optional = |id: PartitionId, node: NodeId| {
-        map.node(node).is_some_and(|node| node.role == NodeKind::Shard)
-            && map.partition(id).is_some_and(|(_, partition)| partition.learners.contains(&node))
-    };
-    let mut replicas_behind = registry.closed_behind(is_optional);
     for replica in registry.serving() {
         let group = replica.group();
         leaderless.extend(group.lacks_leader().then_some(replica.id().0));
@@ -216,8 +211,14 @@ pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
         }
         // Also after the loss of the quorum, the leader still has the progress of its followers.
         if group.is_leader() {
-            let is_required = |node: &NodeId| *node != group.node() && !is_optional(replica.id(), *node);
-            for node in group.replica_nodes().into_iter().filter(is_required) {
+            // The learners of a shard node are optional, so they delay no restart.
+            let is_optional = |node: &NodeId| {
+                map.node(*node).is_some_and(|node| node.role == NodeKind::Shard)
+                    && map.partition(replica.id()).is_some_and(|(_, own)| own.learners.contains(node))
+            };
+            for node in
+                group.replica_nodes().into_iter().filter(|node| *node != group.node() && !is_optional(node))
+            {
                 *replicas_behind.entry(node).or_default() += u64::from(is_behind(group, node));
             }
         }

@@ -1,6 +1,6 @@
 //! Answers questions about closed replicas without opening them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::ids::{NodeId, PartitionId};
@@ -56,12 +56,10 @@ impl Registry {
     }
 
     /// Returns for each node the number of its replicas that must catch up with closed groups.
-    pub fn closed_behind(&self, is_optional: impl Fn(PartitionId, NodeId) -> bool) -> BTreeMap<NodeId, u64> {
+    pub fn closed_behind(&self) -> BTreeMap<NodeId, u64> {
         let replicas = self.replicas.read();
         let own = Some((self.node, replicas.totals.unknown)).filter(|(_, count)| *count > 0);
-        let lagging = replicas.lagging.iter();
-        let count = |node, ids: &BTreeSet<_>| ids.iter().filter(|id| !is_optional(**id, node)).count() as u64;
-        lagging.map(|(node, ids)| (*node, count(*node, ids))).chain(own).collect()
+        replicas.lagging.iter().map(|(node, ids)| (*node, ids.len() as u64)).chain(own).collect()
     }
 
     /// Returns the sizes of replicas that have closed since `cursor`, and the next cursor.
