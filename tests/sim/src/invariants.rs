@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::ids::{Epoch, META_GROUP, NodeId, PartitionId};
 use flotilla_node::env::objects::{ObjectFile, ObjectId, stub_path};
 use flotilla_node::raft::DurableProgress;
 use flotilla_test_env::Disk;
@@ -39,6 +39,8 @@ pub struct InvariantChecker {
 #[derive(Clone, Copy, Debug)]
 struct SyncedState {
     process: u64,
+    /// The epoch of the node's map when the replica was last open.
+    epoch: Epoch,
     /// The highest committed and synced log index, and the previous value. A bit flip in the last batch of a
     /// log looks like an interrupted write, so the replica may lose this batch.
     log: u64,
@@ -96,13 +98,22 @@ impl InvariantChecker {
                 ));
             }
             let observed = self.observed.entry((name.clone(), node.id())).or_default();
-            // A replica that was removed or rebuilt starts without a history.
+            let map = node.map();
+            // A replica that was removed or rebuilt starts without a history. If a move has removed it
+            // before a restart, the new process never opens it.
             observed.retain(|group, observed| {
                 let is_open = synced.iter().any(|(id, _)| id == group);
                 let is_quarantined = quarantined.iter().any(|(id, _)| id == group);
-                is_open || observed.process != process && !is_quarantined
+                let has_left = map.epoch >= observed.epoch
+                    && map.partition(*group).is_some_and(|(_, partition)| {
+                        partition.replica_nodes().all(|member| member != node.id())
+                    });
+                is_open || observed.process != process && !is_quarantined && !has_left
             });
             for (group, progress) in synced {
+                let initial = SyncedState { process, epoch: map.epoch, log: 0, log_before: 0, voted: 0 };
+                let observed = observed.entry(group).or_insert(initial);
+                observed.epoch = observed.epoch.max(map.epoch);
                 check_synced_state(&name, process, group, progress, observed)?;
             }
         }
@@ -174,10 +185,8 @@ fn check_synced_state(
     process: u64,
     group: PartitionId,
     progress: DurableProgress,
-    observed: &mut BTreeMap<PartitionId, SyncedState>,
+    observed: &mut SyncedState,
 ) -> Result<(), String> {
-    let initial = SyncedState { process, log: 0, log_before: 0, voted: 0 };
-    let observed = observed.entry(group).or_insert(initial);
     if observed.process != process {
         if progress.boot_index < observed.log_before {
             let current = progress.boot_index;
