@@ -73,6 +73,8 @@ pub struct BackupOperator<'a> {
     state: &'a RunState,
     recorder: &'a Recorder,
     router: Api,
+    /// The router of the sequence. Through another router, a write can overtake the calls of a cut.
+    writer: Api,
     /// Converts restored records for the checker.
     reader: Client,
     server: Connection,
@@ -94,7 +96,7 @@ impl<'a> BackupOperator<'a> {
         plan: &'a Plan,
         state: &'a RunState,
         recorder: &'a Recorder,
-        router: Api,
+        [writer, router]: [Api; 2],
         reader: Client,
     ) -> anyhow::Result<BackupOperator<'a>> {
         Disk::mount(SCRATCH, plan.seed).with_windows_rules(true);
@@ -104,7 +106,7 @@ impl<'a> BackupOperator<'a> {
         let server = Connection::new(flotilla_client::Client::from_channel(router.channel()), SERVER_TIMEOUT);
         let pending = Mutex::default();
         let rng = Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x00ba_c0b5));
-        Ok(BackupOperator { plan, state, recorder, router, reader, server, repository, pending, rng })
+        Ok(BackupOperator { plan, state, recorder, router, writer, reader, server, repository, pending, rng })
     }
 
     /// Takes and restores cuts until `clients` ends. Then cancels the running attempts, like a killed
@@ -181,7 +183,7 @@ impl<'a> BackupOperator<'a> {
         };
         let record =
             api::record(api::number_key(index as u64), vec![], vec![("index", api::int(index as i64))]);
-        match self.router.upsert_records(SEQUENCE, vec![record]).await {
+        match self.writer.upsert_records(SEQUENCE, vec![record]).await {
             Ok(_) => self.state.backups.lock().sequence[index].returned = self.recorder.now(),
             Err(_) => sleep(POLL_INTERVAL).await,
         }

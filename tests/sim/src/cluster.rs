@@ -12,11 +12,15 @@ use flotilla_tests::history::{History, Recorder};
 use turmoil::{Builder, Sim};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::focus::Focus;
 use crate::host::{Member, NodeRegistry};
 use crate::object_store::SimulatedStore;
 use crate::plan::Plan;
 use crate::workload::RunState;
 use crate::{bugs, conditions, host, invariants, net, system_calls, workload};
+
+/// Maximum latency between the router of the backups and one node. Many writes fit into it.
+const SLOW_CUT_LATENCY: Duration = Duration::from_millis(150);
 
 /// Timeout of the start of a cluster without faults.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,6 +111,9 @@ impl SimulatedCluster {
         for n in 1..=plan.routers {
             let nodes = names[..plan.nodes].to_vec();
             sim.host(format!("router{n}"), move || host::run_router(nodes.clone()));
+        }
+        if matches!(Focus::of(plan.seed), Some(Focus::SlowCuts)) {
+            sim.set_link_max_message_latency("router2", "node1", SLOW_CUT_LATENCY);
         }
         sim.client("clients", workload::run(plan.clone(), state.clone(), recorder.clone()));
         SimulatedCluster { sim, names, disks, nodes: registry, state, recorder, store }

@@ -163,7 +163,8 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     let mut backups = None;
     if plan.has_backups {
         let reader = Client::from_connections(&recorder, routers.clone(), &seed, &work);
-        let created = BackupOperator::new(&plan, &state, &recorder, api(plan.routers), reader).await?;
+        let created =
+            BackupOperator::new(&plan, &state, &recorder, [api(1), api(plan.routers)], reader).await?;
         backups.insert(created).run_during(clients).await?;
     } else {
         clients.await?;
