@@ -2,7 +2,7 @@
 
 import { describe, FlotillaError, invalid, type WriteProgress } from "./error.js";
 import type { Conflict, Coverage, PartitionIndex } from "./generated/messages.js";
-import { encode, RawJson } from "./json.js";
+import { encode, packVector, RawJson } from "./json.js";
 import type { Items } from "./methods.js";
 import { mergeTokens } from "./session.js";
 import type { WriteResult } from "./types.js";
@@ -91,20 +91,12 @@ function textBytes(value: unknown): number {
   return Object.values(value).reduce((sum: number, member) => sum + textBytes(member), 0);
 }
 
-/** On Node.js, converts each Float32Array to base64, which is shorter and faster than decimal numbers. */
 function packVectors(row: unknown): unknown {
   const vectors = (row as { vectors?: object } | undefined)?.vectors;
-  if (typeof Buffer === "undefined" || describe(vectors) !== "Object") {
+  if (describe(vectors) !== "Object") {
     return row;
   }
-  const entries = Object.entries(vectors!).map(([name, vector]) => {
-    // For NaN, the encoder of lists reports the row and the position.
-    if (vector instanceof Float32Array && vector.every(Number.isFinite)) {
-      const bytes = Buffer.from(vector.buffer, vector.byteOffset, vector.byteLength);
-      return [name, new RawJson(`"${bytes.toString("base64")}"`)];
-    }
-    return [name, vector];
-  });
+  const entries = Object.entries(vectors!).map(([name, vector]) => [name, packVector(vector)]);
   return { ...row!, vectors: Object.fromEntries(entries) };
 }
 

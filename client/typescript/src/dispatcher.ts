@@ -6,7 +6,7 @@ import { hasEmbedding } from "./embeddings.js";
 import { describe, invalid } from "./error.js";
 import type { CollectionSpecInput, Coverage, ReadOptions } from "./generated/messages.js";
 import { REQUEST_STREAMS, RESPONSE_STREAMS } from "./generated/methods.js";
-import { parse, stringify } from "./json.js";
+import { packVector, parse, stringify } from "./json.js";
 import {
   type Items,
   type Method,
@@ -50,6 +50,7 @@ interface RequestFields {
   spec?: CollectionSpecInput;
   add_vectors?: CollectionSpecInput["vectors"];
   read?: ReadOptions;
+  vector?: unknown;
   searches?: RequestFields[];
 }
 
@@ -192,7 +193,7 @@ export class Dispatcher {
     return { timeoutMs, attemptTimeoutMs };
   }
 
-  /** Adds the read preference, the LSN and the tokens of the session to each read in a request. */
+  /** Adds the preference, the LSN and the session's tokens to each read in a request, and packs its vector. */
   #completeRead(method: Method, request: RequestFields, fallback: ReadPreference, lsn?: string): object {
     if (method === "records/pipeline") {
       const entries = Object.entries(request).map(([name, value]) => {
@@ -223,7 +224,8 @@ export class Dispatcher {
     if (this.#session && read.consistency !== "linearizable") {
       read.tokens = [...(read.tokens ?? []), ...this.#session.tokens(request.collection ?? "")];
     }
-    return { ...request, read };
+    const vector = method === "search/search" ? packVector(request.vector) : request.vector;
+    return { ...request, read, vector };
   }
 }
 

@@ -68,6 +68,26 @@ export class RawJson {
   constructor(readonly text: string) {}
 }
 
+/**
+ * On Node.js, converts a dense vector to base64, which is shorter and faster than decimal numbers. Returns
+ * all other values unchanged.
+ */
+export function packVector(vector: unknown): unknown {
+  if (typeof Buffer === "undefined" || !(Array.isArray(vector) || vector instanceof Float32Array)) {
+    return vector;
+  }
+  const floats = Buffer.allocUnsafe(4 * vector.length);
+  for (let index = 0; index < vector.length; index++) {
+    const value: unknown = vector[index];
+    // The errors for a list name the position.
+    if (typeof value !== "number" || !Number.isFinite(Math.fround(value))) {
+      return vector;
+    }
+    floats.writeFloatLE(value, 4 * index);
+  }
+  return floats.length ? new RawJson(`"${floats.toString("base64")}"`) : vector;
+}
+
 type Path = (string | number)[];
 
 /**

@@ -33,6 +33,21 @@ test("values return unchanged, each one alone in its response", async () => {
   }
 });
 
+test("vectors in base64 have the same values and errors as lists", async () => {
+  const items = await db.createCollection("packed", SPEC);
+  // A Float64Array is sent as a list.
+  const forms = [Float64Array.of(0.1, -3e-7), [0.1, -3e-7], Float32Array.of(9, 0.1, -3e-7).subarray(1)];
+  await items.upsert(forms.map((vector, key) => ({ key, vector })));
+  const results = [...(await items.searchBatch(forms)), await items.search(forms[1])];
+  const scores = results.flatMap(({ hits }) => hits.map(({ score }) => score));
+  assert.deepEqual(scores, Array(12).fill(scores[0]));
+  await assert.rejects(items.search([0, NaN]), /vector\[1\].*NaN/);
+  for (const vector of [[0, 1e39], [1], []]) {
+    const { message } = await items.search(Float64Array.from(vector)).catch((error) => error);
+    await assert.rejects(items.search(vector), { message });
+  }
+});
+
 test("the exact parser keeps floats without a fraction", async () => {
   const items = await db.createCollection("floats");
   const text = '{"a":1.0,"b":1,"c":-0.0,"d":[0.5,18446744073709551615]}';
