@@ -12,7 +12,7 @@ LONG = [
     installation.pending_nodes, installation.wrong_storage_class, installation.crash_loop,
     upgrades.rolling_upgrades, upgrades.rollout_with_dead_node,
     upgrades.downgrades, upgrades.downgrades_with_helm_3, upgrades.downgrade_of_single_node,
-    scaling.autoscaling, scaling.operator_kills, scaling.bad_input, scaling.scale_in_guard, scaling.without_operator,
+    scaling.autoscaling, scaling.several_routers, scaling.operator_kills, scaling.bad_input, scaling.scale_in_guard, scaling.without_operator,
     losses.lost_volume, losses.lost_node_and_zone,
     objects.zones, objects.volume_growth, objects.pod_autoscalers,
 ]

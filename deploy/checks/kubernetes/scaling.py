@@ -11,6 +11,7 @@ DOWN_AFTER_SECONDS = 60
 # Five busy nodes with this limit fit on two processors.
 CPUS = 0.25
 SEARCHERS = 24
+CONNECTION_AGE_SECONDS = 15
 # The shortest windows. Searches under such a limit are too slow for the default threshold of the latency, so only the CPU usage counts.
 # The steady load alone takes 20 to 30 % of the limit, so the threshold for a scale-in is above its default.
 AUTOSCALE = {"up_after_seconds": 10, "down_after_seconds": DOWN_AFTER_SECONDS, "p99_ms": 5000, "cpu_down_percent": 40}
@@ -47,6 +48,28 @@ def autoscaling(release):
             until(60, "the claims of the removed nodes are deleted", lambda: len(release.claims()) == 3)
     out_reason, in_reason = release.event("ScalingOut", "CPU"), release.event("Draining", "CPU")
     return f"{rate_of_3} searches per second on 3 nodes, {rate_of_5} on 5 nodes {out_seconds:.0f} s after the searches began ({out_reason}), 3 nodes {in_seconds:.0f} s after their end ({in_reason}); {load}"
+
+
+def several_routers(release):
+    """One client with one address spreads its calls over the routers behind the Service, also over a router that starts later."""
+    release.install({"router": {"replicas": 2, "maxConnectionAgeSeconds": CONNECTION_AGE_SECONDS}})
+    release.fill(2000, partitions=1)
+    prometheus = Prometheus(release)
+
+    def even_rates(routers, seconds):
+        rows = prometheus.query(f"rate(flotilla_search_latency_seconds_count{{component='router'}}[{seconds}s])")
+        rates = [round(float(row["value"][1])) for row in rows]
+        assert len(rates) == routers and min(rates) > sum(rates) / routers / 3, f"the routers answer {rates} searches per second"
+        return rates
+
+    with prometheus.running(interval_seconds=1), steady_load(release) as load:
+        load.set_searchers(64)
+        # Within this time, no connection is renewed, so one connection would reach only one router.
+        of_2 = until(120, "both routers answer at the same time", lambda: even_rates(2, CONNECTION_AGE_SECONDS // 3))
+        release.upgrade("--set router.replicas=3 --wait")
+        of_3 = until(180, "the new router answers too", lambda: even_rates(3, 2 * CONNECTION_AGE_SECONDS))
+        load.set_searchers(0)
+    return f"two routers answer {of_2} searches per second, and three {of_3}; {load}"
 
 
 def expect_replicas(release, count):
