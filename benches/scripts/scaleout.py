@@ -10,9 +10,11 @@ cpu      the CPU time of each process per call, for each of --shapes: `single`, 
          time of these. With --previous, it adds a single server of that program.
 room     the same for 3 and 6 nodes and one voting replica, on disks that hold half of the collection
 limited  searches and gets per second of 1 to 6 nodes with --cores each
+learners the seconds until six nodes add learners for searches, and until they drop them afterwards; takes 7 minutes
+split    the seconds until the writes of --bench split a collection on three nodes with --cores each; takes 12 minutes
 
 The load keeps 32 calls in flight; with fewer, the figures would mostly measure how threads wake up. Prints one JSON line per
-measurement. Requires numpy, grpcio, grpcio-tools and matplotlib, and for the last two parts root on Linux.
+measurement. Requires numpy, grpcio, grpcio-tools and matplotlib, and for `room`, `limited` and `split` root on Linux.
 """
 import argparse
 import contextlib
@@ -50,8 +52,8 @@ def free_port():
 
 
 class Deployment:
-    def __init__(self, stack, options, shape, has_own_disks=False):
-        self.stack, self.options, self.has_own_disks = stack, options, has_own_disks
+    def __init__(self, stack, options, shape, has_own_disks=False, groups=()):
+        self.stack, self.options, self.has_own_disks, self.groups = stack, options, has_own_disks, iter(groups)
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.nodes, self.routers, self.ports = [], [], []
         self.port = free_port()
@@ -86,7 +88,10 @@ class Deployment:
     def start(self, *arguments):
         log = self.stack.enter_context(open(self.options.log, "a"))
         variables = os.environ | {"FLOTILLA_CACHE_ENABLED": "false"}
-        process = subprocess.Popen([self.program, *arguments], cwd=self.folder, env=variables, stdout=subprocess.PIPE, stderr=log)
+        # A node reads its limit of CPUs at its start.
+        group = next(self.groups, None)
+        join = group and (lambda: (group.path / "cgroup.procs").write_text(str(os.getpid())))
+        process = subprocess.Popen([self.program, *arguments], cwd=self.folder, env=variables, stdout=subprocess.PIPE, stderr=log, preexec_fn=join)
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
         assert process.stdout.readline(), f"a process did not start: see {self.options.log}"
@@ -95,6 +100,15 @@ class Deployment:
     def run(self, *arguments):
         done = subprocess.run([self.program, *arguments, f"--to=127.0.0.1:{self.port}"], capture_output=True, text=True)
         assert done.returncode == 0, done.stderr[-500:]
+        return done.stdout
+
+    def seconds_until(self, condition, work=lambda: time.sleep(3)):
+        """Repeats the work until the list of the partitions satisfies the condition."""
+        started = time.monotonic()
+        while not condition(json.loads(self.run("ctl", "partitions", "--output=json"))["partitions"]):
+            assert time.monotonic() - started < 1_200, "the placement has not changed"
+            work()
+        return round(time.monotonic() - started)
 
     def fill(self, workload, *settings):
         """Returns the CPU seconds of each process until the indexes are built."""
@@ -263,8 +277,40 @@ def measure_limited(options, workload):
         figure.savefig(options.plot)
 
 
+def measure_learners(options, workload):
+    with contextlib.ExitStack() as stack:
+        deployment = Deployment(stack, options, "6")
+        deployment.fill(workload)
+        added = deployment.seconds_until(lambda partitions: partitions[0]["learners"], lambda: deployment.call(*workload.calls["vector"]))
+        recall = deployment.warm(workload)
+        # Rare searches continue, and none of them may fail.
+        rare = lambda: (deployment.call(SEARCH, workload.calls["vector"][1][:12]), time.sleep(2))
+        dropped = deployment.seconds_until(lambda partitions: not partitions[0]["learners"], rare)
+        time.sleep(10)
+        copies = sum(any(folder.glob("*/seg-*")) or any(folder.glob("*/*/seg-*")) for folder in deployment.folder.glob("*/data/partitions"))
+        report(added_after_s=added, recall=str(recall), dropped_after_s=dropped, nodes_with_segments=copies)
+
+
+def measure_split(options, workload):
+    with contextlib.ExitStack() as stack:
+        groups = [CpuGroup(stack, number, options.cores) for number in range(3)]
+        deployment = Deployment(stack, options, "3", groups=groups)
+        deployment.run("collections", "create", "c", "--vector=default:32:cosine")
+        command = [options.bench, "load", f"--to=127.0.0.1:{deployment.port}", "--collection=c", "--dims=32", "--bytes=100", "--batch=5"]
+        rounds = []
+
+        def write():
+            rounds.append(json.loads(subprocess.check_output([*command, "--clients=4", "--keys=2000", "--seconds=20"])))
+
+        seconds = deployment.seconds_until(lambda partitions: len(partitions) > 1, write)
+        write()
+        deployment.run("verify", "--collection=c")
+        count = json.loads(deployment.run("count", "--collection=c"))["count"]
+        report(split_after_s=seconds, records=count, records_per_s=rounds[0]["records_per_s"], failed=sum(one["failed"] for one in rounds))
+
+
 def main():
-    parts = {"cpu": measure_cpu, "room": measure_room, "limited": measure_limited}
+    parts = {"cpu": measure_cpu, "room": measure_room, "limited": measure_limited, "learners": measure_learners, "split": measure_split}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="+", choices=parts)
     for name in ("bin", "previous", "vectors", "queries", "records", "bench", "plot"):
