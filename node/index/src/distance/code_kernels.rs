@@ -150,7 +150,8 @@ static AVX2: CodeKernels = CodeKernels {
 #[cfg(target_arch = "x86_64")]
 static AVX512: CodeKernels = CodeKernels {
     name: "avx512",
-    // SAFETY (all): `families` returns this family only if all required features were detected.
+    // SAFETY (all): `families` returns this family only if all required features were detected. `AVX512_BW`
+    // shares `sketches` and `sketch_sums`, so these may use only AVX-512 F, BW and VL.
     bytes: |a, b| unsafe { avx512::bytes(a, b) },
     bytes_four: |query, rows| unsafe { avx512::bytes_four(query, rows) },
     sketches: |counts, block, condition| unsafe { avx512::rows_within_bound(counts, block, condition) },
@@ -160,6 +161,11 @@ static AVX512: CodeKernels = CodeKernels {
     },
 };
 
+/// For Skylake and Cascade Lake, which have only the instructions that the kernels for blocks need.
+#[cfg(target_arch = "x86_64")]
+static AVX512_BW: CodeKernels =
+    CodeKernels { name: "avx512bw", sketches: AVX512.sketches, sketch_sums: AVX512.sketch_sums, ..AVX2 };
+
 /// The best kernels for this processor.
 pub(in super::super) static CODE_KERNELS: LazyLock<&'static CodeKernels> = LazyLock::new(|| families()[0]);
 
@@ -168,12 +174,14 @@ fn families() -> Vec<&'static CodeKernels> {
     #[cfg(target_arch = "x86_64")]
     {
         let avx2 = is_x86_feature_detected!("avx2");
-        let avx512 = is_x86_feature_detected!("avx512f")
+        let has_wide_bytes = is_x86_feature_detected!("avx512f")
             && is_x86_feature_detected!("avx512bw")
-            && is_x86_feature_detected!("avx512vl")
+            && is_x86_feature_detected!("avx512vl");
+        let avx512 = has_wide_bytes
             && is_x86_feature_detected!("avx512vnni")
             && is_x86_feature_detected!("avx512vpopcntdq");
         all.extend((avx2 && avx512).then_some(&AVX512));
+        all.extend((avx2 && has_wide_bytes).then_some(&AVX512_BW));
         all.extend(avx2.then_some(&AVX2));
     }
     #[cfg(target_arch = "aarch64")]
