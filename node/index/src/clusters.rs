@@ -42,7 +42,7 @@ pub use self::search::{ClusterPart, PartResult};
 use self::space::Space;
 pub use self::update::BaseIndex;
 use crate::codes::link_sketches::LinkSketches;
-use crate::distance::code_kernels::SketchBlock;
+use crate::distance::code_kernels::{SLOTS, SketchBlock};
 use crate::distance::prefetch::prefetch;
 use crate::file_format::{aligned, check_header};
 use crate::{
@@ -302,8 +302,12 @@ impl<'a> IndexBody<'a> {
 
     fn blocks(&self, list: &List) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
         let range = self.block_range(list);
-        self.index.load(HEADER + range.start..HEADER + range.end);
+        self.load(range.clone());
         self.blocks_in(range)
+    }
+
+    fn load(&self, range: Range<usize>) {
+        self.index.load(HEADER + range.start..HEADER + range.end);
     }
 
     /// Unlike the range of a damaged list, the result is bounded by the file.
@@ -329,10 +333,14 @@ impl<'a> IndexBody<'a> {
         }
     }
 
-    /// Prefetches a block of a list into the processor's cache.
-    fn prefetch_block(&self, number: u32) {
+    /// Prefetches the first `pairs` of the sketches of a block, and the rest after the sketches.
+    fn prefetch_block(&self, number: u32, pairs: usize) {
         let start = self.layout.blocks.start + number as usize * self.layout.block_len;
-        prefetch(self.bytes.get(start..start + self.layout.block_len).unwrap_or_default(), BLOCK_LINES_MAX);
+        if let Some(block) = self.bytes.get(start..start + self.layout.block_len) {
+            let (sketches, rest) = block.split_at(self.width / 8 * SLOTS);
+            prefetch(&sketches[..sketches.len().min(pairs * SLOTS)], BLOCK_LINES_MAX);
+            prefetch(rest, BLOCK_LINES_MAX);
+        }
     }
 
     fn request_blocks(&self, list: &List) -> bool {

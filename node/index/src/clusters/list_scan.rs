@@ -1,12 +1,16 @@
 //! Estimates the distances of the rows of a list, and collects those that may be among the nearest.
+//!
+//! A scan waits for the memory most of the time. So it first *screens* a list of long sketches by their
+//! [prefixes](Prefix), and reads the rest of a block only if one of its rows may be near enough.
 
 use flotilla_meter as meter;
 
 use super::routing::RoutedList;
 use super::space::QueryPoint;
-use super::tables::Tables;
-use super::{Clusters, IndexBody};
+use super::tables::{Prefix, Tables};
+use super::{BLOCK_LINES_MAX, Clusters, IndexBody};
 use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
+use crate::distance::prefetch::prefetch;
 use crate::{
     Duplicates, IndexSearch, Neighbor, RowFilter, Shortlist, Stats, TopK, VectorIndex as _, VectorQuery,
 };
@@ -55,6 +59,20 @@ pub(super) struct ListScan<'a> {
     base: u32,
 }
 
+/// How the blocks of a list get into the processor's cache.
+#[derive(Clone, Copy)]
+pub(super) enum Prefetch<'a> {
+    /// They are probably there.
+    None,
+    /// The scan prefetches each block, and finally this block of the next list.
+    Ahead(BlockAt<'a>),
+    /// The screening has loaded the list. Each block that is needed has the bit of its position, modulo 64.
+    Screened(u64),
+}
+
+/// An index, and the number of one of its blocks.
+pub(super) type BlockAt<'a> = (IndexBody<'a>, u32);
+
 impl ListCandidates {
     pub fn new(index: &Clusters, search: &IndexSearch<'_>) -> ListCandidates {
         let IndexSearch { query, k, effort } = *search;
@@ -86,6 +104,11 @@ impl ListCandidates {
     /// Also collects [`ListCandidates::best`], which ignores the maximum distance.
     pub fn with_best_rows(self) -> ListCandidates {
         ListCandidates { best: TopK::new(self.k.max(BEST_ROWS_MIN)), ..self }
+    }
+
+    /// Returns the factor of the `error` of a sketch in this list.
+    fn doubt(&self, routed: &RoutedList, squared_error: f32) -> f32 {
+        2.0 * self.error_factor * (routed.squared_distance + squared_error).sqrt()
     }
 
     /// Returns the nearest rows by their full vectors, for each scan.
@@ -137,13 +160,41 @@ impl<'a> ListScan<'a> {
         }
     }
 
+    /// Screens a list if that is possible. `next` is the first block of the next list. The caller should do
+    /// other work before it scans the list.
+    pub fn screen(
+        &self,
+        routed: &RoutedList,
+        candidates: &ListCandidates,
+        next: BlockAt<'a>,
+    ) -> Prefetch<'a> {
+        let Some(prefix) = self.tables.prefix.filter(|_| !routed.list.is_far) else {
+            return Prefetch::Ahead(next);
+        };
+        let condition = BoundCondition {
+            step: -2.0 * prefix.step,
+            lowest: -2.0 * prefix.lowest,
+            doubt: -candidates.doubt(routed, prefix.squared_error),
+            bound: self.bound(routed, candidates),
+        };
+        let mut needed = 0;
+        for (position, block) in (0..).zip(self.body.blocks(&routed.list)) {
+            let (body, number) = self.block_after(routed, position, next);
+            body.prefetch_block(number, Prefix::PAIRS);
+            if (CODE_KERNELS.sketches)(&self.tables.counts[..Prefix::PAIRS], &block, &condition) != 0 {
+                needed |= 1 << (position % u64::BITS);
+                prefetch(&block.sketches[Prefix::PAIRS..], BLOCK_LINES_MAX);
+            }
+        }
+        Prefetch::Screened(needed)
+    }
+
     /// Offers the rows of a list that may be near enough, and returns about the number of its accepted rows.
-    /// With `next`, the first block of the next list, it prefetches blocks.
     pub fn scan_list(
         &mut self,
         routed: &RoutedList,
         candidates: &mut ListCandidates,
-        next: Option<(IndexBody<'a>, u32)>,
+        prefetch: Prefetch<'a>,
     ) -> usize {
         let own_tables = routed.list.is_far.then(|| {
             let centroid = self.body.centroid(routed.number);
@@ -153,18 +204,19 @@ impl<'a> ListScan<'a> {
         // For the query q, the centroid c and a row c + r, |q - c - r|² = |q - c|² + |r|² - 2 <q - c, r>.
         // Only the last term is estimated, from the signs of r. Its error is proportional to |q - c| (RaBitQ:
         // Gao and Long, SIGMOD 2024), and the rounding of the tables adds to its variance.
-        let QueryPoint { factor, offset, .. } = self.point;
-        let base = factor * routed.squared_distance + offset;
-        let rounding = ROUNDING_ERROR * (factor * routed.squared_distance + offset.abs());
-        let doubt =
-            2.0 * candidates.error_factor * (routed.squared_distance + tables.squared_rounding).sqrt();
+        let factor = self.point.factor;
+        let (base, rounding) = self.base_and_rounding(routed);
+        let doubt = candidates.doubt(routed, tables.squared_rounding);
         let mut accepted = 0;
         let mut is_mostly_live = false;
-        for (number, block) in routed.list.blocks.clone().zip(self.body.blocks(&routed.list)) {
-            match &next {
-                Some((body, first)) if number + 1 == routed.list.blocks.end => body.prefetch_block(*first),
-                Some(_) => self.body.prefetch_block(number + 1),
-                None => {}
+        let blocks = self.body.block_range(&routed.list);
+        if !matches!(prefetch, Prefetch::Screened(_)) {
+            self.body.load(blocks.clone());
+        }
+        for (position, block) in (0..).zip(self.body.blocks_in(blocks)) {
+            if let Prefetch::Ahead(next) = prefetch {
+                let (body, number) = self.block_after(routed, position, next);
+                body.prefetch_block(number, block.sketches.len());
             }
             self.stats.visited += SLOTS as u64;
             meter::read(SLOTS * (self.point.values.len() / 8 + 16));
@@ -173,18 +225,16 @@ impl<'a> ListScan<'a> {
             // The rest of the list needs no samples, which cost 12 % of a search.
             is_mostly_live |= matches!(filter, RowFilter::Live { .. }) && count > SLOTS / 2;
             accepted += count;
-            if maybe_accepted == 0 {
+            let is_excluded =
+                matches!(prefetch, Prefetch::Screened(needed) if needed >> (position % u64::BITS) & 1 == 0);
+            if maybe_accepted == 0 || is_excluded {
                 continue;
             }
-            // A row is needed if it can enter the shortlist or the best rows. The bound is converted to the
-            // unit of the sketches, so that the kernel tests a whole block. NaN must not exclude a row.
-            let bound =
-                (candidates.shortlist.bound().max(candidates.best.bound()) + rounding - base) / factor;
             let condition = BoundCondition {
                 step: -2.0 * tables.step,
                 lowest: -2.0 * tables.lowest,
                 doubt: -doubt,
-                bound: if bound.is_nan() { f32::INFINITY } else { bound },
+                bound: self.bound(routed, candidates),
             };
             let mut mask = (CODE_KERNELS.sketches)(&tables.counts, &block, &condition) & maybe_accepted;
             if mask == 0 {
@@ -205,6 +255,27 @@ impl<'a> ListScan<'a> {
             }
         }
         accepted
+    }
+
+    fn block_after(&self, routed: &RoutedList, position: u32, next: BlockAt<'a>) -> BlockAt<'a> {
+        let number = routed.list.blocks.start + position + 1;
+        if number == routed.list.blocks.end { next } else { (self.body, number) }
+    }
+
+    /// Returns the part of the distance that all rows of a list share, and its rounding error.
+    fn base_and_rounding(&self, routed: &RoutedList) -> (f32, f32) {
+        let QueryPoint { factor, offset, .. } = self.point;
+        let to_centroid = factor * routed.squared_distance;
+        (to_centroid + offset, ROUNDING_ERROR * (to_centroid + offset.abs()))
+    }
+
+    /// Returns the distance up to which a row can enter the shortlist or the best rows. It has the unit of
+    /// the sketches, so that the kernel tests a whole block.
+    fn bound(&self, routed: &RoutedList, candidates: &ListCandidates) -> f32 {
+        let (base, rounding) = self.base_and_rounding(routed);
+        let distance = candidates.shortlist.bound().max(candidates.best.bound());
+        // `min` replaces NaN, which must not exclude a row.
+        ((distance + rounding - base) / self.point.factor).min(f32::INFINITY)
     }
 
     fn accepts(&self, row: u32) -> bool {

@@ -18,7 +18,7 @@
 use flotilla_meter as meter;
 
 use super::Clusters;
-use super::list_scan::{ListCandidates, ListScan};
+use super::list_scan::{ListCandidates, ListScan, Prefetch};
 use super::routing::{ListRouter, RoutedList};
 use crate::distance::code_kernels::SLOTS;
 use crate::{Distance, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorIndex as _, VectorQuery};
@@ -159,7 +159,7 @@ impl Clusters {
             for (scan, candidates) in &mut scans {
                 meter::read(size_of_val(body.centroid(number)));
                 routed.squared_distance = kernel.one(&scan.point.values, body.centroid(number));
-                scan.scan_list(&routed, candidates, None);
+                scan.scan_list(&routed, candidates, Prefetch::None);
             }
         }
         stats.distances += u64::from(self.header.lists) * scans.len() as u64;
@@ -250,12 +250,13 @@ impl<'a> JointSearch<'a> {
             self.candidates.expect_remote_rows();
             lists.extend(self.next_lists(self.remote_slots.max(2.0 * slots) - slots).0);
         }
+        // The next list is screened before the scan of this one, so that its blocks have time to arrive.
+        let mut prefetch = self.screen(&lists);
         for (position, (part, routed)) in lists.iter().enumerate() {
-            let (next_part, next) = &lists[(position + 1).min(lists.len() - 1)];
-            let ahead = (self.scans[*next_part].body, next.list.blocks.start);
+            let own = std::mem::replace(&mut prefetch, self.screen(&lists[position + 1..]));
             // The best rows store this index into `history`, which provides their part and their position.
             self.candidates.list = self.history.len() as u32;
-            self.accepted += self.scans[*part].scan_list(routed, &mut self.candidates, Some(ahead));
+            self.accepted += self.scans[*part].scan_list(routed, &mut self.candidates, own);
             self.history.push((*part, self.accepted));
         }
         debug_assert!(
@@ -263,6 +264,14 @@ impl<'a> JointSearch<'a> {
             "each of the best rows refers to a list that was read"
         );
         self.cursors.iter().any(ListCursor::has_lists)
+    }
+
+    /// Screens the first of these lists.
+    fn screen(&self, lists: &[(usize, RoutedList)]) -> Prefetch<'a> {
+        let Some((first @ (part, routed), rest)) = lists.split_first() else { return Prefetch::None };
+        let (next_part, next) = rest.first().unwrap_or(first);
+        let next = (self.scans[*next_part].body, next.list.blocks.start);
+        self.scans[*part].screen(routed, &self.candidates, next)
     }
 
     /// Requests the lists of a round. Returns them with their parts, which alternate evenly, and whether all

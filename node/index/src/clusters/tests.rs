@@ -108,6 +108,29 @@ fn calibrated_search_reads_few_vectors_at_any_offset() {
         .check(200);
 }
 
+/// The search reads all lists, so only a wrong bound can lose a neighbour.
+#[test]
+fn screening_of_long_sketches_loses_no_neighbours() {
+    const LONG_DIMS: usize = 768;
+    let sample = clustered(7, 3_000 + QUERIES, LONG_DIMS, 30);
+    for (distance, offset) in [(Distance::Euclidean, 0.0), (Distance::Dot, 0.0), (Distance::Euclidean, 9.0)] {
+        let mut data = sample.rows().values(0..3_000 + QUERIES).to_vec();
+        data.chunks_mut(LONG_DIMS).step_by(3).for_each(|vector| shift(vector, offset));
+        let (rows, queries) = data.split_at(3_000 * LONG_DIMS);
+        let rows = Rows::new(rows, LONG_DIMS).unwrap();
+        let progress = Progress::new();
+        let index = Clusters::build(BuildInput::new(rows, distance, &progress), &()).unwrap();
+        let mut hits = 0;
+        for vector in queries.chunks(LONG_DIMS).chain([&[0.0; LONG_DIMS][..]]) {
+            let query = VectorQuery::new(rows, distance, vector);
+            let tenth = query.exact(10)[9].distance;
+            let found = index.search(&query, 10, 1_024, &mut Stats::default());
+            hits += found.iter().filter(|found| found.distance <= tenth + 1e-5 * tenth.abs()).count();
+        }
+        assert!(hits >= 10 * QUERIES + 6, "{distance:?} with the offset {offset}: {hits}");
+    }
+}
+
 #[test]
 fn dot_product_works_for_all_lengths() {
     for query_factor in [1e-20, 1e6] {
