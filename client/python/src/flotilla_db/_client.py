@@ -295,7 +295,7 @@ class AsyncClient:
         """Returns a client with other options, and the same connections and session. See also `connect`.
 
         Args:
-            consistency: Default: linearizable for reads from the master, else bounded.
+            consistency: Default: bounded for `replica`, `nearest` and `max_lag_ms`, else linearizable.
             max_lag_ms: A bounded read includes all writes older than this. Default: 5,000 ms.
             allow_partial: Reads omit partitions that do not answer, with a `FlotillaWarning`.
             postgres_lsn: Reads wait up to `timeout` until the sync of their collection has reached this
