@@ -41,6 +41,8 @@ struct SyncedState {
     process: u64,
     /// The epoch of the node's map when the replica was last open.
     epoch: Epoch,
+    /// Whether a later process has had a map, at least as new, that places no replica on the node.
+    has_left: bool,
     /// The highest committed and synced log index, and the previous value. A bit flip in the last batch of a
     /// log looks like an interrupted write, so the replica may lose this batch.
     log: u64,
@@ -99,20 +101,31 @@ impl InvariantChecker {
             }
             let observed = self.observed.entry((name.clone(), node.id())).or_default();
             let map = node.map();
-            // A replica that was removed or rebuilt starts without a history. If a move has removed it
-            // before a restart, the new process never opens it.
+            // A replica that was removed or rebuilt starts without a history.
             observed.retain(|group, observed| {
                 let is_open = synced.iter().any(|(id, _)| id == group);
                 let is_quarantined = quarantined.iter().any(|(id, _)| id == group);
-                let has_left = map.epoch >= observed.epoch
+                observed.has_left |= map.epoch >= observed.epoch
                     && map.partition(*group).is_some_and(|(_, partition)| {
                         partition.replica_nodes().all(|member| member != node.id())
                     });
-                is_open || observed.process != process && !is_quarantined && !has_left
+                is_open || observed.process != process && !is_quarantined
             });
             for (group, progress) in synced {
-                let initial = SyncedState { process, epoch: map.epoch, log: 0, log_before: 0, voted: 0 };
+                let initial = SyncedState {
+                    process,
+                    epoch: map.epoch,
+                    has_left: false,
+                    log: 0,
+                    log_before: 0,
+                    voted: 0,
+                };
                 let observed = observed.entry(group).or_insert(initial);
+                // A process can delete a removed replica without opening it, and later get an empty one.
+                if observed.has_left && observed.process != process && progress.boot_index == 0 {
+                    *observed = initial;
+                }
+                observed.has_left = false;
                 observed.epoch = observed.epoch.max(map.epoch);
                 check_synced_state(&name, process, group, progress, observed)?;
             }
