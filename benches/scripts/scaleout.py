@@ -102,7 +102,7 @@ class Deployment:
         assert done.returncode == 0, done.stderr[-500:]
         return done.stdout
 
-    def seconds_until(self, condition, work=lambda: time.sleep(3)):
+    def seconds_until(self, condition, work):
         """Repeats the work until the list of the partitions satisfies the condition."""
         started = time.monotonic()
         while not condition(json.loads(self.run("ctl", "partitions", "--output=json"))["partitions"]):
