@@ -34,6 +34,8 @@ const CROWDED_SHARE: f64 = 0.75;
 /// Smaller differences between syncs and between round trips do not count, in microseconds.
 const SYNC_MICROS_MIN: f64 = 10_000.0;
 const ROUND_TRIP_MICROS_MIN: f64 = 5_000.0;
+/// The same for the syncs of a process that lacks CPU time. Its pauses also prolong them.
+const LATE_SYNC_MICROS_MIN: f64 = 200_000.0;
 /// The number of round trips to each node that count.
 const ROUND_TRIPS_MAX: usize = 12;
 /// The number of ticks with a symptom must exceed that of the others by this number.
@@ -56,18 +58,19 @@ fn find_symptom(own: &NodeSpeed, is_late: bool, is_copying: bool, others: &[Node
     let most = |is_faster: &dyn Fn(&NodeSpeed) -> bool| {
         others.iter().filter(|other| is_faster(other)).count() * 2 > others.len()
     };
-    let is_shorter = |other: u64, own: u64, margin: f64| {
-        other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + margin && !is_late
+    let is_shorter =
+        |other: u64, own: u64, margin: f64| other > 0 && own as f64 > other as f64 * SLOWDOWN_MIN + margin;
+    let is_nearer = |other: &NodeSpeed| {
+        !is_late && is_shorter(other.round_trip_micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN)
     };
-    let is_nearer =
-        |other: &NodeSpeed| is_shorter(other.round_trip_micros, own.round_trip_micros, ROUND_TRIP_MICROS_MIN);
+    let sync_margin = if is_late { LATE_SYNC_MICROS_MIN } else { SYNC_MICROS_MIN };
     let has_more_cpus = |other: &NodeSpeed| other.cpus >= CPUS_MIN.max(own.cpus * SLOWDOWN_MIN);
     // The syncs of a node with much more data take longer on the same disk.
     let writes_as_much = |other: &NodeSpeed| other.log_bytes_per_second * 2 >= own.log_bytes_per_second;
     let symptom = if is_late && !is_copying && most(&has_more_cpus) {
         format!("its CPU is slow: it gets {:.2} cores", own.cpus)
     } else if most(&|other| {
-        is_shorter(other.sync_micros, own.sync_micros, SYNC_MICROS_MIN) && writes_as_much(other)
+        is_shorter(other.sync_micros, own.sync_micros, sync_margin) && writes_as_much(other)
     }) {
         format!("its disk is slow: a sync of the log takes {} ms", own.sync_micros / 1_000)
     } else if !is_copying && most(&is_nearer) {
@@ -246,6 +249,15 @@ mod tests {
         }
         let busy = NodeSpeed { sync_micros: 20_000, log_bytes_per_second: 10_000, ..healthy() };
         assert_eq!(find_symptom(&busy, false, false, &[healthy(), healthy()]), None);
+    }
+
+    #[test]
+    fn process_that_lacks_cpu_time_notices_only_very_slow_syncs() {
+        let symptom = |sync_micros| {
+            find_symptom(&NodeSpeed { sync_micros, ..healthy() }, true, false, &[healthy(), healthy()])
+        };
+        assert_eq!(symptom(100_000), None);
+        assert!(symptom(400_000).unwrap().contains("disk"));
     }
 
     #[test]
