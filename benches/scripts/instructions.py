@@ -1,12 +1,14 @@
-"""Counts the instructions that the server executes for a search and for an upsert, outside the kernel.
+"""Counts the instructions that the server executes for gets, searches and upserts, outside the kernel.
 
   python instructions.py --bin PREVIOUS --bin CURRENT
 
 Runs each server under callgrind, with 10,000 records of 384 dimensions that it has written itself. Prints the counts per call, and their
 ratio to those of the first server. They include background work, so leave a core free: on a busy machine, those of upserts were up to 42 % higher.
-Repeat a `--bin` to see the variation. Requires x86-64, valgrind, grpcio, protobuf and numpy.
+It also counts the calls of the allocator, of `memcpy`, of the clock, and the polls of tasks. Repeat a `--bin` to see the variation.
+Requires x86-64, valgrind, grpcio, protobuf and numpy.
 """
 import argparse
+import collections
 import ctypes
 import http.client
 import json
@@ -26,6 +28,13 @@ from google.protobuf import descriptor_pb2, message_factory
 DIMS = 384
 RECORDS = 10_000
 DESCRIPTORS = pathlib.Path(__file__).parents[2] / "proto/src/generated/flotilla.bin"
+# The functions for each further count.
+COUNTED = {
+    "allocations": r"__rust_(alloc|realloc|alloc_zeroed)$",
+    "copies": r"__mem(cpy|move)_",
+    "clock readings": r"^clock_gettime",
+    "polls": r"task::raw::poll",
+}
 MESSAGES = message_factory.GetMessages(list(descriptor_pb2.FileDescriptorSet.FromString(DESCRIPTORS.read_bytes()).file))
 
 
@@ -105,6 +114,7 @@ def qdrant_upsert(server, n):
 
 # The name, the number of calls, and the function for call n.
 WORKLOADS = [
+    ("get", 500, lambda server, n: server.call("Records/Get", "GetRequest", collection="c", keys=[{"number": n}], with_payload=True)),
     ("search", 500, search),
     ("search, Qdrant REST", 500, lambda server, n: server.rest("POST", "/points/query", {"query": vector(20_000 + n)})),
     ("with a filter", 200, lambda server, n: search(server, 5_000 + n, filter={"expression": "n >= 100 and n != 500"})),
@@ -128,13 +138,22 @@ def fill(binary, folder):
         time.sleep(60)
 
 
-def measure(binary):
-    """Returns the instructions per call of each workload."""
+def totals(profile):
+    """Returns the instructions in a dump of callgrind, and the calls of the COUNTED functions."""
+    calls = collections.Counter()
+    for function, count in re.findall(r"^cfn=(.*?)(?:'\d+)?\ncalls=(\d+)", profile, re.MULTILINE):
+        calls[function] += int(count)
+    counted = [sum(count for function, count in calls.items() if re.search(pattern, function)) for pattern in COUNTED.values()]
+    return numpy.array([int(re.search(r"^(?:summary|totals): (\d+)", profile, re.MULTILINE)[1]), *counted])
+
+
+def measure(binary, workloads):
+    """Returns the totals per call of each workload."""
     counts = []
     with tempfile.TemporaryDirectory() as folder:
         fill(binary, folder)
-        with Server(["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", binary], folder) as server:
-            for dump, (_, calls, work) in enumerate(WORKLOADS, 1):
+        with Server(["valgrind", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={folder}/counts", binary], folder) as server:
+            for dump, (_, calls, work) in enumerate(workloads, 1):
                 server.connect()
                 for n in range(calls, calls + calls // 5):
                     work(server, n)
@@ -143,18 +162,21 @@ def measure(binary):
                 for n in range(calls):
                     work(server, n)
                 control("--dump")
-                total = re.search(r"^(?:summary|totals): (\d+)", pathlib.Path(f"{folder}/counts.{dump}").read_text(), re.MULTILINE)
-                counts.append(int(total[1]) / calls)
+                counts.append(totals(pathlib.Path(f"{folder}/counts.{dump}").read_text()) / calls)
     return counts
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin", action="append", required=True)
+    parser.add_argument("--workloads", default=".*", help="a pattern for their names")
+    options = parser.parse_args()
     deny_auxiliary_vector()
-    results = [measure(binary) for binary in parser.parse_args().bin]
-    for (name, _, _), counts in zip(WORKLOADS, zip(*results)):
-        print(f"{name:26}", *(f"{count:12,.0f} {count / counts[0]:6.3f}" for count in counts))
+    workloads = [workload for workload in WORKLOADS if re.fullmatch(options.workloads, workload[0])]
+    results = numpy.array([measure(binary, workloads) for binary in options.bin])
+    for (name, _, _), by_kind in zip(workloads, results.transpose(1, 2, 0)):
+        for kind, counts in zip(["instructions", *COUNTED], by_kind):
+            print(f"{name:26} {kind:14}", *(f"{count:12,.1f} {count / counts[0]:6.3f}" for count in counts))
 
 
 if __name__ == "__main__":
