@@ -3,6 +3,8 @@
 //! It stores one bit per row in `u64` words. The range `0..len` is fixed on creation: `insert` ignores rows
 //! outside, so a row number from an untrusted source cannot enlarge the set.
 
+use crate::distance::vectorized::vectorized;
+
 /// A set of rows in the range `0..len`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bitset {
@@ -72,7 +74,10 @@ impl Bitset {
 
     /// Number of members.
     pub fn count(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        vectorized(
+            #[inline(always)]
+            || self.words.iter().map(|word| word.count_ones() as usize).sum(),
+        )
     }
 
     /// The words of the set. Each contains 64 rows, the lowest row in the lowest bit. Bits after
@@ -100,18 +105,33 @@ impl Bitset {
 
     /// Returns the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
-        let mut words = self.words.iter();
+        let mut words = self.used_words();
         let mut rest = 0_u64;
-        let mut base = 0_u32.wrapping_sub(64);
+        let mut base = 0;
         std::iter::from_fn(move || {
-            // Most words of a sparse set are zero: this tight loop skips one per cycle.
-            while rest == 0 {
-                rest = *words.next()?;
-                base = base.wrapping_add(64);
+            if rest == 0 {
+                let word = words.next()?;
+                rest = self.words[word];
+                base = word as u32 * 64;
             }
             let row = base + rest.trailing_zeros();
             rest &= rest - 1;
             Some(row)
+        })
+    }
+
+    /// Returns the positions of the words that are not zero, in ascending order.
+    pub(crate) fn used_words(&self) -> impl Iterator<Item = usize> + '_ {
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            // Most words of a sparse set are zero, and one test skips eight of them.
+            if *self.words.get(next)? == 0 {
+                let lines = self.words[next..].as_chunks::<8>().0.iter();
+                next += 8 * lines.take_while(|line| line.iter().fold(0, |any, word| any | word) == 0).count();
+                next += self.words[next..].iter().position(|word| *word != 0)?;
+            }
+            next += 1;
+            Some(next - 1)
         })
     }
 

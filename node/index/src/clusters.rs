@@ -216,9 +216,8 @@ impl Clusters {
         let mut runs = Vec::new();
         // The first run contains the centre.
         let mut run = start..if rows.is_some() { start + codes.sketch_range(0..0).start } else { end };
-        let words = rows.map(Bitset::words).unwrap_or_default();
         // One range for each word of the set is precise enough: it covers about one page.
-        for (word, _) in words.iter().enumerate().filter(|(_, bits)| **bits != 0) {
+        for word in rows.into_iter().flat_map(Bitset::used_words) {
             let bytes = codes.sketch_range(word * 64..(word + 1) * 64);
             if run.end != start + bytes.start {
                 runs.push(std::mem::replace(&mut run, start + bytes.start..0));

@@ -4,14 +4,15 @@
 //! segment caches this set for the [`FILTERS_MAX`] most recently used filters; each view removes its deleted
 //! rows from the set. If an evaluation finds damage, its result is not cached, so a cached set always equals
 //! a newly evaluated one. When a filter is repeated, the quantized codes of its rows are also copied to
-//! contiguous memory ([`PackedCodes`]), up to [`CODE_BYTES_PER_ROW`] bytes per row of the segment.
+//! contiguous memory ([`PackedCodes`]), up to [`CODE_BYTES_PER_ROW`] bytes per row of the segment. If it
+//! has few rows whose vectors stay on disk, such as those of one customer, the copy contains these vectors.
 
 use std::fmt::Write as _;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use flotilla_index::{Bitset, PackedCodes};
+use flotilla_index::{Bitset, PackedCodes, Rows};
 use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
 use parking_lot::Mutex;
@@ -29,6 +30,14 @@ const CODE_BYTES_PER_ROW: usize = 64;
 const PADDING_ROWS: usize = 40;
 /// Number of uses from which a filter's codes are packed.
 const USES_TO_PACK: u64 = 2;
+/// Maximum size of the copied vectors of one filter. A scan of more costs as much as the read calls of a
+/// re-ranking.
+const COPIED_BYTES_MAX: usize = 1 << 20;
+/// The memory of a copied vector besides its values.
+const COPY_OVERHEAD_BYTES: usize = 40;
+
+/// Rows with their vectors.
+pub(super) type CopiedVectors = Vec<(u32, Arc<[f32]>)>;
 
 /// The live rows of a segment that pass a filter.
 #[derive(Clone, Debug)]
@@ -96,10 +105,32 @@ impl FilterMatches {
         let cached = self.cached.as_ref().filter(|_| self.is_repeated())?;
         let slot = cached.packed.get(ordinal)?;
         if let Some(packed) = slot.get() {
-            return Some(&packed.0);
+            return Some(&packed.value);
         }
-        let packed = BudgetedCodes::of(pack(&cached.rows)?, &cached.budget)?;
-        Some(&slot.get_or_init(|| packed).0)
+        let packed = pack(&cached.rows)?;
+        let packed = Budgeted::of(packed.bytes(), packed, &cached.budget)?;
+        Some(&slot.get_or_init(|| packed).value)
+    }
+
+    /// Returns the vectors of at least these rows. Returns `None` unless the filter is repeated and has few
+    /// rows, and each of `values` would need a read call.
+    pub(super) fn copied_vectors(&self, ordinal: usize, values: Rows<'_>) -> Option<&CopiedVectors> {
+        let file = values.file()?;
+        let cached = self.cached.as_ref().filter(|_| self.is_repeated())?;
+        let slot = cached.copied.get(ordinal)?;
+        if let Some(copied) = slot.get() {
+            return Some(&copied.value);
+        }
+        let bytes = cached.rows.count() * (values.dims() * size_of::<f32>() + COPY_OVERHEAD_BYTES);
+        // The codes of other filters need the budget too.
+        if bytes > COPIED_BYTES_MAX.min(cached.budget.0.load(Ordering::Relaxed) / 2) {
+            return None;
+        }
+        let rows: Vec<u32> = cached.rows.iter().collect();
+        let vectors = file.vectors(&rows, &|row| values.row(row))?;
+        meter::read(bytes);
+        let copied = Budgeted::of(bytes, rows.into_iter().zip(vectors).collect(), &cached.budget)?;
+        Some(&slot.get_or_init(|| copied).value)
     }
 }
 
@@ -111,7 +142,9 @@ pub(super) struct CachedFilter {
     /// The memory of the filter.
     filter_bytes: usize,
     /// Packed codes, by ordinal of the vector.
-    packed: Box<[OnceLock<BudgetedCodes>]>,
+    packed: Box<[OnceLock<Budgeted<PackedCodes>>]>,
+    /// By ordinal too.
+    copied: Box<[OnceLock<Budgeted<CopiedVectors>>]>,
     budget: Arc<CodeBudget>,
 }
 
@@ -119,21 +152,24 @@ pub(super) struct CachedFilter {
 #[derive(Debug)]
 struct CodeBudget(AtomicUsize);
 
-/// Packed codes. Dropping them releases their memory to the budget.
+/// Packed codes or copied vectors. Dropping them releases their memory to the budget.
 #[derive(Debug)]
-struct BudgetedCodes(PackedCodes, Arc<CodeBudget>);
+struct Budgeted<T> {
+    value: T,
+    bytes: usize,
+    budget: Arc<CodeBudget>,
+}
 
-impl BudgetedCodes {
-    fn of(packed: PackedCodes, budget: &Arc<CodeBudget>) -> Option<BudgetedCodes> {
-        let bytes = packed.bytes();
+impl<T> Budgeted<T> {
+    fn of(bytes: usize, value: T, budget: &Arc<CodeBudget>) -> Option<Budgeted<T>> {
         budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
-        Some(BudgetedCodes(packed, Arc::clone(budget)))
+        Some(Budgeted { value, bytes, budget: Arc::clone(budget) })
     }
 }
 
-impl Drop for BudgetedCodes {
+impl<T> Drop for Budgeted<T> {
     fn drop(&mut self) {
-        self.1.0.fetch_add(self.0.bytes(), Ordering::Relaxed);
+        self.budget.0.fetch_add(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -170,6 +206,7 @@ impl FilterCache {
             uses: AtomicU64::new(1),
             filter_bytes: cached_bytes(filter),
             packed: (0..self.vectors).map(|_| OnceLock::new()).collect(),
+            copied: (0..self.vectors).map(|_| OnceLock::new()).collect(),
             budget: Arc::clone(&self.budget),
         });
         // Each segment stores its own copy of the filter.

@@ -7,6 +7,8 @@
 //!
 //! Only the first of several equal rows is a candidate, because copies could displace better candidates.
 
+use std::sync::Arc;
+
 use flotilla_meter as meter;
 
 use super::super::distance::code_kernels::BATCH_MAX;
@@ -298,6 +300,17 @@ impl VectorQuery<'_> {
     pub fn rescore(&self, k: usize, best: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let mut top = TopK::new(k);
         self.rescore_into(&metered::each(2, best).collect::<Vec<u32>>(), 0, &mut top, stats);
+        top.into_sorted()
+    }
+
+    /// Returns the `k` nearest accepted rows among those with a copy of their vector.
+    pub fn scan_copies(&self, k: usize, copies: &[(u32, Arc<[f32]>)], stats: &mut Stats) -> Vec<Neighbor> {
+        let accepted = copies.iter().filter(|(row, _)| self.filter.contains(*row));
+        let (rows, vectors): (Vec<u32>, Vec<&[f32]>) = accepted.map(|(row, copy)| (*row, &**copy)).unzip();
+        self.charge_rows(rows.len());
+        *stats += Stats { visited: rows.len() as u64, distances: rows.len() as u64 };
+        let mut top = TopK::new(k);
+        self.measure_vectors(&rows, 0, |i| vectors[i], &mut top);
         top.into_sorted()
     }
 

@@ -117,6 +117,15 @@ impl SealedView {
             let (Method::Graph { ef } | Method::Clusters { ef }) = request.method else { return None };
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
+        if matches!(request.method, Method::Exact | Method::Codes)
+            && column.is_aligned()
+            && !self.sealed.files.columns[ordinal].values.is_remote()
+            && let Some(rows) = request.rows
+            && let Some(copies) = rows.copied_vectors(ordinal, column.rows)
+        {
+            let query = VectorQuery::new(column.rows, column.distance, request.query);
+            return Some(query.with_filter(RowFilter::Bits(rows)).scan_copies(request.limit, copies, stats));
+        }
         if request.method == Method::Exact {
             return None;
         }

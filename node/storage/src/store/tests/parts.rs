@@ -249,3 +249,42 @@ fn vectors_on_disk_are_read_after_their_folder_is_removed() {
     let vectors = rows.file().unwrap().vectors(&[100, 3, u32::MAX], &|row| rows.row(row)).unwrap();
     assert_eq!(vectors, [vector_of(100).into(), vector_of(3).into(), Arc::from([])]);
 }
+
+#[test]
+fn repeated_filter_for_few_rows_keeps_their_vectors() {
+    let dir = tempfile::tempdir().unwrap();
+    let vectors = VectorSpec::new(
+        16,
+        schema::Distance::Euclidean,
+        IndexKind::Quantized(Hnsw::default(), schema::Quantization::Binary),
+    );
+    let spec = CollectionSpec { vectors: [("v".to_owned(), vectors)].into(), ..Default::default() };
+    let store = Store::open(dir.path(), Arc::new(spec), options()).unwrap().0;
+    let record = |key: u64| {
+        Record::new(key).field("n", (key % 20) as i64).vector("v", TestRandom::new(key).floats(16))
+    };
+    let rows = (0..400).map(|key| StoredRow::from_domain(&record(key), &store.spec()).unwrap());
+    store.upsert(1, rows.collect()).unwrap();
+    seal(&store, 1);
+    while store.build_graph(&Progress::new()).unwrap() {}
+    let filter =
+        CompiledFilter::new(&flotilla_model::filter::Filter::Equal("n".into(), 3.into()), &store.spec())
+            .unwrap();
+    let query = TestRandom::new(43).floats(16);
+    let search = |view: &View, method| {
+        let segment = view.segments().next().unwrap();
+        let rows = segment.matching(&filter).unwrap();
+        let request = NearestQuery { rows: Some(&rows), ..NearestQuery::new("v", &query, 5, method) };
+        segment.nearest(&request, &mut Stats::default()).unwrap()
+    };
+    let old = store.view();
+    let first = search(&old, Method::Exact);
+    let cached_bytes = || store.state.lock().sealed[0].cached_bytes();
+    let before = cached_bytes();
+    assert_eq!(search(&old, Method::Exact), first);
+    assert!(cached_bytes() >= before + 20 * 16 * 4);
+    store.delete(2, &[Key::Number(43)]).unwrap();
+    store.publish(2);
+    assert_eq!(search(&store.view(), Method::Codes)[..4], first[1..]);
+    assert_eq!(search(&old, Method::Codes), first);
+}
