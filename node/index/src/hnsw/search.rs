@@ -137,14 +137,14 @@ impl Graph {
 
     fn scan_vertices(&self, scan: &CodeScan<'_>, stats: &mut Stats) -> Vec<Neighbor> {
         let len = scan.query.rows.len().min(scan.codes.len());
-        match scan.query.filter {
-            filter @ RowFilter::Bits(bits) if scan.codes.scans_all_packed(bits.count()) => {
-                let duplicates = self.duplicates();
-                let accepts = |row| (row as usize) < len && is_accepted_vertex(duplicates, filter, row);
-                scan.packed_by_sketches(scan.codes.all_packed(), accepts, stats)
-            }
-            filter => scan.scan_rows(self.accepted_vertices(len, filter), stats),
+        let filter = scan.query.filter;
+        let accepted = if let RowFilter::Bits(bits) = filter { bits.count() } else { len };
+        if !scan.codes.scans_all_packed(accepted) {
+            return scan.scan_rows(self.accepted_vertices(len, filter), stats);
         }
+        let duplicates = self.duplicates();
+        let accepts = |row| (row as usize) < len && is_accepted_vertex(duplicates, filter, row);
+        scan.packed_by_sketches(scan.codes.all_packed(), accepts, stats)
     }
 
     /// Returns the accepted vertices among the first `rows` rows.
