@@ -88,6 +88,7 @@ pub use self::record_batch::RecordBatch;
 use self::record_encoder::{REQUESTED_ROWS_MAX, RecordEncoder};
 pub use self::scan::{RecordPage, ScanQuery, ScanStart};
 pub use self::search::PartitionSearchResult;
+use self::search::SearchQueue;
 use self::views::ViewCache;
 pub use self::write::{ComputedVectors, WriteOperation, WriteResult};
 use crate::machine::moves::PublishedState;
@@ -170,8 +171,7 @@ pub struct Replica {
     fill_states: FillStates,
     /// Each read holds a clone while it computes.
     computing: Arc<()>,
-    /// Whether the last short search took long, probably because its data was not in memory.
-    is_cold: AtomicBool,
+    search_queue: Arc<SearchQueue>,
     pub(crate) worker: Arc<Worker>,
     /// See [`WorkerSignals::is_short_of_memory`].
     pub(crate) is_short_of_memory: Arc<AtomicBool>,
@@ -261,7 +261,7 @@ impl Replica {
             recall,
             fill_states: FillStates::default(),
             computing: Arc::default(),
-            is_cold: AtomicBool::new(false),
+            search_queue: Arc::default(),
             worker,
             is_short_of_memory: signals.is_short_of_memory,
             digests: signals.digests,

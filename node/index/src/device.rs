@@ -127,13 +127,11 @@ impl Device for Processor {
     }
 
     fn scan(&self, block: VectorBlock<'_>, queries: &[BlockQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
-        let results = queries.iter().map(|query| {
+        let queries = queries.iter().map(|query| {
             let filter = query.accepted.map_or(RowFilter::All, RowFilter::Bits);
-            Some(
-                VectorQuery::new(block.rows, block.distance, query.vector).with_filter(filter).exact(query.k),
-            )
+            (VectorQuery::new(block.rows, block.distance, query.vector).with_filter(filter), query.k)
         });
-        results.collect()
+        VectorQuery::exact_together(&queries.collect::<Vec<_>>()).into_iter().map(Some).collect()
     }
 
     fn multiply(&self, matrix: &PackedMatrix, left: &[&[i8]], products: &mut Vec<i32>) {

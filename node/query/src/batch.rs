@@ -10,9 +10,9 @@ use super::plan::SegmentPlan;
 use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment
-/// before any searches the next one, and the graph searches without a filter overlap their memory accesses.
-/// Searches with groups or local statistics need several passes, so they run alone. The call may wait for
-/// `device`.
+/// before any searches the next one, exact scans read each vector once, and the graph searches without a
+/// filter overlap their memory accesses. Searches with groups or local statistics need several passes, so
+/// they run alone. The call may wait for `device`.
 ///
 /// # Errors
 /// As for a single search. The first error ends all searches.

@@ -1,7 +1,7 @@
-//! Decides which searches of a segment a GPU scans together, and runs them.
+//! Decides which searches of a segment share one scan, and runs them.
 //!
-//! The device replaces exact scans, and the index searches of a batch, if it is faster than their plans. A
-//! search that it does not answer follows its usual plan.
+//! A GPU replaces exact scans, and the index searches of a batch, if it is faster than their plans. The
+//! processor combines exact scans of most rows. All other searches follow their usual plans.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,27 @@ pub fn prefers_device<'a>(
     })
 }
 
+/// Whether a search reads most vectors of these segments in full, so that it is cheaper together with others.
+/// It evaluates no filter, and is false with one.
+pub fn can_share_scan(
+    segments: &[&dyn SegmentView],
+    spec: &CollectionSpec,
+    search: &PartitionSearch,
+) -> bool {
+    if !search.is_by_vector() || !search.is_one_pass() || search.filter.is_some() {
+        return false;
+    }
+    let round = SearchRound::new(search, None).bind(segments, spec);
+    let shared = segments.iter().filter(|segment| {
+        segment.vector_block(search.column_name()).is_some() && scans_most(&plan_input(**segment, &round))
+    });
+    2 * shared.map(|segment| u64::from(segment.live())).sum::<u64>() > round.rows
+}
+
+fn scans_most(input: &PlanInput) -> bool {
+    choose(input) == SegmentPlan::Exact && 4 * input.accepted > input.rows
+}
+
 /// Whether the device is faster than the plans of `inputs`, which all search the vector of `first`.
 fn is_faster(
     device: &dyn Device,
@@ -62,25 +83,36 @@ pub(super) struct DeviceScan<'a> {
 impl DeviceScan<'_> {
     /// Adds the hits of the segment to the rounds that the device answers.
     pub(super) fn run(&self, rounds: Vec<&mut RunningRound<'_>>) -> Result<(), Fault> {
-        let Some(name) = self.device.accelerator() else { return Ok(()) };
         let mut by_vector: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for running in rounds.into_iter().filter(|running| running.round.search.is_by_vector()) {
             by_vector.entry(running.round.search.column_name()).or_default().push(running);
         }
-        by_vector.into_values().try_for_each(|group| self.scan_vector(name, group))
+        by_vector.into_values().try_for_each(|group| self.scan_vector(group))
     }
 
     /// Like [`DeviceScan::run`], for one or more rounds that search the same vector.
-    fn scan_vector(&self, device_name: &str, rounds: Vec<&mut RunningRound<'_>>) -> Result<(), Fault> {
+    fn scan_vector(&self, candidates: Vec<&mut RunningRound<'_>>) -> Result<(), Fault> {
         let DeviceScan { number, segment, device } = *self;
+        let accelerator = device.accelerator();
+        if accelerator.is_none() && candidates.len() < 2 {
+            return Ok(());
+        }
+        let mut rounds = Vec::new();
         let mut matches = Vec::new();
         let mut inputs = Vec::new();
-        for running in &rounds {
+        for running in candidates {
             let (input, rows) = filtered_input(number, segment, &running.round)?;
-            inputs.push(input);
-            matches.push(rows);
+            if accelerator.is_some() || scans_most(&input) {
+                rounds.push(running);
+                inputs.push(input);
+                matches.push(rows);
+            }
         }
-        if !is_faster(device, segment, rounds[0].round.search, &inputs) {
+        let is_worthwhile = match accelerator {
+            Some(_) => is_faster(device, segment, rounds[0].round.search, &inputs),
+            None => rounds.len() > 1,
+        };
+        if !is_worthwhile {
             return Ok(());
         }
         let requests = rounds.iter().zip(&matches).map(|(running, rows)| {
@@ -99,11 +131,11 @@ impl DeviceScan<'_> {
             running.merge.add(number, found);
             let report = &mut running.reports[number];
             report.add_step(
-                SegmentPlan::Gpu,
+                if accelerator.is_some() { SegmentPlan::Gpu } else { SegmentPlan::Exact },
                 &input,
                 Stats { visited: input.accepted, distances: input.accepted },
             );
-            report.device = Some(device_name.to_owned());
+            report.device = accelerator.map(str::to_owned);
         }
         Ok(())
     }

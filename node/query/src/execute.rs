@@ -34,6 +34,8 @@ const AGREEMENT_MIN: f32 = 0.95;
 const COMPARED_HITS_MIN: usize = 10;
 /// Cost of reading one value of an index to evaluate a filter, in the unit of the plan.
 const FILTER_VALUE: u64 = 4;
+/// The usual number of full vectors that a search of clusters reads for each hit.
+const READS_PER_HIT: u64 = 3;
 
 /// Returns the nearest rows of one segment: at least [its limit](SearchRound::limit_in), if enough rows are
 /// accepted. `position` is that of the segment in the view. `query` must already be scaled to length 1 if the
@@ -155,9 +157,15 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
         return u64::MAX;
     }
     if input.cluster_rows.is_some() {
-        // The vectors stay on disk, so the search is short only if an index finds few rows for its filter.
-        let accepted = round.filter.map_or(u64::MAX, |filter| segment.cost(filter.filter));
-        return PlanInput { accepted, ..input }.cost_with_read_calls();
+        // The vectors stay on disk. A filter keeps the search short only if an index finds few rows for it.
+        return match (round.filter, choose(&input)) {
+            (Some(RoundFilter { filter, .. }), _) => input.cost_with_read_calls(segment.cost(filter)),
+            (None, SegmentPlan::Clusters { .. }) => {
+                let reads = (input.limit as u64).saturating_mul(READS_PER_HIT);
+                input.cost().saturating_add(input.cost_with_read_calls(reads))
+            }
+            (None, _) => input.cost_with_read_calls(input.accepted),
+        };
     }
     let Some(RoundFilter { filter, .. }) = round.filter else { return input.cost() };
     let filter_cost = if segment.has_cached_matches(filter) {

@@ -61,7 +61,7 @@ use flotilla_model::schema::{CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
 pub use self::batch::search_batch;
-pub use self::device_scan::prefers_device;
+pub use self::device_scan::{can_share_scan, prefers_device};
 pub use self::effort::RecallGoal;
 pub use self::execute::TIES_CHECKED;
 pub use self::group::{Group, Grouping};

@@ -220,9 +220,9 @@ impl PlanInput {
         }
     }
 
-    /// Returns the cost of reading each accepted vector from the page cache.
-    pub(super) fn cost_with_read_calls(&self) -> u64 {
-        let vectors = self.accepted.saturating_mul(self.passages).saturating_mul(COPIED_VECTOR);
+    /// Returns the cost of reading the vectors of this number of rows from the page cache.
+    pub(super) fn cost_with_read_calls(&self, rows: u64) -> u64 {
+        let vectors = rows.saturating_mul(self.passages).saturating_mul(COPIED_VECTOR);
         vectors.saturating_add(self.rows / SET_ROWS_PER_UNIT)
     }
 
@@ -370,7 +370,8 @@ mod tests {
         assert_eq!(choose(&clusters(30_000)), SegmentPlan::Codes);
         assert_eq!(choose(&clusters(50)), SegmentPlan::Exact);
         assert!(!is_worth_a_probe(&clusters(100_000)));
-        let is_short = |accepted| duration(clusters(accepted).cost_with_read_calls(), 384).as_millis() == 0;
+        let is_short =
+            |accepted| duration(clusters(accepted).cost_with_read_calls(accepted), 384).as_millis() == 0;
         assert!(is_short(100) && !is_short(1_000) && !is_short(u64::MAX));
     }
 

@@ -62,8 +62,6 @@ pub struct PlanReport {
     pub matches: Option<u64>,
     /// Visited candidates: vertices of a graph, or rows of a scan.
     pub visited: u64,
-    /// Whether a searched segment has clusters, so that its records may not be in memory.
-    pub has_clusters: bool,
     /// Whether an index is damaged, so that its segment was scanned.
     pub has_damaged_index: bool,
     /// Duration of the search in microseconds. The caller measures it.
@@ -87,7 +85,6 @@ impl PlanReport {
         self.steps.push(step);
         self.distances += stats.distances;
         self.visited += stats.visited;
-        self.has_clusters |= input.cluster_rows.is_some();
         self.matches = input.is_filtered.then_some(input.accepted);
         if !input.is_indexed {
             self.unindexed += input.accepted;
@@ -117,7 +114,6 @@ impl PlanReport {
         self.distances += round.distances;
         self.unindexed += round.unindexed;
         self.visited += round.visited;
-        self.has_clusters |= round.has_clusters;
         self.has_damaged_index |= round.has_damaged_index;
     }
 

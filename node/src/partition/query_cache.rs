@@ -116,7 +116,7 @@ pub(super) struct CachedState {
 }
 
 impl CachedState {
-    fn is(&self, other: &CachedState) -> bool {
+    pub fn is(&self, other: &CachedState) -> bool {
         self.serial == other.serial
             && self.others.len() == other.others.len()
             && self.others.iter().zip(&other.others).all(|(one, other)| one.is(other))

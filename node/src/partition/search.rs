@@ -2,16 +2,17 @@
 //!
 //! Short searches run on the thread that received the call, because passing them to another thread and back
 //! takes a considerable part of their time. The planner's cost model estimates the duration
-//! ([`ViewSearch::is_short`]). It assumes that the data is in memory. If a short search takes long
-//! nevertheless, the next ones run on CPU threads until one of them is fast again.
+//! ([`ViewSearch::short_time`]). It assumes that the data is in memory. If a short search takes long
+//! nevertheless, the next ones run on CPU threads until they are fast again. Searches that wait at the same
+//! time share a [pass].
 //!
 //! If the caller needs the records of the hits, [`Replica::hit_records`] reads them from the searched view.
 //! The hits contain the positions of their rows, so that no lookup by key is necessary.
 
 mod batch;
+mod pass;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,8 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use flotilla_storage::{Fault, SegmentView, View};
 
+use self::pass::PassKind;
+pub(super) use self::pass::SearchQueue;
 use super::compute::{on_own_thread, try_read_inline};
 use super::query_cache::{CacheKey, CacheLookup, CachedState, hit_bytes};
 use super::read_view::{ReadView, SearchedViews};
@@ -34,8 +37,6 @@ use super::{ReadTerms, RecordParts, Replica};
 
 /// Maximum estimated duration of a short search.
 const SHORT_SEARCH_MAX: Duration = Duration::from_millis(1);
-/// A short search that takes longer than this probably reads from the disk.
-const COLD_SEARCH_MICROS: u64 = 5_000;
 /// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the
 /// message is reserved for the last record, which can exceed this size, and for the hits.
 const HIT_RECORDS_BYTES: usize = MESSAGE_BYTES_MAX / 4;
@@ -44,16 +45,6 @@ const UNRESERVED_HIT_BYTES_MAX: u64 = 8 << 10;
 
 /// Interval at which a measurement of the recall checks whether its replica was closed.
 const RECALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Returns false in the simulator, where each search must take time.
-async fn may_search_inline() -> bool {
-    if task::is_simulated() {
-        return false;
-    }
-    // An embedded database has no port that would end a long series of searches in one poll.
-    tokio::task::coop::consume_budget().await;
-    true
-}
 
 impl Replica {
     /// Returns the nearest records of this partition. With a `cache_key`, the result may come from the query
@@ -78,7 +69,7 @@ impl Replica {
         started: Instant,
     ) -> Result<PartitionSearchResult, ApiError> {
         let cache_key = cache_key.filter(|cache_key| self.uses_cache(cache_key, &view_search));
-        let mut in_flight = loop {
+        let in_flight = loop {
             let Some(cache_key) = &cache_key else { break None };
             let result = match self.shared.query_cache.find(cache_key, &view_search.cached_state()) {
                 CacheLookup::Hit(result) => Some(result),
@@ -91,24 +82,8 @@ impl Replica {
             }
         };
         let device = self.device_for(&view_search.read, &view_search.spec, [&*view_search.search]);
-        let is_short = device.is_none() && view_search.is_short();
-        let runs_here = is_short && !self.is_cold.load(Ordering::Relaxed) && may_search_inline().await;
-        let running_search = view_search.clone();
-        let result = self
-            .compute_unless_cheap(runs_here, move || {
-                let compute_start = clock::now();
-                let mut result = running_search.run(&running_search.search, device.as_deref())?;
-                result.plan.set_times(compute_start.duration_since(started), compute_start.elapsed());
-                let result = Arc::new(result);
-                if let Some(computation) = in_flight.take() {
-                    computation.complete(&result);
-                }
-                Ok(result)
-            })
-            .await?;
-        if is_short {
-            self.is_cold.store(result.plan.micros > COLD_SEARCH_MICROS, Ordering::Relaxed);
-        }
+        let kind = device.map_or_else(|| view_search.kind(), PassKind::Device);
+        let result = self.run_pass(vec![(view_search.clone(), in_flight)], kind, started).await?.remove(0);
         self.finish_search(view_search, result, started, false)
     }
 
@@ -177,15 +152,20 @@ impl Replica {
         }
         let PartitionSearchResult { answer, view, .. } = found.clone();
         let count = answer.hits.len().saturating_sub(offset);
-        let may_be_on_disk = self.is_cold.load(Ordering::Relaxed) || answer.plan.has_clusters;
-        let runs_here = count <= INLINE_ROWS_MAX && !may_be_on_disk;
+        let runs_here = count <= INLINE_ROWS_MAX && !self.search_queue.is_cold();
         let spec = self.store.spec();
         let read = move || {
             let hits = answer.hits.get(offset..).unwrap_or_default();
             let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
             encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, Reservation::empty())
         };
-        self.compute_unless_cheap(runs_here, read).await?
+        let started = clock::now();
+        let records = self.compute_unless_cheap(runs_here, read).await?;
+        // The records can be on the disk while the index is in memory.
+        if runs_here {
+            self.search_queue.record_attempt(Some(started.elapsed()));
+        }
+        records
     }
 
     /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the
@@ -214,7 +194,11 @@ impl Replica {
             let mut scan = Box::pin(on_own_thread(move || {
                 let exact =
                     PartitionSearch { recall_goal: RecallGoal::Reference, ..(*view_search.search).clone() };
-                view_search.run(&exact, Some(&*device))
+                let ViewSearch { read, spec, .. } = &*view_search;
+                read.with_segments(|segments| {
+                    let mut results = flotilla_query::search_batch(segments, spec, &[&exact], &*device)?;
+                    Ok(results.pop().unwrap_or_default())
+                })
             }));
             let exact = loop {
                 match tokio::time::timeout(RECALL_CHECK_INTERVAL, &mut scan).await {
@@ -265,13 +249,22 @@ impl ViewSearch {
         CachedState { others: self.read.0[1..].iter().map(state).collect(), ..state(&self.read.0[0]) }
     }
 
-    /// Whether the search is short. A request may search all partitions of the collection one after the other
-    /// on the same thread, so the limit applies to all of them together.
-    fn is_short(&self) -> bool {
-        self.short_time().is_some()
+    fn has_same_state(&self, other: &ViewSearch) -> bool {
+        Arc::ptr_eq(&self.spec, &other.spec) && self.cached_state().is(&other.cached_state())
     }
 
-    /// Returns the estimated duration in these partitions if the search is short.
+    fn kind(&self) -> PassKind {
+        if let Some(time) = self.short_time() {
+            return PassKind::Short(time);
+        }
+        let segments: Vec<&dyn SegmentView> = self.read.segments().collect();
+        let is_scan = flotilla_query::can_share_scan(&segments, &self.spec, &self.search);
+        if is_scan { PassKind::Scan } else { PassKind::Long }
+    }
+
+    /// Returns the estimated duration in these partitions if the search is short. A request may search all
+    /// partitions of the collection one after the other on the same thread, so the limit applies to all of them
+    /// together.
     fn short_time(&self) -> Option<Duration> {
         let views = &self.read.0;
         let segments: Vec<&dyn SegmentView> = self.read.segments().collect();
@@ -281,16 +274,6 @@ impl ViewSearch {
                 .ok()??;
         let total = time.saturating_mul(self.spec.partitions) / views.len() as u32;
         (views[0].ownership_filter.is_none() && total <= SHORT_SEARCH_MAX).then_some(time)
-    }
-
-    fn run(&self, search: &PartitionSearch, device: Option<&dyn Device>) -> Result<SearchResult, Fault> {
-        self.read.with_segments(|segments| match device {
-            Some(device) => {
-                let mut results = flotilla_query::search_batch(segments, &self.spec, &[search], device)?;
-                Ok(results.pop().unwrap_or_default())
-            }
-            None => flotilla_query::search(segments, &self.spec, search),
-        })
     }
 }
 
@@ -311,7 +294,7 @@ mod tests {
             let vector = vector.to_owned();
             let query = vec![1.0, 0.0];
             let search = PartitionSearch { vector, query, limit: 5, ef: 10, ..PartitionSearch::default() };
-            ViewSearch { read: read.clone(), spec, search: Arc::new(search) }.is_short()
+            ViewSearch { read: read.clone(), spec, search: Arc::new(search) }.short_time().is_some()
         };
         assert!(is_short(1, "default"), "20 vectors");
         assert!(!is_short(1_000, "default"), "20,000 vectors in all partitions");

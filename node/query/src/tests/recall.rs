@@ -306,7 +306,7 @@ fn batch_returns_the_results_of_single_searches() {
     let searches = queries(0..100).into_iter().enumerate().map(|(n, query)| PartitionSearch {
         limit: n,
         ef: 10 + n,
-        exact: n == 7,
+        exact: n % 4 == 3,
         excluded: if n == 4 { vec![Key::Number(1)] } else { Vec::new() },
         ..new_search(&query, (n % 5 == 3).then_some(&filter))
     });

@@ -6,11 +6,9 @@
 //! caches their results and measures their recall.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_index::{Device, Processor};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, SearchResult, scanned_rows};
@@ -19,7 +17,7 @@ use futures::future::try_join_all;
 use super::super::query_cache::{CacheKey, CacheLookup, InFlight, PendingResult};
 use super::super::read_view::SearchedViews;
 use super::super::{ReadTerms, Replica};
-use super::{COLD_SEARCH_MICROS, PartitionSearchResult, SHORT_SEARCH_MAX, ViewSearch, may_search_inline};
+use super::{PartitionSearchResult, PassKind, ViewSearch};
 
 /// If a search reads more rows in full, one thread for each partition is better than a common bound.
 const JOINT_SCAN_ROWS_MAX: u64 = 100_000;
@@ -107,7 +105,7 @@ impl Replica {
             } else {
                 let time = view_search.short_time();
                 estimate += time.unwrap_or_default();
-                time.is_some() && !self.is_cold.load(Ordering::Relaxed)
+                time.is_some() && !self.search_queue.is_cold()
             };
             let source = if !joins_pass {
                 ResultSource::Alone(cache_key)
@@ -123,7 +121,8 @@ impl Replica {
             sources.push((view_search, source));
         }
         // The pass must end before the batch waits for other searches, because they may wait for it.
-        let passed = &self.run_pass(pass, estimate, device, started).await?;
+        let kind = device.map_or(PassKind::Short(estimate), PassKind::Device);
+        let passed = &if pass.is_empty() { Vec::new() } else { self.run_pass(pass, kind, started).await? };
         let results = sources.into_iter().map(|(view_search, source)| async move {
             let (answer, is_cached) = match source {
                 ResultSource::Pass(position) => (passed[position].clone(), false),
@@ -139,44 +138,6 @@ impl Replica {
             self.finish_search(view_search, answer, started, is_cached)
         });
         try_join_all(results).await
-    }
-
-    /// Runs searches of the same view, and passes their results to the cache. Each result reports an equal
-    /// share of the time.
-    async fn run_pass(
-        &self,
-        mut pass: Vec<(Arc<ViewSearch>, Option<InFlight>)>,
-        estimate: Duration,
-        device: Option<Arc<dyn Device>>,
-        started: Instant,
-    ) -> Result<Vec<Arc<SearchResult>>, ApiError> {
-        let Some(first) = pass.first().map(|(first, _)| first.clone()) else { return Ok(Vec::new()) };
-        let is_short = device.is_none();
-        let runs_here = is_short && estimate <= 2 * SHORT_SEARCH_MAX && may_search_inline().await;
-        let computed = self.compute_unless_cheap(runs_here, move || {
-            let device = device.as_deref().unwrap_or(&Processor);
-            let compute_start = clock::now();
-            let searches: Vec<&PartitionSearch> = pass.iter().map(|(running, _)| &*running.search).collect();
-            let results = first.read.with_segments(|segments| {
-                flotilla_query::search_batch(segments, &first.spec, &searches, device)
-            })?;
-            let time = compute_start.elapsed() / pass.len() as u32;
-            let results = results.into_iter().zip(pass.drain(..)).map(|(mut result, (_, computation))| {
-                result.plan.set_times(compute_start.duration_since(started), time);
-                let result = Arc::new(result);
-                if let Some(computation) = computation {
-                    computation.complete(&result);
-                }
-                result
-            });
-            Ok(results.collect::<Vec<_>>())
-        });
-        let results = computed.await?;
-        if is_short {
-            let is_cold = results.iter().any(|result| result.plan.micros > COLD_SEARCH_MICROS);
-            self.is_cold.store(is_cold, Ordering::Relaxed);
-        }
-        Ok(results)
     }
 }
 

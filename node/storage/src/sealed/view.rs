@@ -465,8 +465,10 @@ impl SegmentView for SealedView {
             k: request.limit,
             accepted: slots.as_deref(),
         });
-        // The device has no checkpoints, because it holds its lock.
-        meter::read(block.rows.len() * block.rows.dims() * size_of::<f32>());
+        // A GPU has no checkpoints, because it holds its lock.
+        if device.accelerator().is_some() {
+            meter::read(block.rows.len() * block.rows.dims() * size_of::<f32>());
+        }
         let mut results = device.scan(block, &queries.collect::<Vec<_>>());
         for neighbor in results.iter_mut().flatten().flatten() {
             *neighbor = column.in_segment(*neighbor, 0);

@@ -73,6 +73,8 @@ struct Balance {
     /// Present until the request of a client is open.
     unowned: Option<UnownedRequest>,
     cost: Cost,
+    /// The part of `cost` that belongs to other requests. It can include work that is not yet recorded.
+    passed_on: Cost,
 }
 
 /// Working memory usually has reservations. The rest counts twice, because a list can double its capacity
@@ -218,6 +220,13 @@ impl RequestAccount {
         CURRENT.try_with(|account| account.runtime_share().map(|share| share.owner)).ok().flatten()
     }
 
+    /// Returns the account of the running request and its owner, if that has other open requests.
+    pub fn current_in_company() -> Option<(RequestAccount, u64)> {
+        let account = RequestAccount::current().filter(|account| !account.is_alone())?;
+        let owner = account.runtime_share()?.owner;
+        Some((account, owner))
+    }
+
     /// Returns when the running request has arrived, before it waited for the runtime. Only its first call
     /// gets a result.
     pub fn take_arrival() -> Option<Instant> {
@@ -236,7 +245,24 @@ impl RequestAccount {
 
     /// Returns the cost so far, without that of the polls and turns that are running.
     pub fn cost(&self) -> Cost {
-        self.0.balance.lock().cost
+        self.cost_with(Cost::default())
+    }
+
+    /// Returns the cost so far, with that of the running poll.
+    pub(crate) fn cost_with(&self, mut cost: Cost) -> Cost {
+        let balance = self.0.balance.lock();
+        cost += balance.cost;
+        cost.cpu_time = cost.cpu_time.saturating_sub(balance.passed_on.cpu_time);
+        cost.bytes_read = cost.bytes_read.saturating_sub(balance.passed_on.bytes_read);
+        cost
+    }
+
+    /// Moves the cost of work that this request has done for another one of the same owner.
+    pub fn pass_on(&self, cpu_time: Duration, bytes_read: u64, other: &RequestAccount) {
+        let cost = Cost { cpu_time, bytes_read, ..Cost::default() };
+        other.add_counted_cost(cost);
+        let accounts = std::iter::successors(Some(self.0.clone()), |account| account.outer.upgrade());
+        accounts.for_each(|account| account.balance.lock().passed_on += cost);
     }
 
     /// Adds the cost of work in this process, or of a call to a model. The metrics of the tenant count it.

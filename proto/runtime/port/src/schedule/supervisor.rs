@@ -230,7 +230,7 @@ impl Drop for OuterSupervisor {
 
 /// Returns the cost of the current request so far, including the running poll.
 pub fn current_cost() -> Cost {
-    let mut cost = RequestAccount::current().map(|account| account.cost()).unwrap_or_default();
+    let mut cost = Cost::default();
     CURRENT.with_borrow(|current| {
         let Some(poll) = current else { return };
         cost.bytes_read += meter::usage().bytes_read.saturating_sub(poll.recorded.bytes_read);
@@ -238,7 +238,7 @@ pub fn current_cost() -> Cost {
             cost.cpu_time += poll.stopwatch.cpu_time();
         }
     });
-    cost
+    RequestAccount::current().map_or(cost, |account| account.cost_with(cost))
 }
 
 fn checkpoint(usage: Usage) {
