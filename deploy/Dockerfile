@@ -1,5 +1,5 @@
-# The image contains the program with its shared libraries, and a shell without other commands for the start script of the chart. It
-# has no package manager and no root user.
+# The image contains the program and Tesseract with their shared libraries, and a shell without other commands for the start script
+# of the chart. It has no package manager and no root user. `--build-arg OCR_PACKAGES=tesseract-ocr-deu` adds a language for scans.
 #
 #   docker build -f deploy/Dockerfile -t flotilla:0.2.0 .
 #
@@ -17,15 +17,18 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && python3 deploy/release/notices.py "$(rustc --print host-tuple)" > /licenses/NOTICES
 
 FROM debian:bookworm-slim AS root
-RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates
+ARG OCR_PACKAGES
+RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates tesseract-ocr $OCR_PACKAGES
 COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY deploy/image-root.sh /image-root.sh
 RUN sh /image-root.sh /usr/local/bin/flotilla /rootfs
 
 FROM debian:bookworm-slim AS gpu
 # Mesa supports AMD and Intel. NVIDIA's container runtime mounts its Vulkan driver, which needs libegl1 and libxext6.
+ARG OCR_PACKAGES
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates libegl1 libvulkan1 libxext6 mesa-vulkan-drivers \
+        tesseract-ocr $OCR_PACKAGES \
     && rm -rf /var/lib/apt/lists/* \
     && install -d -o 65532 -g 65532 /var/lib/flotilla
 COPY --from=build /flotilla /usr/local/bin/flotilla

@@ -72,6 +72,7 @@ pub struct Client {
     pub(crate) deletes_permanently: bool,
     pub(crate) sync_term: u64,
     pub(crate) undo_step: u64,
+    pub(crate) defers_embedding: bool,
 }
 
 /// A server that runs in this process and is owned by its clients. It may stop when the last client is
@@ -167,6 +168,7 @@ impl Client {
             deletes_permanently: false,
             sync_term: 0,
             undo_step: 0,
+            defers_embedding: false,
         }
     }
 

@@ -47,6 +47,13 @@ pub struct PatchResult {
 }
 
 impl Client {
+    /// The upserts of the returned client do not wait for models. Searches by a derived vector miss their
+    /// records until the server has embedded them in the background.
+    pub fn with_deferred_embedding(mut self) -> Client {
+        self.defers_embedding = true;
+        self
+    }
+
     /// Writes the records that meet the condition of `mode`. Accepts at most 1,000 records and checks them in
     /// order. The others are not an error; [`UpsertResult::conflicts`] contains them. With
     /// [`WriteMode::IfVersion`], each record carries the version that it replaces; 0 means that the key must
@@ -105,6 +112,7 @@ impl Client {
             ttl_ms,
             sync_term: self.sync_term,
             undo_step: self.undo_step,
+            defer_embedding: self.defers_embedding,
             ..request
         };
         let response = self

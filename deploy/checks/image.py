@@ -91,7 +91,9 @@ def check_root_file_system(product):
         files = [path for path in root.rglob("*") if path.is_file()]
         programs = [str(path.relative_to(root)) for path in files if os.access(path, os.X_OK) and ".so" not in path.name
                     and path.name != "start.sh"]
-        assert sorted(programs) == ["bin/sh", "usr/local/bin/flotilla"], programs
+        assert sorted(programs) == ["bin/sh", "usr/local/bin/flotilla", "usr/local/bin/tesseract"], programs
+        code, said = run("/usr/local/bin/tesseract", "--list-langs")
+        assert code == 0 and "eng" in said.split(), said
     return f"{len(files)} files; the binary, the start script and name resolution work as user 65532"
 
 

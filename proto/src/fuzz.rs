@@ -356,8 +356,13 @@ mod tests {
             ..Default::default()
         };
         seed("search", 11, &|| search.encode_to_vec());
-        let expansion =
-            shard::TextExpansion { word: "so".into(), prefix: true, edits: 1, forms: true, last_char_max: 0 };
+        let expansion = shard::TextExpansion {
+            word: "so".into(),
+            prefix: true,
+            edits: 1,
+            forms: true,
+            ..Default::default()
+        };
         let term = shard::TextTerm { word: "some".into(), edits: 1 };
         let clauses = vec![shard::TextClause { terms: vec![term.clone()], weight: 0.5, forms: vec![term] }];
         let request = shard::TextStatsRequest {

@@ -46,6 +46,9 @@ pub struct UpsertRequest {
     /// The step of an undo; 0: none.
     #[prost(uint64, tag = "8")]
     pub undo_step: u64,
+    /// Whether to leave the derived vectors to the background fill.
+    #[prost(bool, tag = "9")]
+    pub defer_embedding: bool,
 }
 
 /// [`v1::ReplaceRequest`].
@@ -363,6 +366,7 @@ mod tests {
             request,
             mode,
             ttl_ms,
+            defer_embedding: false,
             undo_step: 4,
             sync_term: 3,
         };
@@ -378,6 +382,7 @@ mod tests {
                 mode,
                 ttl_ms,
                 condition,
+                defer_embedding: false,
                 undo_step: 4,
                 sync_term: 3
             }

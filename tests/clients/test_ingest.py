@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+from email.message import EmailMessage
 from pathlib import Path
 
 import httpx2
@@ -25,6 +26,7 @@ two<ul><li>a<li>b</ul><table><tr><th>x<th><p>y<tr><td>1<td>2</table><pre>
   more</pre>"""
 ROW = f"<w:tr><w:tc>{paragraph('x')}</w:tc><w:tc>{paragraph('y')}</w:tc></w:tr>"
 WORD = docx(paragraph("Plan", properties='<w:pStyle w:val="Kop1"/>') + paragraph("R&amp;", "D") + f"<w:tbl>{ROW}{ROW}</w:tbl>")
+FIXTURES = Path(__file__).resolve().parents[2] / "client/documents/fixtures"
 
 http = httpx2.Client(trust_env=False, timeout=60)
 
@@ -63,8 +65,9 @@ def summary(line):
     return {name: value for name, value in json.loads(line).items() if value}
 
 
-def ingest(folder="docs"):
-    return summary(subprocess.check_output([BINARY, "ingest", "--output=json", folder], timeout=120))
+def ingest(folder="docs", *options, **variables):
+    command = [BINARY, "ingest", "--output=json", folder, *options]
+    return summary(subprocess.check_output(command, timeout=120, env=os.environ | variables))
 
 
 def error(*arguments):
@@ -77,6 +80,10 @@ def api(method, **message):
     response = http.post(f"{os.environ['FLOTILLA_URL']}/v1/{method}", json={"collection": "documents", **message})
     assert response.is_success, response.text
     return response.json()
+
+
+def patch(key, **change):
+    api("records/patch", patches={"patches": [{"key": key, **change}]})
 
 
 def stored():
@@ -102,27 +109,105 @@ def book(pages):
 )
 def test_page_converts_each_format(url, name, content, title, text):
     response = http.post(f"{url}/documents/convert", params={"file": name}, content=content)
-    assert response.json() == {"records": [{"key": name, "payload": {"file": name, "title": title, "text": text}}]}
+    [record] = response.json()["records"]
+    assert record["key"] == name and record["payload"].items() > {"file": name, "title": title, "text": text}.items()
 
 
 def test_page_rejects_invalid_requests(url):
     page = f"{url}/documents/convert"
-    for name, content, reason in [("", b"", "name"), ("a.png", b"", "PDF"), ("a.pdf", b"", "damaged"), ("a.md", bytes(2**25 + 1), "33554432")]:
+    for name, content, reason in [("", b"", "name"), ("a.mp4", b"", "PDF"), ("a.pdf", b"", "damaged"), ("a.md", bytes(2**25 + 1), "33554432")]:
         assert reason in http.post(page, params={"file": name}, content=content).json()["error"]["message"]
     assert http.post(f"{page}?file=a.md", content="a", headers={"origin": "https://other.example"}).status_code == 403
 
 
 def test_hit_cites_its_page_and_bad_files_are_skipped():
     bad = {"docs/a.docx": WORD[:99], "docs/b.pdf": ENCRYPTED, "docs/c.pdf": pdf("0 0 9 9 re f"), "docs/d.txt": "\0", "docs/e#part=2.md": "e"}
-    write(bad | {"docs/manual.pdf": MANUAL, "docs/.gitignore": "build/", "docs/build/a.md": "a", "docs/a.png": "", "secret.md": "secret"})
+    write(bad | {"docs/manual.pdf": MANUAL, "docs/.gitignore": "build/", "docs/build/a.md": "a", "docs/a.mp4": "", "secret.md": "secret"})
     Path("docs/link.md").symlink_to("../secret.md")
     report = ingest()
-    for skipped, file, reason in zip(report.pop("skipped"), bad, ["damaged", "encrypted", "OCR", "binary", "name"], strict=True):
+    for skipped, file, reason in zip(report.pop("skipped"), bad, ["damaged", "encrypted", "no text", "binary", "name"], strict=True):
         assert skipped["file"] == file and reason in skipped["reason"]
-    assert report == {"added": 1, "unsupported": 1}
+    assert report == {"added": 1, "unsupported": 1, "unsupported_files": ["docs/a.mp4"]}
     [hit] = api("search/search", near_text="replace the cartridge")["hits"]
     assert (hit["record"]["key"], hit["passages"][0]["page"], hit["passages"][0]["heading"]) == ("docs/manual.pdf", 2, "Toner")
     assert "[words64], got `other`" in error("docs", "--model=other")
+
+
+def test_hits_cite_their_slide_sheet_and_row():
+    write({f"docs/{name}": (FIXTURES / name).read_bytes() for name in ("pandoc.pptx", "libreoffice.xls")})
+    ingest()
+    slide, sheet = (api("search/search", near_text=words)["hits"][0] for words in ("Month Debit Credit June", "row Bolt Item Code"))
+    assert (slide["record"]["key"], slide["passages"][0]["page"]) == ("docs/pandoc.pptx", 2)
+    assert sheet["passages"][0]["heading"] == "Prices" and "row 2 | Bolt" in sheet["passages"][0]["text"]
+
+
+def test_scans_are_reported_until_tesseract_is_installed():
+    scan = (FIXTURES / "scan.png").read_bytes()
+    mail = EmailMessage()
+    mail["Subject"] = "Scan"
+    mail.add_attachment(scan, maintype="image", subtype="png", filename="page.png")
+    write({"docs/a.png": scan, "docs/b.eml": bytes(mail)})
+    reason = "only an image, install Tesseract for OCR"
+    problems = {
+        "skipped": [{"file": "docs/a.png", "reason": reason}],
+        "incomplete": [{"file": "docs/b.eml", "reason": f"attachment page.png: {reason}"}],
+    }
+    assert ingest(PATH="/missing") == {"added": 1, **problems}
+    assert ingest(PATH="/missing") == {"unchanged": 1, **problems}
+    assert ingest() == {"added": 1, "updated": 1}
+    assert ["cells in the final office" in part["text"] for part in stored().values()] == [True, True]
+
+
+def test_files_of_an_older_parser_are_read_again():
+    write({"docs/a.html": "10<sup>6</sup>"})
+    ingest()
+    patch("docs/a.html", set={"text": "106"}, unset=["ingest.parser", "ingest.file_fields"])
+    assert (ingest(), stored()["docs/a.html"]["text"]) == ({"updated": 1}, "10^6")
+
+
+def test_fields_of_the_run_and_of_the_user_override_those_of_the_file():
+    def fields(file):
+        return [stored()[file].get(name) for name in ("file", "team", "level", "topic", "author")]
+
+    write({"docs/a.md": "---\nteam: all\nfile: x\ningest: x\ntopic: old\nauthor: Office\n---\none", "docs/b.md": "b"})
+    assert ingest("docs/a.md", "--field=team=sales") == {"added": 1}
+    assert fields("docs/a.md") == ["docs/a.md", "sales", None, "old", "Office"]
+    patch("docs/a.md", set={"level": 2, "author": "Board"})
+    write({"docs/a.md": "---\nteam: all\nlevel: 0\ntopic: new\nauthor: Other\n---\ntwo"})
+    assert ingest() == {"added": 1, "updated": 1}
+    os.rename("docs/a.md", "docs/c.md")
+    assert ingest() == {"added": 1, "removed": 1, "unchanged": 1}
+    assert fields("docs/c.md") == ["docs/c.md", "sales", 2, "new", "Board"]
+    assert ingest("docs/b.md", "--field=level=1") == {"updated": 1}
+    assert (fields("docs/b.md")[:3], len(stored())) == (["docs/b.md", None, 1], 2)
+    assert "got `file`" in error("docs", "--field=file=x")
+
+
+def test_words_find_their_inflections_in_each_language():
+    write({"docs/en.md": "Employees are in the office.", "docs/de.md": "Die Häuser sind am Fluss.", "docs/ru.md": "Он уже говорил с сотрудниками."})
+    ingest()
+    for word, file, language in [("employee", "en", "english"), ("Haus", "de", "german"), ("сотрудник", "ru", "russian")]:
+        [hit] = api("search/search", text={"query": word}, with_payload=True)["hits"]
+        assert (hit["record"]["key"], hit["record"]["payload"]["language"]) == (f"docs/{file}.md", language)
+
+
+def test_large_folder_is_searchable_by_words_before_the_model_has_finished(models):
+    write({"docs/first.md": "first"})
+    ingest()
+    [vector] = (record["vectors"]["default"] for record in api("records/scan", with_vectors=True)["records"])
+    write({f"docs/{number}.md": f"file{number}" for number in range(10)})
+    models.fault = "slow"
+    with subprocess.Popen([BINARY, "ingest", "docs"], stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("waiting for the model" in line for line in process.stderr)
+            assert [hit["record"]["key"] for hit in api("search/search", text={"query": "file9"})["hits"]] == ["docs/9.md"]
+            warnings = api("search/search", vector=vector)["coverage"]["warnings"]
+            assert warnings == ["the model has yet to embed 10 of the records, so hits may be missing"]
+        finally:
+            models.fault = None
+        assert process.wait(120) == 0
+    result = api("search/search", vector=vector, limit=20)
+    assert (len(result["hits"]), result["coverage"].get("warnings", [])) == (11, [])
 
 
 def test_rejected_and_empty_texts_block_no_other_file():

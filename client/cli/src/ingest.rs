@@ -5,10 +5,13 @@
 //! ```text
 //! session   prepares the collection, and starts one pass, or with `--watch` one for each change
 //! pass      compares the files with the records, and writes the differences
+//! fields    combines the fields of the file, of the run and of the user
 //! listing   the files of the folder
 //! stored    the files in the collection
 //! ```
 
+#[cfg(feature = "documents")]
+mod fields;
 #[cfg(feature = "documents")]
 mod listing;
 #[cfg(feature = "documents")]
@@ -35,13 +38,14 @@ pub const NOT_BUILT: &str =
 #[command(after_help = "Examples:
   flotilla ingest ./docs --data ./data --model Xenova/all-MiniLM-L6-v2
   flotilla ingest ./wiki --collection wiki --watch
+  flotilla ingest ./offers --field team=sales
 
 Omits hidden files, symbolic links, and the files in .gitignore and .ignore. Later runs write only the changes, and remove the
 records of deleted files. A file that cannot be read is reported, and keeps its records.")]
 #[cfg_attr(not(feature = "documents"), allow(dead_code))]
 #[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: documents]")))]
 pub struct IngestArgs {
-    /// Folder with Markdown, text, HTML, PDF, DOCX and source files
+    /// Folder with documents, sheets, slides, mails, scans and source files, or one such file
     folder: PathBuf,
     #[command(flatten)]
     target: Target,
@@ -50,6 +54,9 @@ pub struct IngestArgs {
     /// Embedding model of a new collection [default: the only model of the server]
     #[arg(long)]
     model: Option<String>,
+    /// A field for all records, such as team=sales. Can be repeated. A value that is valid JSON is read as JSON
+    #[arg(long = "field", value_name = "NAME=VALUE")]
+    fields: Vec<String>,
     /// Follow the changes of the folder until Ctrl-C
     #[arg(long)]
     watch: bool,
@@ -73,11 +80,12 @@ impl IngestArgs {
         }
         // A misspelled folder must not create a database.
         let listing = listing::FolderListing::read(&self.folder)?;
+        let fields = fields::parse(&self.fields)?;
         let client = self.target.client_with_models(self.model.as_slice()).await?;
         let collection = self.collection.given().unwrap_or("documents").to_owned();
-        let mut session = session::IngestSession::new(client, collection, self.output);
+        let mut session = session::IngestSession::new(client, collection, fields, self.output);
         session.prepare_collection(self.model).await?;
-        session.update(&listing).await?;
+        session.update(&listing, !self.watch).await?;
         if self.watch {
             session.watch(listing).await;
         }

@@ -35,13 +35,15 @@ tourTest(
     writeFileSync(join(folder, "guides/manual.md"), MANUAL.replace("\f", ""));
     writeFileSync(join(folder, "disk.html"), "<h1>Disks</h1><p>The disk is full.</p>");
     writeFileSync(join(folder, "damaged.pdf"), "not a PDF");
+    writeFileSync(join(folder, "offer.eml"), "Subject: Offer\nContent-Type: video/mp4; name=a.mp4\n\nvideo");
     writeFileSync(join(folder, ".secret.md"), "hidden");
     await page.setViewportSize({ width: 1280, height: 850 });
     await open("#/import");
     await dropFolder(page, folder);
     await clickButton(page, "Create collection and import");
-    await waitForText(page, "Imported 2 documents.");
+    await waitForText(page, "Imported 3 documents.");
     assert.deepEqual(await columnTexts(page, "Skipped files", "File"), ["office/damaged.pdf"]);
+    assert.deepEqual(await columnTexts(page, "Incomplete files", "File"), ["office/offer.eml"]);
 
     await page.getByRole("link", { name: "Search" }).click();
     await page.getByLabel("Meaning").fill("jazz quiz");

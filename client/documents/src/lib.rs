@@ -13,7 +13,8 @@ mod parsers;
 pub mod process;
 
 pub use flotilla_parts::{
-    Document, DocumentPart, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name, part_key,
+    Document, DocumentPart, FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER,
+    RESERVED_FIELDS, check_name, part_key, with_languages,
 };
 #[cfg(feature = "parsers")]
-pub use parsers::Format;
+pub use parsers::{Format, OCR_REMEDY, PARSER_VERSION, has_ocr};

@@ -5,6 +5,8 @@ export interface IngestOptions {
   collection?: string;
   /** The embedding model of a new collection. Default: the only model of the server. */
   model?: string;
+  /** Fields for all records, such as `{ team: "sales" }`. */
+  fields?: Record<string, unknown>;
   /** Receives the numbers of finished files and of all files, at most once per second. */
   onProgress?: (done: number, total: number) => void;
   /** Stops the call. The next one continues its work. */
@@ -17,10 +19,13 @@ export interface IngestReport {
   updated: number;
   removed: number;
   unchanged: number;
-  /** Files of other types, such as images. */
+  /** Files of other types, such as videos. */
   unsupported: number;
+  unsupported_files: string[];
   /** The files that could not be read. They keep their former records. */
   skipped: { file: string; reason: string }[];
+  /** The stored files with a part that could not be read, such as a scanned page. */
+  incomplete: { file: string; reason: string }[];
 }
 
 export type Ingest = (folder: string, options: IngestOptions) => Promise<IngestReport>;

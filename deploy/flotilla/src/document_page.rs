@@ -49,7 +49,7 @@ pub(crate) async fn answer(
     let name = parameters.find(|(key, _)| key == "file").unwrap_or_default().1.into_owned();
     check_name(&name).map_err(invalid_file)?;
     let format = Format::of(&name).ok_or_else(|| {
-        invalid_file(format!("must be Markdown, text, HTML, PDF, DOCX or source code, got `{name}`"))
+        invalid_file(format!("must have a supported type such as PDF, DOCX, XLSX or text, got `{name}`"))
     })?;
     let content = receive(body).await?;
     let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, PARSERS.acquire()).await else {
@@ -90,12 +90,16 @@ async fn receive(body: Body) -> Result<ReservedBuffer, Status> {
 fn convert(name: &str, format: Format, content: &[u8]) -> Result<String, Status> {
     let conversion = ParserProcess::default().parse(format, content);
     let conversion = conversion.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-    let parts = conversion.map_err(invalid_file)?.parts(name);
+    let document = conversion.map_err(invalid_file)?;
+    let parts = document.parts(name);
     if parts.is_empty() {
         return Err(invalid_file("contains no text"));
     }
-    let response = std::collections::BTreeMap::from([("records", parts)]);
-    serde_json::to_string(&response).map_err(|error| Status::internal(error.to_string()))
+    let mut response = serde_json::json!({"records": parts});
+    if !document.warnings.is_empty() {
+        response["warnings"] = document.warnings.into();
+    }
+    Ok(response.to_string())
 }
 
 fn invalid_file(reason: impl std::fmt::Display) -> Status {

@@ -26,6 +26,8 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 const BLANK_ROWS_MAX: usize = 100_000;
 /// The number of texts that a status reads. Up to this number, its count of pending records is exact.
 const STATUS_TEXTS_MAX: usize = 1_000;
+/// The same for the warning of a search.
+const SEARCH_TEXTS_MAX: usize = 16;
 
 /// The result of a lookup.
 #[derive(Debug, Default)]
@@ -50,6 +52,8 @@ struct FillState {
     blank_rows: BTreeMap<u64, Bitset>,
     /// The count of the latest lookup.
     pending: u64,
+    /// The serial of a view, and its count for searches.
+    searched: Option<(u64, u64)>,
     error: String,
 }
 
@@ -158,6 +162,23 @@ impl Replica {
             status.insert(vector.clone(), v1::EmbeddingStatus { embedded, pending, error });
         }
         Ok(status)
+    }
+
+    /// Returns the number of records that wait for a derived vector, or 0 if that is unknown. Only the first
+    /// call after a write counts them.
+    pub async fn pending_vectors(&self, vector: &str) -> u64 {
+        let spec = self.spec();
+        let column = spec.column_name(vector);
+        let state = self.fill_state(column);
+        let serial = self.view_serial();
+        if let Some((_, pending)) = state.lock().searched.filter(|(counted, _)| *counted == serial) {
+            return pending;
+        }
+        let Ok(found) = self.pending_records(column, SEARCH_TEXTS_MAX, Arc::default()).await else {
+            return 0;
+        };
+        state.lock().searched = Some((serial, found.pending));
+        found.pending
     }
 
     /// Stores why records do not get this derived vector. An empty text removes the error.

@@ -42,13 +42,15 @@ pub(super) struct SearchOutput {
     /// Number of hits without records.
     offset: usize,
     parts: RecordParts,
+    vector_name: String,
 }
 
 impl SearchOutput {
     pub(super) fn of(request: &shard::SearchRequest) -> Result<SearchOutput, Violation> {
         let Some(search) = &request.search else { return Ok(SearchOutput::default()) };
         let parts = parts_from_wire(search.with_payload, &search.fields, search.with_vectors)?;
-        Ok(SearchOutput { explain: search.explain, offset: search.offset as usize, parts })
+        let vector_name = search.vector_name.clone();
+        Ok(SearchOutput { explain: search.explain, offset: search.offset as usize, parts, vector_name })
     }
 
     /// Reads the records of the hits, and returns the response.
@@ -60,7 +62,13 @@ impl SearchOutput {
         let records = replica.hit_records(found, self.offset, self.parts).await?;
         let grouped: usize = found.answer.groups.iter().map(|group| group.hits.len()).sum();
         schedule::prepare((found.answer.hits.len() + grouped) * HIT_WORK).await;
-        Ok(search_result_to_wire(replica.id(), found, records, self.explain))
+        let mut response = search_result_to_wire(replica.id(), found, records, self.explain);
+        if replica.spec().embeddings.contains_key(&self.vector_name)
+            && let pending @ 1.. = Box::pin(replica.pending_vectors(&self.vector_name)).await
+        {
+            response.plan.get_or_insert_default().pending_vectors = pending;
+        }
+        Ok(response)
     }
 }
 

@@ -57,5 +57,6 @@ fn plan_to_wire(partition: PartitionId, plan: &PlanReport, cached: Option<Durati
         ef: u32::try_from(plan.ef()).unwrap_or(u32::MAX),
         cached: cached.is_some(),
         device: plan.device.clone().unwrap_or_default(),
+        pending_vectors: 0,
     }
 }

@@ -20,6 +20,7 @@
 //! computes the score.
 
 pub mod bm25;
+mod inflections;
 mod phrase;
 mod qdrant_tokenizer;
 mod query;

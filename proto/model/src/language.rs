@@ -5,10 +5,15 @@
 //! workspace pins the version of the stemmers.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 
 use flotilla_meter as meter;
 use frostem::{Algorithm, Stemmer};
 use serde::{Deserialize, Serialize};
+
+use crate::stop_lists::stop_list;
+
+const DETECTED_BYTES_MAX: usize = 20_000;
 
 /// A language with a stemmer.
 ///
@@ -65,6 +70,31 @@ impl Language {
     /// Returns the language with this [name](Language::name).
     pub fn from_name(name: &str) -> Option<Language> {
         Language::ALL.into_iter().find(|language| language.name() == name)
+    }
+
+    /// Parses names with commas between them. Returns `None` if one is unknown.
+    pub fn from_names(names: &str) -> Option<Vec<Language>> {
+        let named: Vec<_> =
+            names.split(',').map(|name| Language::from_name(name.trim())).collect::<Option<_>>()?;
+        Some(Language::ALL.into_iter().filter(|language| named.contains(language)).collect())
+    }
+
+    /// Returns the language with the most stop words at the beginning of a text. Returns `None` if they are too
+    /// few, as in a table.
+    pub fn of_text(text: &str) -> Option<Language> {
+        let start = text[..text.floor_char_boundary(DETECTED_BYTES_MAX)].to_lowercase();
+        let words =
+            start.split(|char: char| !char.is_alphabetic()).filter(|word| word.chars().nth(1).is_some());
+        let words: Vec<&str> = words.collect();
+        let counts = Language::ALL.into_iter().filter_map(|language| {
+            let list = stop_list(language.name())?;
+            let found = words.iter().filter(|word| list.contains(*word));
+            Some((found.clone().count(), found.collect::<HashSet<_>>().len(), language))
+        });
+        let candidates = counts.filter(|(count, different, _)| *different >= 2 && 8 * count >= words.len());
+        let best = candidates
+            .max_by_key(|(count, different, language)| (count + different, *language == Language::English));
+        best.map(|(.., language)| language)
     }
 
     fn algorithm(self) -> Algorithm {

@@ -1,7 +1,10 @@
 //! Cuts a document into parts, and returns one record for each. `flotilla ingest` and the tools of MCP write
 //! to the same collections, so they must agree on the keys and the fields.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
+use flotilla_model::fulltext::Language;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,8 +13,15 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const PART_ANNOTATION: &str = "part_delimiter";
 /// Separates the name of a document from the number of a part. A search returns all parts as one hit.
 pub const PART_DELIMITER: &str = "#part=";
+/// The annotation with the languages in which a search finds the inflections of its words.
+pub const LANGUAGES_ANNOTATION: &str = "field:languages:text";
+/// Its first value. These stemmers have different scripts, so they do not disturb each other.
+pub const FIRST_LANGUAGES: &str = "arabic,english,greek,russian";
 /// The declared fields of a collection of documents, and the names of their types.
 pub const FIELDS: [(&str, &str); 3] = [("text", "text"), ("title", "text"), ("file", "keyword")];
+
+/// No content of a file and no option sets these fields.
+pub const RESERVED_FIELDS: [&str; 5] = ["file", "title", "text", "origin", "ingest"];
 
 /// A write embeds a whole part, for which a local model needs about 10 s. The last part can be shorter.
 const PART_BYTES_MIN: usize = 50_000;
@@ -19,6 +29,9 @@ const PART_BYTES_MAX: usize = 150_000;
 /// The key of a part has at most 1,024 bytes.
 const NAME_BYTES_MAX: usize = 1_000;
 const HEADING_CHARS_MAX: usize = 200;
+/// Limits of the fields from a file, which each of its parts repeats.
+const CONTENT_FIELDS_MAX: usize = 64;
+const CONTENT_FIELD_BYTES_MAX: usize = 2_000;
 const PAGE_END: char = '\x0c';
 
 /// The content of a file.
@@ -28,6 +41,10 @@ pub struct Document {
     pub title: String,
     /// Contains `#` before headings, blank lines between paragraphs, and a form feed after each page.
     pub text: String,
+    /// From the content of the file, such as its author.
+    pub fields: Map<String, Value>,
+    /// The parts of the file that the text lacks, with the reasons.
+    pub warnings: Vec<String>,
 }
 
 /// A record in the JSON form of `records/upsert`.
@@ -35,7 +52,8 @@ pub struct Document {
 pub struct DocumentPart {
     /// See [`part_key`].
     pub key: String,
-    /// `file`, `title` and `text`. In a document with several parts, `origin` is the position of the text.
+    /// `file`, `title`, `text`, `language` and [`Document::fields`]. With several parts, `origin` is the
+    /// position of the text.
     pub payload: Map<String, Value>,
 }
 
@@ -52,12 +70,45 @@ pub fn check_name(file: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns a new value for [`LANGUAGES_ANNOTATION`] if the `present` one lacks the language of a part.
+pub fn with_languages(present: Option<&str>, parts: &[DocumentPart]) -> Option<String> {
+    let mut names: BTreeSet<&str> = present.unwrap_or(FIRST_LANGUAGES).split(',').map(str::trim).collect();
+    let known = names.len();
+    let found = parts.iter().filter_map(|part| part.payload.get("language")?.as_str());
+    names.extend(found.filter(|name| Language::from_name(name).is_some()));
+    (present.is_none() || names.len() > known).then(|| Vec::from_iter(names).join(","))
+}
+
 impl Document {
     /// Uses the first heading if the title is blank.
     pub fn from_markdown(title: &str, text: String) -> Document {
         let title = Some(title.trim()).filter(|title| !title.is_empty());
         let title = title.or_else(|| lines(&text).find_map(|line| line.heading)).unwrap_or_default();
-        Document { title: shorten(title), text }
+        Document { title: shorten(title), text, ..Document::default() }
+    }
+
+    /// Adds a field, unless it is reserved, empty or too large.
+    pub fn set_field(&mut self, name: &str, value: Value) {
+        let is_name =
+            name.chars().all(|character| character.is_alphanumeric() || matches!(character, '_' | '-'));
+        let has_room = self.fields.len() < CONTENT_FIELDS_MAX || name == "type";
+        let is_small = name.len() + value.to_string().len() <= CONTENT_FIELD_BYTES_MAX;
+        if is_name
+            && has_room
+            && is_small
+            && !name.is_empty()
+            && !RESERVED_FIELDS.contains(&name)
+            && value != ""
+        {
+            self.fields.insert(name.to_owned(), value);
+        }
+    }
+
+    /// Sets the fields `author` and `date`. Of a time in ISO 8601, only the day remains.
+    pub fn set_source(&mut self, author: &str, time: &str) {
+        self.set_field("author", author.trim().into());
+        let is_day = |day: &&str| day.split('-').map(str::len).eq([4, 2, 2]) && !day.starts_with('0');
+        self.set_field("date", time.trim().get(..10).filter(is_day).unwrap_or_default().into());
     }
 
     /// Returns the records in the order of the text, and none for a blank text.
@@ -73,7 +124,9 @@ impl Document {
             let end = part_end(text, start, remaining_lines.clone());
             let part = &text[start..end];
             let fields = [("file", file), ("title", title), ("text", part)];
-            let mut payload = Map::from_iter(fields.map(|(name, value)| (name.to_owned(), value.into())));
+            let mut payload = self.fields.clone();
+            payload.extend(fields.map(|(name, value)| (name.to_owned(), value.into())));
+            payload.extend(Language::of_text(part).map(|found| ("language".to_owned(), found.name().into())));
             if part.len() < text.len() {
                 payload.insert("origin".to_owned(), json!(origin));
                 origin.start += part.chars().count();
@@ -175,6 +228,21 @@ mod tests {
             let start = text[..text.find(heading).unwrap()].chars().count();
             let origin = json!({"start": start, "line": 2 * page - 1, "page": page, "heading": heading[2..]});
             assert_eq!(part.payload["origin"], origin);
+        }
+    }
+
+    #[test]
+    fn languages_of_the_parts_are_added_once() {
+        for (text, added) in [
+            ("Die Häuser der Firma sind am Fluss.", Some("english,german")),
+            ("Les chevaux sont dans le pré.", Some("english,french")),
+            ("Los empleados tienen una semana de vacaciones.", Some("english,spanish")),
+            ("The office is in the old town.", None),
+            ("| Berlin | 20 |", None),
+        ] {
+            let parts = Document::from_markdown("", text.to_owned()).parts("a.md");
+            assert_eq!(with_languages(Some("english"), &parts).as_deref(), added, "{text}");
+            assert_eq!(with_languages(added.or(Some("english")), &parts), None);
         }
     }
 

@@ -4,7 +4,7 @@
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{
-    Clause, FieldTotals, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
+    Clause, FieldTotals, Language, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
 };
 use flotilla_model::limits::{
     FIELD_K1_MAX, FIELD_WEIGHT_RANGE, TEXT_EXPANSIONS_MAX, TEXT_FIELDS_MAX, TEXT_QUERY_BYTES_MAX,
@@ -165,7 +165,12 @@ pub fn expansions_from_wire(
     let expansions = expansions.into_iter().map(|expansion| {
         check_max(location, "bytes of a word", TEXT_QUERY_BYTES_MAX, expansion.word.len())?;
         let edits = checked_edits(location, expansion.edits)?;
-        let converted = if expansion.forms {
+        check_max(location, "languages", Language::ALL.len(), expansion.languages.len())?;
+        let languages =
+            Vec::from_iter(expansion.languages.iter().filter_map(|name| Language::from_name(name)));
+        let converted = if !languages.is_empty() {
+            TermExpansion::of_inflections(&expansion.word, &languages)
+        } else if expansion.forms {
             TermExpansion::of_forms(&expansion.word, expansion.prefix, edits)
         } else {
             TermExpansion::new(&expansion.word, expansion.prefix, edits)
@@ -183,6 +188,7 @@ pub fn expansion_to_wire(expansion: &TermExpansion) -> shard::TextExpansion {
         edits: expansion.edits_max().into(),
         forms: expansion.matches_forms(),
         last_char_max: expansion.last_char_max().map_or(0, u32::from),
+        languages: expansion.languages().map(|language| language.name().to_owned()).collect(),
     }
 }
 
@@ -231,6 +237,7 @@ mod tests {
         for expansion in [
             TermExpansion::new("disk", true, 2).with_last_char_max(Some('m')),
             TermExpansion::of_forms("disks", false, 1),
+            TermExpansion::of_inflections("disks", &[Language::English, Language::German]),
         ] {
             assert_eq!(expansions_from_wire("k", vec![expansion_to_wire(&expansion)]), Ok(vec![expansion]));
         }

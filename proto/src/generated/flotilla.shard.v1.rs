@@ -930,6 +930,9 @@ pub struct TextExpansion {
     /// with `prefix`: a word may have a later character, up to this one, for the last of `word`
     #[prost(uint32, tag = "5")]
     pub last_char_max: u32,
+    /// instead of the other options: match words with its stem in one of these languages
+    #[prost(string, repeated, tag = "6")]
+    pub languages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextStatsResponse {

@@ -3139,6 +3139,9 @@ pub struct PartitionPlan {
     /// the GPU that scanned the segments with the method gpu; empty: only the processor
     #[prost(string, tag = "13")]
     pub device: ::prost::alloc::string::String,
+    /// records that still wait for the searched derived vector
+    #[prost(uint64, tag = "14")]
+    pub pending_vectors: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchRequest {
@@ -3861,6 +3864,9 @@ pub struct UpsertRequest {
     /// Writes with the same random number are one step of Collections.Undo, which returns to the moment before the first one. 0: none.
     #[prost(uint64, tag = "8")]
     pub undo_step: u64,
+    /// do not wait for models: the background fill computes the derived vectors of new texts
+    #[prost(bool, tag = "9")]
+    pub defer_embedding: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpsertResponse {

@@ -290,7 +290,7 @@ impl Derivation {
         // The other half of the time remains for the write.
         let time = until.saturating_duration_since(Instant::now()).min(context.deadline.remaining() / 2);
         let cause = if time.is_zero() {
-            "the request has no more time for models".to_owned()
+            "the request does not wait for the model".to_owned()
         } else {
             let deadline = context.deadline.capped(time);
             match self.embed(ReadContext { deadline, ..context }, name, new_texts).await {

@@ -122,6 +122,7 @@ impl Decode<Write> for passed::UpsertRequest {
             sent_hash,
             sync_term: self.sync_term,
             undo_step: self.undo_step,
+            embed_until: self.defer_embedding.then(tokio::time::Instant::now),
             ..write
         };
         Ok(RecordRequest::new(self.collection, filter, write))

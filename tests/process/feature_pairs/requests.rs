@@ -66,6 +66,7 @@ impl WriteRequest {
                     ttl_ms: 0,
                     condition,
                     sync_term: 0,
+                    defer_embedding: false,
                     undo_step: 0,
                 };
                 let response = client.upsert(upsert).await?;

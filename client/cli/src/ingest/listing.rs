@@ -31,8 +31,10 @@ pub struct FolderListing {
     pub files: BTreeMap<String, ListedFile>,
     /// The files and folders that could not be listed, with the reasons.
     pub errors: BTreeMap<String, String>,
-    /// The number of files of other types.
-    pub unsupported: u64,
+    /// The files of other types.
+    pub unsupported: Vec<String>,
+    /// The folder, or the only file of it that the run concerns.
+    pub source: PathBuf,
 }
 
 impl FolderListing {
@@ -41,13 +43,14 @@ impl FolderListing {
     }
 
     fn walk(folder: &Path) -> anyhow::Result<FolderListing> {
-        let root = folder.canonicalize()?;
-        let name = root.to_str().context("its path is not UTF-8")?;
-        let mut listing = FolderListing { root: name.to_owned(), ..FolderListing::default() };
+        let source = folder.canonicalize()?;
+        let root = source.parent().filter(|_| source.is_file()).unwrap_or(&source).to_owned();
+        let name = root.to_str().context("its path is not UTF-8")?.to_owned();
+        let mut listing = FolderListing { root: name, source: source.clone(), ..FolderListing::default() };
         // Outside a repository, only the rules within the folder apply.
         let is_in_git = root.ancestors().any(|parent| parent.join(".git").exists());
         for entry in
-            WalkBuilder::new(&root).require_git(is_in_git).parents(is_in_git).git_global(false).build()
+            WalkBuilder::new(&source).require_git(is_in_git).parents(is_in_git).git_global(false).build()
         {
             match entry {
                 Ok(entry) => {
@@ -68,11 +71,12 @@ impl FolderListing {
         if !entry.file_type().is_some_and(|kind| kind.is_file()) {
             return Ok(());
         }
+        let path = entry.path().strip_prefix(&self.root)?;
         let Some(format) = Format::of(&entry.file_name().to_string_lossy()) else {
-            self.unsupported += 1;
+            self.unsupported.push(with_slashes(&path.to_string_lossy()));
             return Ok(());
         };
-        let path = entry.path().strip_prefix(&self.root)?.to_str().context("the name is not UTF-8")?;
+        let path = path.to_str().context("the name is not UTF-8")?;
         let metadata = entry.metadata()?;
         let modified_us = Some(micros(metadata.modified()?))
             .filter(|modified_us| micros(SystemTime::now()).abs_diff(*modified_us) > TIMESTAMP_STEP_US);
@@ -87,7 +91,8 @@ impl FolderListing {
 
     /// Returns whether a file is certainly deleted or ignored.
     pub fn lacks(&self, path: &str) -> bool {
-        !self.files.contains_key(path)
+        self.source == Path::new(&self.root)
+            && !self.files.contains_key(path)
             && !self.errors.keys().any(|failed| Path::new(path).starts_with(failed))
     }
 

@@ -1,17 +1,20 @@
 //! One comparison of a folder with its records.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_client::{Client, CollectionSpec, Get, Patch, Record, RecordParts, WriteMode};
+use flotilla_client::{Client, CollectionChange, CollectionSpec, Get, Patch, Record, RecordParts, WriteMode};
 use flotilla_documents::process::ParserProcess;
-use flotilla_documents::{DocumentPart, PART_DELIMITER, check_name, part_key};
+use flotilla_documents::{
+    DocumentPart, LANGUAGES_ANNOTATION, PARSER_VERSION, PART_DELIMITER, check_name, part_key, with_languages,
+};
 use itertools::Itertools as _;
 use serde::Serialize;
 use serde_json::json;
 
+use super::fields::{self, Fields};
 use super::listing::{FolderListing, ListedFile};
 use super::stored::{PartState, STATE_FIELD, StoredFile, StoredFiles, content_hash};
 use crate::json;
@@ -20,6 +23,11 @@ use crate::progress::Progress;
 /// An interruption loses at most one batch. A larger part is a batch of its own.
 const BATCH_TEXT_BYTES: usize = 100_000;
 const BATCH_RECORDS: usize = 100;
+/// From this number or size of new files, a run stores their words first, and the server embeds them later.
+const DEFERRED_FILES_MIN: usize = 10;
+const DEFERRED_BYTES_MIN: u64 = 1 << 20;
+/// Each part of a file repeats them.
+const STORED_WARNINGS_MAX: usize = 20;
 
 /// The numbers of files. A renamed file counts as added and as removed.
 #[derive(Default, Serialize)]
@@ -29,13 +37,16 @@ pub struct IngestReport {
     pub removed: u64,
     pub unchanged: u64,
     pub unsupported: u64,
+    pub unsupported_files: Vec<String>,
     pub skipped: Vec<SkippedFile>,
+    /// The stored files with a part that could not be read.
+    pub incomplete: Vec<SkippedFile>,
 }
 
 #[derive(Serialize)]
 pub struct SkippedFile {
-    file: String,
-    reason: String,
+    pub file: String,
+    pub reason: String,
 }
 
 /// The errors of the parser by path, so that `--watch` retries a file only after a change.
@@ -54,11 +65,13 @@ pub struct IngestPass<'a> {
     client: &'a Client,
     collection: &'a str,
     spec: CollectionSpec,
+    fields: &'a Fields,
     listing: &'a FolderListing,
     stored: StoredFiles,
     prefix: String,
     parser: ParserProcess,
     pending: PendingWrites,
+    defers_embedding: bool,
     /// Whether each written file is new, by its name.
     written: HashMap<String, bool>,
     progress: Progress,
@@ -69,21 +82,28 @@ impl<'a> IngestPass<'a> {
     pub async fn new(
         client: &'a Client,
         collection: &'a str,
+        fields: &'a Fields,
         listing: &'a FolderListing,
     ) -> anyhow::Result<Self> {
         let stored = StoredFiles::read(client, collection, listing).await?;
+        let prefix = stored.prefix(&listing.root);
+        let unsupported_files =
+            listing.unsupported.iter().map(|path| format!("{prefix}{path}")).sorted().collect();
+        let unsupported = listing.unsupported.len() as u64;
         Ok(IngestPass {
             client,
             collection,
             spec: client.get_collection(collection).await?.0.spec,
             listing,
-            prefix: stored.prefix(&listing.root),
+            fields,
+            prefix,
             stored,
             parser: ParserProcess::default(),
             pending: PendingWrites::default(),
+            defers_embedding: false,
             written: HashMap::new(),
             progress: Progress::new("ingest", listing.files.len() as u64).with_noun("files"),
-            report: IngestReport { unsupported: listing.unsupported, ..IngestReport::default() },
+            report: IngestReport { unsupported, unsupported_files, ..IngestReport::default() },
         })
     }
 
@@ -92,16 +112,21 @@ impl<'a> IngestPass<'a> {
         listing.errors.iter().for_each(|(path, reason)| self.skip(path, reason));
         failures.retain(|path, (file, _)| listing.files.get(path) == Some(file));
         // A renamed file must copy its vectors before another file overwrites its former records.
-        let files = listing.files.iter();
-        for (path, file) in
-            files.sorted_by_cached_key(|(path, _)| self.stored.own.contains_key(&self.name(path)))
-        {
-            if let Some(reason) = self.update_file(path, file, failures).await? {
-                self.skip(path, &reason);
+        let (known, new): (Vec<_>, Vec<_>) =
+            listing.files.iter().partition(|(path, _)| self.stored.own.contains_key(&self.name(path)));
+        let new_bytes: u64 = new.iter().map(|(_, file)| file.size).sum();
+        let is_large = new.len() >= DEFERRED_FILES_MIN || new_bytes >= DEFERRED_BYTES_MIN;
+        // An edit waits for the model, because only that reuses the vectors of its unchanged passages.
+        for (files, defers_embedding) in [(new, is_large), (known, false)] {
+            self.defers_embedding = defers_embedding;
+            for (path, file) in files {
+                if let Some(reason) = self.update_file(path, file, failures).await? {
+                    self.skip(path, &reason);
+                }
+                self.progress.advance(1);
             }
-            self.progress.advance(1);
+            self.flush().await?;
         }
-        self.flush().await?;
         self.remove_remaining_files();
         for patches in self.pending.patches.chunks(BATCH_RECORDS) {
             self.client.patch(self.collection, patches.to_vec()).await?;
@@ -125,6 +150,14 @@ impl<'a> IngestPass<'a> {
         self.report.skipped.push(SkippedFile { file, reason: reason.to_owned() });
     }
 
+    fn warn(&mut self, name: &str, warnings: &[String]) {
+        for reason in warnings {
+            self.progress.print(&format!("incomplete {}: {}", name.escape_debug(), reason.escape_debug()));
+        }
+        let file = SkippedFile { file: name.to_owned(), reason: warnings.join("; ") };
+        self.report.incomplete.extend((!warnings.is_empty()).then_some(file));
+    }
+
     /// Returns the reason if it skips the file.
     async fn update_file(
         &mut self,
@@ -135,9 +168,12 @@ impl<'a> IngestPass<'a> {
         let name = self.name(path);
         let stored = self.stored.own.remove(&name).unwrap_or_default();
         let former = stored.complete_state().filter(|state| state.folder == self.listing.root);
-        if file.modified_us.is_some()
-            && former.is_some_and(|state| state.size == file.size && state.modified_us == file.modified_us)
+        let former = former.filter(|state| !state.is_outdated() && !fields::are_new(self.fields, state));
+        if let Some(state) = former
+            && file.modified_us.is_some()
+            && (state.size, state.modified_us) == (file.size, file.modified_us)
         {
+            self.warn(&name, &state.warnings);
             self.report.unchanged += 1;
             return Ok(None);
         }
@@ -152,20 +188,32 @@ impl<'a> IngestPass<'a> {
             Err(error) => return Ok(Some(error.to_string())),
         };
         let file_hash = content_hash(&content);
-        if former.is_some_and(|state| state.file_hash == file_hash) {
+        if let Some(state) = former.filter(|state| state.file_hash == file_hash) {
+            self.warn(&name, &state.warnings);
             self.update_timestamp(stored, file);
             return Ok(None);
         }
-        let parts = match self.parser.parse(file.format, &content)? {
-            Ok(document) => document.parts(&name),
+        let mut document = match self.parser.parse(file.format, &content)? {
+            Ok(document) => document,
             Err(reason) => {
                 failures.insert(path.to_owned(), (*file, reason.clone()));
                 return Ok(Some(reason));
             }
         };
+        // A file must not stop the run with a value that the collection rejects.
+        document.fields.retain(|field, value| {
+            let payload = json::payload_from(Fields::from_iter([(field.clone(), value.clone())]));
+            let result = self.spec.check_payload("", &payload);
+            result
+                .map_err(|error| document.warnings.push(format!("its field is not stored: {error}")))
+                .is_ok()
+        });
+        self.warn(&name, &document.warnings);
+        let parts = document.parts(&name);
         if parts.is_empty() && !content.trim_ascii().is_empty() {
             self.skip(path, "the file contains no text");
         }
+        self.add_languages(&parts).await;
         let state = PartState {
             folder: self.listing.root.clone(),
             path: path.to_owned(),
@@ -173,9 +221,23 @@ impl<'a> IngestPass<'a> {
             modified_us: file.modified_us,
             file_hash,
             parts: parts.len(),
-            text_hash: String::new(),
+            parser: PARSER_VERSION,
+            warnings: document.warnings.into_iter().take(STORED_WARNINGS_MAX).collect(),
+            ..PartState::default()
         };
         self.write_file(parts, state, stored).await.map(|()| None)
+    }
+
+    /// A key that may only write cannot change the collection, but must still store the files.
+    async fn add_languages(&mut self, parts: &[DocumentPart]) {
+        let present = self.spec.annotations.get(LANGUAGES_ANNOTATION).map(String::as_str);
+        let Some(languages) = with_languages(present, parts) else { return };
+        let annotations = [(LANGUAGES_ANNOTATION.to_owned(), languages)].into();
+        let change = CollectionChange { annotations, ..CollectionChange::default() };
+        if let Err(error) = self.client.update_collection(self.collection, &change).await {
+            self.progress.print(&format!("searches miss inflected words: {LANGUAGES_ANNOTATION}: {error}"));
+        }
+        self.spec.annotations.extend(change.annotations);
     }
 
     /// Saves the next run from reading the file.
@@ -201,13 +263,16 @@ impl<'a> IngestPass<'a> {
         }
         let hashes: Vec<String> = parts.iter().map(|part| content_hash(text_of(part).as_bytes())).collect();
         let keys = assign_keys(&self.name(&state.path), &hashes, &stored);
-        for (part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
+        let former = self.former_fields(&state, &stored).await?;
+        for (mut part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
             let bytes = text_of(&part).len();
             if self.pending.text_bytes + bytes > BATCH_TEXT_BYTES
                 || self.pending.records.len() >= self.client.batch_size(BATCH_RECORDS)
             {
                 self.flush().await?;
             }
+            let own = former.get(&key).or(former.values().next());
+            fields::combine(&mut part.payload, self.fields, own, &mut state);
             let is_new = stored.0.remove(&key).is_none();
             let mut record = Record { payload: json::payload_from(part.payload), ..Record::new(key) };
             if is_new {
@@ -219,6 +284,28 @@ impl<'a> IngestPass<'a> {
         }
         self.pending.obsolete_keys.extend(stored.0.into_keys());
         Ok(())
+    }
+
+    /// Returns the payloads of the records of a file without their texts, by key. For a new file, these are the
+    /// records of its former name.
+    async fn former_fields(
+        &self,
+        state: &PartState,
+        stored: &StoredFile,
+    ) -> anyhow::Result<BTreeMap<String, (Fields, PartState)>> {
+        let StoredFiles { own, missing_by_file_hash, moved_by_path, .. } = &self.stored;
+        let name = moved_by_path.get(&state.path).or(missing_by_file_hash.get(&state.file_hash));
+        let source = name.filter(|_| stored.0.is_empty()).and_then(|name| own.get(name)).unwrap_or(stored);
+        let mut former = BTreeMap::new();
+        for (key, state) in &source.0 {
+            let get = Get::new([key.as_str()]).with(RecordParts::PAYLOAD);
+            for record in self.client.get(self.collection, get).await?.records {
+                let fields = record.payload.iter().filter(|(name, _)| *name != "text");
+                let fields = fields.map(|(name, value)| (name.to_string(), json::value_to(value)));
+                former.insert(key.clone(), (fields.collect(), state.clone()));
+            }
+        }
+        Ok(former)
     }
 
     /// Adds the derived vectors of a stored record with the same text.
@@ -254,7 +341,9 @@ impl<'a> IngestPass<'a> {
 
     async fn upsert(&mut self, records: &[Record]) -> anyhow::Result<()> {
         let Some((first, last)) = records.first().zip(records.last()) else { return Ok(()) };
-        self.client
+        let client = self.client.clone();
+        let client = if self.defers_embedding { client.with_deferred_embedding() } else { client };
+        client
             .upsert_despite_overload(self.collection, records, WriteMode::Upsert, Duration::ZERO, |error| {
                 self.progress.print(&format!("waiting for the server: {error}"));
                 true

@@ -7,15 +7,17 @@ use flotilla_client::{
     Client, CollectionChange, CollectionSpec, Distance, Embedding, ErrorKind, FieldType, IndexKind, Strategy,
     VectorSpec,
 };
-use flotilla_documents::{FIELDS, PART_ANNOTATION, PART_DELIMITER};
+use flotilla_documents::{FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER};
 use flotilla_model::schema::{AnnotationSubject, Annotations, Datatype, VectorForm};
 use itertools::Itertools as _;
 use serde_json::json;
 
+use super::fields::Fields;
 use super::listing::FolderListing;
-use super::pass::{IngestPass, IngestReport, ParserFailures};
+use super::pass::{IngestPass, IngestReport, ParserFailures, SkippedFile};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
 use crate::output::{self, OutputFormat};
+use crate::progress::Progress;
 
 /// Suffices for the download of a model, and for a batch with a slow model.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -23,18 +25,20 @@ const WATCH_PAUSE_MIN: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The pause relative to the duration of a listing. So a large folder costs at most 2 % of a core.
 const WATCH_PAUSE_FACTOR: u32 = 50;
+const NAMED_FILES_MAX: usize = 20;
 
 pub struct IngestSession {
     client: Client,
     collection: String,
+    fields: Fields,
     output: OutputFormat,
     failures: ParserFailures,
 }
 
 impl IngestSession {
-    pub fn new(client: Client, collection: String, output: OutputFormat) -> IngestSession {
+    pub fn new(client: Client, collection: String, fields: Fields, output: OutputFormat) -> IngestSession {
         let client = client.with_long_timeout(TIMEOUT).session().bulk(1);
-        IngestSession { client, collection, output, failures: ParserFailures::new() }
+        IngestSession { client, collection, fields, output, failures: ParserFailures::new() }
     }
 
     /// Creates the collection, or checks an existing one.
@@ -75,9 +79,48 @@ impl IngestSession {
         }
     }
 
-    pub async fn update(&mut self, listing: &FolderListing) -> anyhow::Result<()> {
-        let report = self.run_pass(listing).await?;
+    pub async fn update(&mut self, listing: &FolderListing, waits: bool) -> anyhow::Result<()> {
+        let mut report = self.run_pass(listing).await?;
+        if waits {
+            report.incomplete.extend(self.wait_for_vectors().await?);
+        }
         self.print(&report)
+    }
+
+    /// Waits for the background fill, but not for a change of the model. Returns a file that the model rejects.
+    async fn wait_for_vectors(&self) -> anyhow::Result<Option<SkippedFile>> {
+        let progress = Progress::new("embed", None).with_noun("records");
+        let mut last_change = (0, Instant::now());
+        loop {
+            let (collection, status) = self.client.get_collection(&self.collection).await?;
+            let waiting = status.embeddings.into_iter().find(|(name, fill)| {
+                fill.pending > 0 && collection.spec.embeddings.get(name).is_some_and(|new| !new.is_filling)
+            });
+            let Some((_, fill)) = waiting else {
+                progress.clear();
+                return Ok(None);
+            };
+            if last_change.0 == 0 {
+                progress.print("all files can be searched by words; waiting for the model");
+            }
+            if fill.pending != last_change.0 {
+                last_change = (fill.pending, Instant::now());
+            }
+            let rejected = fill.error.strip_prefix("record `").and_then(|rest| rest.split_once("`: "));
+            let is_stuck = last_change.1.elapsed() > RETRY_PAUSE || rejected.is_some() && fill.pending == 1;
+            if is_stuck && !fill.error.is_empty() {
+                progress.clear();
+                let reason =
+                    format!("{} without a vector: {}", output::counted(fill.pending, "record"), fill.error);
+                let Some((key, _)) = rejected else { bail!("{reason}; the server continues to try") };
+                let file = key.split(PART_DELIMITER).next().unwrap_or_default().to_owned();
+                progress.print(&format!("incomplete {}: {reason}", file.escape_debug()));
+                return Ok(Some(SkippedFile { file, reason }));
+            }
+            progress.set_total(fill.embedded + fill.pending);
+            progress.set(fill.embedded);
+            tokio::time::sleep(WATCH_PAUSE_MIN).await;
+        }
     }
 
     /// Polls the folder. Unlike notifications, this also works on network drives and in containers.
@@ -98,7 +141,7 @@ impl IngestSession {
     /// Returns the next pause.
     async fn poll(&mut self, last: &mut FolderListing, is_current: bool) -> anyhow::Result<Duration> {
         let started = Instant::now();
-        let listing = FolderListing::read(last.root.as_ref())?;
+        let listing = FolderListing::read(&last.source)?;
         let pause = WATCH_PAUSE_MIN.max(started.elapsed() * WATCH_PAUSE_FACTOR);
         if !is_current || listing.files != last.files || listing.errors != last.errors {
             let report = self.run_pass(&listing).await?;
@@ -112,16 +155,35 @@ impl IngestSession {
 
     async fn run_pass(&mut self, listing: &FolderListing) -> anyhow::Result<IngestReport> {
         let client = self.client.clone().with_undo_step();
-        IngestPass::new(&client, &self.collection, listing).await?.run(&mut self.failures).await
+        IngestPass::new(&client, &self.collection, &self.fields, listing).await?.run(&mut self.failures).await
     }
 
     fn print(&self, report: &IngestReport) -> anyhow::Result<()> {
-        let IngestReport { added, updated, removed, unchanged, unsupported, skipped } = report;
-        let text = format!(
+        let IngestReport {
+            added,
+            updated,
+            removed,
+            unchanged,
+            unsupported,
+            unsupported_files,
+            skipped,
+            incomplete,
+        } = report;
+        let mut text = format!(
             "{} added, {updated} updated, {removed} removed, {unchanged} unchanged, {} skipped, {unsupported} unsupported",
             output::counted(*added, "file"),
             skipped.len()
         );
+        if !incomplete.is_empty() {
+            text += &format!(", {} incomplete", incomplete.len());
+        }
+        if *unsupported > 0 {
+            let names =
+                unsupported_files.iter().take(NAMED_FILES_MAX).map(|name| name.escape_debug()).join(", ");
+            let rest =
+                if unsupported_files.len() > NAMED_FILES_MAX { "; --output json lists all" } else { "" };
+            text += &format!("\nunsupported: {names}{rest}");
+        }
         output::print(self.output, &text, &json!(report))
     }
 }
@@ -136,12 +198,14 @@ fn new_spec(name: &str, model: String) -> CollectionSpec {
     let embedding = Embedding { model, fields: vec!["text".to_owned()], ..Embedding::default() };
     let fields =
         FIELDS.into_iter().filter_map(|(path, kind)| Some((path.to_owned(), FieldType::from_name(kind)?)));
+    let mut annotations = part_annotation();
+    annotations.insert(LANGUAGES_ANNOTATION.to_owned(), FIRST_LANGUAGES.to_owned());
     CollectionSpec {
         name: name.to_owned(),
         vectors: [("default".to_owned(), vector)].into(),
         embeddings: [("default".to_owned(), embedding)].into(),
         fields: fields.collect(),
-        annotations: part_annotation(),
+        annotations,
         partitions: SERVER_DEFAULT_PARTITIONS,
         strategy: Strategy::SERVER_DEFAULT,
         ..CollectionSpec::default()

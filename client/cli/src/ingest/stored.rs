@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use flotilla_client::{Client, Scan};
-use flotilla_documents::PART_DELIMITER;
+use flotilla_documents::{OCR_REMEDY, PARSER_VERSION, PART_DELIMITER, has_ocr};
 use flotilla_platform::names::with_slashes;
 use futures::TryStreamExt as _;
 use itertools::Itertools as _;
@@ -28,6 +28,26 @@ pub struct PartState {
     /// The number of records of the file.
     pub parts: usize,
     pub text_hash: String,
+    /// See [`PARSER_VERSION`].
+    #[serde(default)]
+    pub parser: u32,
+    /// The parts of the file that the text lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The hashes of the values that the file has set, by field. Another value is from the user.
+    #[serde(default)]
+    pub file_fields: BTreeMap<String, String>,
+    /// The same for the last values of `--field`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub run_fields: BTreeMap<String, String>,
+}
+
+impl PartState {
+    /// Whether the same file would now have a better text.
+    pub fn is_outdated(&self) -> bool {
+        self.parser < PARSER_VERSION
+            || self.warnings.iter().any(|text| text.ends_with(OCR_REMEDY)) && has_ocr()
+    }
 }
 
 pub fn content_hash(bytes: &[u8]) -> String {
@@ -56,6 +76,10 @@ pub struct StoredFiles {
     /// The files of other folders and writers. A run never changes them.
     pub foreign: BTreeMap<String, StoredFile>,
     pub keys_by_text_hash: HashMap<String, String>,
+    /// The names of the own files that are no longer at their place, by their hash.
+    pub missing_by_file_hash: HashMap<String, String>,
+    /// The names of the files of a moved folder, by their path.
+    pub moved_by_path: HashMap<String, String>,
 }
 
 impl StoredFiles {
@@ -75,10 +99,15 @@ impl StoredFiles {
             files.values().filter_map(StoredFile::state).into_group_map_by(|state| &state.folder);
         folders.retain(|folder, states| **folder == listing.root || has_moved(folder, states, listing));
         let own_folders: Vec<String> = folders.into_keys().cloned().collect();
-        let (own, foreign) = files
+        let (own, foreign): (BTreeMap<_, _>, _) = files
             .into_iter()
             .partition(|(_, file)| file.state().is_some_and(|state| own_folders.contains(&state.folder)));
-        Ok(StoredFiles { own, foreign, keys_by_text_hash })
+        let states = own.iter().filter_map(|(name, file)| Some((file.state()?, name.clone())));
+        let missing = states.clone().filter(|(state, _)| listing.lacks(&state.path));
+        let missing_by_file_hash = missing.map(|(state, name)| (state.file_hash.clone(), name)).collect();
+        let moved = states.filter(|(state, _)| state.folder != listing.root);
+        let moved_by_path = moved.map(|(state, name)| (state.path.clone(), name)).collect();
+        Ok(StoredFiles { own, foreign, keys_by_text_hash, missing_by_file_hash, moved_by_path })
     }
 
     /// Returns the prefix of earlier runs, or else the shortest end of `root` that no other folder uses.

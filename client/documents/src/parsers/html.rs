@@ -1,10 +1,20 @@
-//! Converts HTML in one pass over its tokens. It builds no tree, so the depth of nesting costs nothing.
+//! Converts HTML in one pass over its tokens. It builds no tree, so the depth of nesting costs little.
+
+use std::collections::{HashMap, HashSet};
 
 use encoding_rs::Encoding;
 use html5gum::{DefaultEmitter, StartTag, State, Token, Tokenizer};
 
-use super::markdown_writer::{Gap, MarkdownWriter};
+use super::equation;
+use super::markdown_writer::{Gap, MarkdownWriter, Script, Style};
+use super::symbols::{in_font, item_number};
+use super::table::Span;
 use crate::Document;
+
+const VOID_ELEMENTS: [&str; 13] =
+    ["area", "base", "br", "col", "embed", "hr", "img", "input", "link", "meta", "source", "track", "wbr"];
+/// An end tag closes at most this many elements.
+const UNCLOSED_MAX: usize = 256;
 
 /// Returns the encoding that the first 1,024 bytes name.
 pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
@@ -14,10 +24,10 @@ pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
     Encoding::for_label(label.as_bytes())
 }
 
-pub fn parse(html: &str) -> Document {
+pub fn parse(html: &str, styles: StyleSheet) -> Document {
     let mut emitter = DefaultEmitter::default();
     emitter.naively_switch_states(true);
-    let mut page = HtmlPage::default();
+    let mut page = HtmlPage { styles, ..HtmlPage::default() };
     let mut tokens = Tokenizer::new_with_emitter(html, emitter);
     while let Some(Ok(token)) = tokens.next() {
         // In XHTML, no raw text follows `<script/>`.
@@ -26,74 +36,265 @@ pub fn parse(html: &str) -> Document {
         }
         page.read(token);
     }
-    page.end(b"pre");
-    Document::from_markdown(&page.title.into_text(), page.body.into_text())
+    page.close_from(0);
+    let mut document = Document::from_markdown(&page.title.into_text(), page.body.into_text());
+    document.set_source(&page.author, &page.date);
+    document
+}
+
+/// The CSS rules with a single class as their selector.
+#[derive(Clone, Default)]
+pub struct StyleSheet {
+    declarations: HashMap<String, String>,
+    /// Other rules can show elements of these classes, as in tabs and menus.
+    switched: HashSet<String>,
+}
+
+impl StyleSheet {
+    pub fn read(&mut self, css: &str) {
+        let mut depth = 0_usize;
+        for rule in css.split('}') {
+            depth += rule.matches('{').count();
+            if let Some((selectors, declarations)) = rule.rsplit_once('{') {
+                for selector in selectors.rsplit("*/").next().unwrap_or_default().split(',').map(str::trim) {
+                    let is_name =
+                        |character: char| character.is_alphanumeric() || matches!(character, '-' | '_');
+                    match selector.split_once('.') {
+                        Some((tag, class)) if depth == 1 && tag.chars().chain(class.chars()).all(is_name) => {
+                            self.declarations
+                                .entry(class.to_owned())
+                                .or_default()
+                                .extend([declarations, ";"]);
+                        }
+                        _ if declarations.contains("display") => {
+                            self.switched
+                                .extend(selector.split(|character| !is_name(character)).map(str::to_owned));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            depth = depth.saturating_sub(1);
+        }
+    }
+}
+
+/// An open element. All but the name and the list are inherited.
+#[derive(Clone, Default)]
+struct OpenElement {
+    name: String,
+    style: Style,
+    font: String,
+    /// Such a link makes a raised text the mark of a note.
+    is_local_link: bool,
+    is_omitted: bool,
+    /// The number of the next item of a numbered list, and an example of its notation.
+    list: Option<(usize, String)>,
+}
+
+impl OpenElement {
+    fn apply(&mut self, declarations: &str, can_hide: bool) {
+        let was_omitted = self.is_omitted;
+        for (name, value) in declarations.split(';').filter_map(|declaration| declaration.split_once(':')) {
+            let value = value.split(['!', ',']).next().unwrap_or_default().trim();
+            match (name.trim().to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
+                ("display", shown) => self.is_omitted = was_omitted || can_hide && shown == "none",
+                ("visibility", "hidden") => self.is_omitted |= can_hide,
+                ("vertical-align", "super") => self.style.script = Script::Raised,
+                ("vertical-align", "sub") => self.style.script = Script::Lowered,
+                ("text-decoration" | "text-decoration-line", lines) => {
+                    self.style.is_struck |= lines.contains("line-through")
+                }
+                ("font-family", _) => value.clone_into(&mut self.font),
+                _ => {}
+            }
+        }
+    }
 }
 
 #[derive(Default)]
 struct HtmlPage {
     title: MarkdownWriter,
     body: MarkdownWriter,
-    is_in_title: bool,
-    /// The text of the open element `pre`.
-    code: Option<String>,
-    /// The name of the omitted element, and the number of open elements with this name.
-    omitted_name: Vec<u8>,
-    omitted_depth: usize,
+    author: String,
+    date: String,
+    styles: StyleSheet,
+    open: Vec<OpenElement>,
+    /// The content of the open element `pre`, or that of `math` as XML, and the position of this element.
+    captured: Option<(String, usize)>,
 }
 
 impl HtmlPage {
     fn read(&mut self, token: Token) {
         match token {
-            Token::StartTag(tag) if self.omitted_depth > 0 => {
-                self.omitted_depth += usize::from(*tag.name == self.omitted_name && !tag.self_closing);
-            }
-            Token::EndTag(tag) if self.omitted_depth > 0 => {
-                self.omitted_depth -= usize::from(*tag.name == self.omitted_name);
-            }
-            Token::StartTag(tag) if is_omitted(&tag) && !tag.self_closing => {
-                self.omitted_name = tag.name.to_vec();
-                self.omitted_depth = 1;
-            }
-            Token::StartTag(tag) if tag.self_closing && matches!(&tag.name[..], b"title" | b"pre") => {}
-            Token::StartTag(tag) => self.start(&tag.name),
-            Token::EndTag(tag) => self.end(&tag.name),
-            Token::String(text) if self.omitted_depth == 0 => {
+            Token::StartTag(tag) => self.open(&tag),
+            Token::EndTag(tag) => self.close(&String::from_utf8_lossy(&tag.name), &[]),
+            Token::String(text) => {
                 let text = String::from_utf8_lossy(&text);
-                match &mut self.code {
-                    Some(code) => code.push_str(&text),
-                    None if self.is_in_title => self.title.words(&text),
-                    None => self.body.words(&text),
+                let outside = OpenElement::default();
+                let parent = self.open.last().unwrap_or(&outside);
+                match &mut self.captured {
+                    _ if parent.name == "style" => self.styles.read(&text),
+                    _ if parent.is_omitted => {}
+                    Some((code, start)) if self.open[*start].name == "pre" => code.push_str(&text),
+                    Some((xml, _)) => xml.push_str(&text.replace('&', "&amp;").replace('<', "&lt;")),
+                    None if parent.name == "title" => self.title.words(&text),
+                    None if parent.is_local_link && parent.style.script == Script::Raised => {
+                        let mark = text.trim().trim_matches(['[', ']']);
+                        self.body.words(&if mark.is_empty() { String::new() } else { format!("[^{mark}]") });
+                    }
+                    None => self.body.styled(&in_font(&parent.font, &text), parent.style),
                 }
             }
             _ => {}
         }
     }
 
-    fn start(&mut self, name: &[u8]) {
-        match (name, &mut self.code) {
-            (b"br", Some(code)) => code.push('\n'),
-            (_, Some(_)) => {}
-            (b"pre", _) => self.code = Some(String::new()),
-            (b"title", _) => self.is_in_title = true,
-            ([b'h', level @ b'1'..=b'6'], _) => self.body.start_heading(usize::from(level - b'0')),
-            (b"sup", _) => self.body.words("^"),
-            (b"li", _) => self.body.start_item(),
-            (b"td" | b"th", _) => self.body.start_cell(),
-            (b"tr", _) => self.body.end(Gap::Line),
-            _ => self.body.gap(gap_around(name)),
+    fn open(&mut self, tag: &StartTag<()>) {
+        let name = String::from_utf8_lossy(&tag.name).into_owned();
+        // These elements need no end tag.
+        let (ended, parents): (&[&str], &[&str]) = match name.as_str() {
+            "td" | "th" => (&["td", "th"], &["table"]),
+            "tr" => (&["tr"], &["table"]),
+            "option" => (&["option"], &["select"]),
+            "li" => (&["li"], &["ol", "ul", "table"]),
+            "dd" | "dt" => (&["dd", "dt"], &["dl", "table"]),
+            "p" | "div" | "ol" | "ul" | "table" | "h1" | "h2" | "h3" => (&["p"], &["div", "table", "li"]),
+            _ => (&[], &[]),
+        };
+        ended.iter().for_each(|name| self.close(name, parents));
+        let mut element = OpenElement { name, list: None, ..self.open.last().cloned().unwrap_or_default() };
+        element.is_omitted |= is_omitted(tag);
+        match element.name.as_str() {
+            "sup" => element.style.script = Script::Raised,
+            "a" => element.is_local_link = attribute(tag, "href").is_some_and(|target| target.contains('#')),
+            "sub" => element.style.script = Script::Lowered,
+            "s" | "del" | "strike" => element.style.is_struck = true,
+            "font" => element.font = attribute(tag, "face").map_or(element.font, str::to_owned),
+            "ol" => {
+                element.list = Some((
+                    number(tag, "start").unwrap_or(1),
+                    attribute(tag, "type").unwrap_or("1").to_owned(),
+                ))
+            }
+            _ => {}
+        }
+        for class in attribute(tag, "class").unwrap_or_default().split_whitespace() {
+            let can_hide = !self.styles.switched.contains(class);
+            element.apply(self.styles.declarations.get(class).map_or("", String::as_str), can_hide);
+        }
+        element.apply(attribute(tag, "style").unwrap_or_default(), true);
+        if !element.is_omitted {
+            self.start(&element.name, tag);
+        }
+        let is_empty = tag.self_closing || VOID_ELEMENTS.contains(&element.name.as_str());
+        self.open.push(element);
+        if is_empty {
+            self.close_from(self.open.len() - 1);
         }
     }
 
-    fn end(&mut self, name: &[u8]) {
-        match name {
-            b"pre" => self.body.code(&self.code.take().unwrap_or_default()),
-            b"title" => self.is_in_title = false,
-            [b'h', b'1'..=b'6'] | b"table" => self.body.end(Gap::Paragraph),
-            b"li" => self.body.end(Gap::Line),
-            _ => self.body.gap(gap_around(name)),
+    /// Closes the innermost element with this name, unless one of `parents` is open within it.
+    fn close(&mut self, name: &str, parents: &[&str]) {
+        let inner = self.open.iter().enumerate().rev().take(UNCLOSED_MAX);
+        let mut inner = inner.take_while(|(_, element)| !parents.contains(&element.name.as_str()));
+        match inner.find(|(_, element)| element.name == name) {
+            Some((position, _)) => self.close_from(position),
+            None if parents.is_empty() && self.captured.is_none() => {
+                self.body.gap(gap_around(name.as_bytes()))
+            }
+            None => {}
         }
     }
+
+    fn close_from(&mut self, position: usize) {
+        while self.open.len() > position
+            && let Some(element) = self.open.pop()
+        {
+            if !element.is_omitted {
+                self.end(&element.name);
+            }
+        }
+    }
+
+    fn start(&mut self, name: &str, tag: &StartTag<()>) {
+        if let Some((text, start)) = &mut self.captured {
+            match (self.open[*start].name.as_str(), name) {
+                ("pre", "br") => text.push('\n'),
+                ("pre", "sup") => text.push('^'),
+                ("pre", _) => {}
+                _ => text.extend(["<", name, ">"]),
+            }
+            return;
+        }
+        match name.as_bytes() {
+            b"pre" => self.captured = Some((String::new(), self.open.len())),
+            b"math" => self.captured = Some(("<math>".to_owned(), self.open.len())),
+            [b'h', level @ b'1'..=b'6'] => self.body.start_heading(usize::from(level - b'0')),
+            b"li" => {
+                let label = match self.open.last_mut().and_then(|parent| parent.list.as_mut()) {
+                    Some((next, example)) => {
+                        let own = number(tag, "value").unwrap_or(*next);
+                        *next = own.saturating_add(1);
+                        item_number(own, example) + "."
+                    }
+                    None => "-".to_owned(),
+                };
+                self.body.start_item(&label);
+            }
+            b"table" => self.body.start_table(),
+            b"tr" => self.body.start_row(),
+            b"td" | b"th" => {
+                let [columns, rows] = ["colspan", "rowspan"].map(|name| number(tag, name).unwrap_or(1));
+                self.body.start_cell(Span { columns, rows });
+            }
+            b"input" => {
+                let value = match attribute(tag, "type").unwrap_or("text") {
+                    "checkbox" | "radio" if attribute(tag, "checked").is_some() => "☒",
+                    "checkbox" | "radio" => "☐",
+                    "hidden" | "password" | "submit" | "button" | "reset" => "",
+                    _ => attribute(tag, "value").unwrap_or_default(),
+                };
+                self.body.words(&format!(" {value} "));
+            }
+            b"meta" => {
+                let content = attribute(tag, "content").unwrap_or_default();
+                match attribute(tag, "name").unwrap_or_default() {
+                    "author" => content.clone_into(&mut self.author),
+                    "date" | "created" | "dcterms.date" => content.clone_into(&mut self.date),
+                    _ => {}
+                }
+            }
+            other => self.body.gap(gap_around(other)),
+        }
+    }
+
+    fn end(&mut self, name: &str) {
+        match (name.as_bytes(), self.captured.take_if(|(_, start)| *start == self.open.len())) {
+            (b"pre", Some((code, _))) => self.body.code(&code),
+            (_, Some((xml, _))) => match roxmltree::Document::parse(&(xml + "</math>")) {
+                Ok(xml) => self.body.words(equation::to_text(xml.root()).trim()),
+                Err(_) => self.body.words("\u{fffd}"),
+            },
+            _ if let Some((text, start)) = &mut self.captured => {
+                if self.open[*start].name == "math" {
+                    text.extend(["</", name, ">"]);
+                }
+            }
+            ([b'h', b'1'..=b'6'], _) => self.body.end(Gap::Paragraph),
+            (b"table", _) => self.body.end_table(),
+            (b"li", _) => self.body.end(Gap::Line),
+            (other, _) => self.body.gap(gap_around(other)),
+        }
+    }
+}
+
+fn attribute<'a>(tag: &'a StartTag<()>, name: &str) -> Option<&'a str> {
+    std::str::from_utf8(tag.attributes.get(name.as_bytes())?).ok()
+}
+
+fn number(tag: &StartTag<()>, name: &str) -> Option<usize> {
+    attribute(tag, name)?.trim().parse().ok()
 }
 
 fn gap_around(name: &[u8]) -> Gap {
@@ -102,21 +303,20 @@ fn gap_around(name: &[u8]) -> Gap {
         | b"footer" | b"form" | b"header" | b"hr" | b"main" | b"ol" | b"p" | b"section" | b"table"
         | b"ul" => Gap::Paragraph,
         b"br" | b"caption" | b"center" | b"dd" | b"dt" | b"figcaption" | b"summary" => Gap::Line,
-        b"button" | b"img" | b"label" => Gap::Space,
+        b"button" | b"img" | b"label" | b"option" | b"textarea" => Gap::Space,
         _ => Gap::None,
     }
 }
 
-/// Detects scripts and navigation. The classes are those of DocBook and Sphinx.
+/// Detects scripts, navigation and hidden elements. The classes are those of DocBook and Sphinx.
 fn is_omitted(tag: &StartTag<()>) -> bool {
+    let is_navigation = matches!(attribute(tag, "role"), Some("navigation" | "doc-toc" | "doc-index"))
+        || matches!(attribute(tag, "class"), Some("navheader" | "navfooter" | "headerlink" | "toc"));
     match tag.name.as_slice() {
-        b"iframe" | b"nav" | b"noscript" | b"script" | b"select" | b"style" | b"svg" | b"template" => true,
-        b"a" | b"div" => tag.attributes.iter().any(|(name, value)| {
-            matches!(
-                (name.as_slice(), value.as_slice()),
-                (b"role", b"navigation") | (b"class", b"navheader" | b"navfooter" | b"headerlink")
-            )
-        }),
-        _ => false,
+        b"iframe" | b"nav" | b"noscript" | b"script" | b"style" | b"svg" | b"template" | b"rt" | b"rp" => {
+            true
+        }
+        b"option" => attribute(tag, "selected").is_none(),
+        _ => is_navigation || attribute(tag, "hidden").is_some_and(|value| value != "until-found"),
     }
 }

@@ -123,21 +123,24 @@ class AsyncClient:
         collection: str = "documents",
         *,
         model: str | None = None,
+        fields: Mapping[str, object] | None = None,
         progress: bool = True,
     ) -> IngestReport:
-        """Stores the Markdown, text, HTML, PDF, DOCX and source files of a folder, with `flotilla ingest`.
+        """Stores the documents, sheets, slides, mails and scans of a folder, or one file.
 
-        A later call writes only the changes, removes deleted files, and continues after an interruption.
+        It runs `flotilla ingest`. A later call writes only the changes, removes deleted files, and continues
+        after an interruption.
 
         Args:
             collection: It is created if it is missing.
             model: The embedding model of a new collection. Default: the only one in `models`.
+            fields: Added to all records, such as `{"team": "sales"}`.
             progress: Shows the progress and the skipped files on standard error.
         """
         # This call checks the credentials, and finds a host that answers.
         await self.models()
         options = {"collection": collection, "model": model}
-        return await run_ingest(self._caller.transport, folder, options, progress)
+        return await run_ingest(self._caller.transport, folder, options, fields or {}, progress)
 
     async def delete_collection(
         self, name: str, *, missing_ok: bool = False, permanent: bool = False

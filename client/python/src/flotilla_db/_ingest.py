@@ -5,7 +5,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -32,8 +32,11 @@ class IngestReport(msgspec.Struct, repr_omit_defaults=True):
     removed: int = 0
     unchanged: int = 0
     unsupported: int = 0
-    """Files of other types, such as images."""
+    """Files of other types, such as videos."""
+    unsupported_files: list[str] = []
     skipped: list[SkippedFile] = []
+    incomplete: list[SkippedFile] = []
+    """Stored files with a part that could not be read, such as a scanned page."""
 
 
 def _system_ca_file(cleanup: ExitStack) -> FilePath:
@@ -74,11 +77,16 @@ def _read_result(lines: Iterable[str], progress: bool) -> str:
 
 
 async def run_ingest(
-    transport: Transport, folder: FilePath, options: dict[str, str | None], progress: bool
+    transport: Transport,
+    folder: FilePath,
+    options: dict[str, str | None],
+    fields: Mapping[str, object],
+    progress: bool,
 ) -> IngestReport:
     with ExitStack() as cleanup:
         values = options | _target(transport, cleanup)
         flags = [f"--{name}={value}" for name, value in values.items() if value is not None]
+        flags += [f"--field={name}={msgspec.json.encode(value).decode()}" for name, value in fields.items()]
         return await _run_command(transport, folder, flags, progress)
 
 

@@ -2524,6 +2524,10 @@ export type PartitionPlan = {
   micros: Int64;
   partition: Int64;
   /**
+   * records that still wait for the searched derived vector
+   */
+  pending_vectors: Int64;
+  /**
    * The method for each segment, separated by commas. By vector: exact (scans the vectors), codes (scans the quantized vectors),
    * graph, filtered_graph, or clusters. By text: postings (uses the index), or texts (reads the payloads of a growing segment).
    */
@@ -4550,6 +4554,8 @@ export type UpsertRequest = {
   collection?: string;
   /** replace an existing record only if it matches; other existing records are conflicts */
   condition?: Filter;
+  /** do not wait for models: the background fill computes the derived vectors of new texts */
+  defer_embedding?: boolean;
   mode?: WriteMode;
   /** at most 1,000 */
   records?:

@@ -16,13 +16,14 @@ import { findProgram } from "./program.js";
 
 export async function runIngest(
   folder: string,
-  { collection, model, onProgress, signal }: IngestOptions,
+  { collection, model, fields = {}, onProgress, signal }: IngestOptions,
   target: Record<string, string>,
   apiKey = "",
 ): Promise<IngestReport> {
   const flags = Object.entries({ ...target, collection, model, output: "json" })
     .filter(([, value]) => value !== undefined)
     .map(([name, value]) => `--${name}=${value}`);
+  flags.push(...Object.entries(fields).map(([name, value]) => `--field=${name}=${JSON.stringify(value)}`));
   // Other users can read the arguments of a process, but not its environment.
   const env = { ...process.env, FLOTILLA_API_KEY: apiKey };
   const child = spawn(findProgram(), ["ingest", ...flags, "--", folder], { env, signal, windowsHide: true });

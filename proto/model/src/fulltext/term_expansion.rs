@@ -1,11 +1,13 @@
-//! Expands a word of a query to the words that it matches: itself, words with this prefix, and words within
-//! an edit distance.
+//! Expands a word of a query to the words that it matches: itself, words with this prefix, words within an
+//! edit distance, and its inflections.
 //!
 //! An edit inserts, deletes or replaces a character, or swaps two adjacent ones (Damerau 1964, as optimal
 //! string alignment). The distance is computed incrementally for each character of the other word
 //! ([`TermExpansion::next_row`]). A search in a dictionary can thus skip a branch as soon as no word in it
 //! can match ([`TermExpansion::can_match`]).
 
+use super::Language;
+use super::inflections::Inflections;
 use crate::limits::FUZZY_EDITS_MAX;
 
 /// Cells of the distance table that are farther from its diagonal always exceed the limit (Ukkonen 1985).
@@ -28,6 +30,7 @@ pub struct TermExpansion {
     last_char_max: Option<char>,
     edits_max: u8,
     matches_forms: bool,
+    inflections: Vec<Inflections>,
 }
 
 /// A row of the distance table: the edit distances between the characters read so far and the prefixes of the
@@ -54,6 +57,7 @@ impl TermExpansion {
             last_char_max: None,
             edits_max: edits,
             matches_forms: false,
+            inflections: Vec::new(),
         }
     }
 
@@ -61,6 +65,17 @@ impl TermExpansion {
     /// terms.
     pub fn of_forms(form: &str, is_prefix: bool, edits: u8) -> TermExpansion {
         TermExpansion { matches_forms: true, ..TermExpansion::new(form, is_prefix, edits) }
+    }
+
+    /// Matches the words that have the stem of `form` in one of the languages.
+    pub fn of_inflections(form: &str, languages: &[Language]) -> TermExpansion {
+        let inflections = languages.iter().filter_map(|language| Inflections::new(form, *language)).collect();
+        TermExpansion { inflections, ..TermExpansion::new(form, false, 0) }
+    }
+
+    /// Iterates over those languages of [`TermExpansion::of_inflections`] that have the script of the word.
+    pub fn languages(&self) -> impl Iterator<Item = Language> {
+        self.inflections.iter().map(|inflections| inflections.language)
     }
 
     /// Lets a prefix also end in each later character up to `max`. Ignores a character that is not later.
@@ -83,7 +98,12 @@ impl TermExpansion {
     }
 
     /// Returns a beginning of `other` that no matching word has, if there is one.
-    pub(super) fn failing_start<'a>(&self, other: &'a str) -> Option<&'a str> {
+    pub fn failing_start<'a>(&self, other: &'a str) -> Option<&'a str> {
+        if !self.inflections.is_empty() {
+            let len =
+                self.inflections.iter().try_fold(0, |len, words| Some(words.failing_len(other)?.max(len)));
+            return len.map(|len| &other[..len]);
+        }
         let mut row = self.first_row();
         let (offset, char) = other.char_indices().find(|(_, char)| {
             row = self.next_row(&row, *char);
@@ -114,13 +134,14 @@ impl TermExpansion {
 
     /// Returns whether other words can match.
     pub fn has_expansions(&self) -> bool {
-        self.is_prefix || self.edits_max > 0
+        self.is_prefix || self.edits_max > 0 || !self.inflections.is_empty()
     }
 
-    /// Returns the edit distance to `other`, or 0 for a prefix match. Returns `None` if `other` does not
-    /// match.
+    /// Returns the edit distance to `other`, or 0 for a prefix match and an inflection. Returns `None` if
+    /// `other` does not match.
     pub fn edits_to(&self, other: &str) -> Option<u8> {
-        if self.is_completed_by(other) || other == self.word {
+        let is_inflection = self.inflections.iter().any(|inflections| inflections.contains(other));
+        if is_inflection || self.is_completed_by(other) || other == self.word {
             return Some(0);
         }
         if self.edits_max == 0 {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{CollectionChange, CollectionSpec, check_max};
 use crate::Violation;
+use crate::language::Language;
 use crate::limits::{ANNOTATION_OVERHEAD_BYTES, COLLECTION_ANNOTATIONS_BYTES_MAX};
 
 /// Values by key. In a change, an empty value removes the key.
@@ -16,6 +17,8 @@ pub type Annotations = BTreeMap<String, String>;
 pub const STORAGE_ANNOTATION: &str = "flotilla.storage";
 /// The key of the annotation with the time for which a collection keeps its past, in seconds.
 pub const HISTORY_ANNOTATION: &str = "flotilla.history_seconds";
+/// The label of the annotation with the [languages](super::TextField::languages) of a text field.
+pub(super) const LANGUAGES_LABEL: &str = "languages";
 const HISTORY_SECONDS_MAX: u32 = 30 * 86_400;
 
 /// Where the sealed segments of a collection are, if the cluster has an object store.
@@ -103,6 +106,12 @@ impl CollectionSpec {
         for (key, value) in &self.annotations {
             let reason = match AnnotationSubject::split(key).0 {
                 _ if value.is_empty() => "has an empty value",
+                AnnotationSubject::Field(_)
+                    if AnnotationSubject::split(key).1 == LANGUAGES_LABEL
+                        && Language::from_names(value).is_none() =>
+                {
+                    "must list languages with a stemmer, such as `english,german`"
+                }
                 _ if key == STORAGE_ANNOTATION && StorageClass::from_name(value).is_none() => {
                     "must be `cached`, `warm` or `local`"
                 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
+use super::annotations::{AnnotationSubject, LANGUAGES_LABEL};
 use super::{CollectionSpec, FieldType};
 use crate::Violation;
 use crate::checks::{check_max, check_path};
@@ -124,6 +125,8 @@ pub struct TextField {
     pub stop_words: Arc<StopWords>,
     /// `None`: the field has no synonyms.
     pub synonyms: Option<Arc<Synonyms>>,
+    /// In a field without a stemmer, a word also matches its inflections in these languages.
+    pub languages: Vec<Language>,
 }
 
 impl TextSettings {
@@ -176,7 +179,8 @@ impl TextSettings {
             Some(StopWordChoice::List(list)) => list.parsed("stop_word_list", analyzer, StopWords::parse)?,
         };
         let synonyms = self.synonyms.as_ref().map(|list| list.parsed("synonyms", analyzer, Synonyms::parse));
-        Ok(TextField { analyzer: analyzer.clone(), k1, b, stop_words, synonyms: synonyms.transpose()? })
+        let synonyms = synonyms.transpose()?;
+        Ok(TextField { analyzer: analyzer.clone(), k1, b, stop_words, synonyms, languages: Vec::new() })
     }
 }
 
@@ -187,7 +191,15 @@ impl CollectionSpec {
     /// The field is not declared as text. The violation then has an empty location: see
     /// [`Violation::with_prefix`].
     pub fn text_field(&self, path: &str) -> Result<TextField, Violation> {
-        self.text_settings.get(path).unwrap_or(&TextSettings::default()).resolve(self.text_analyzer(path)?)
+        let analyzer = self.text_analyzer(path)?;
+        let mut field = self.text_settings.get(path).unwrap_or(&TextSettings::default()).resolve(analyzer)?;
+        if !analyzer.has_forms()
+            && analyzer.qdrant().is_none()
+            && let Some(names) = self.annotations.get(&AnnotationSubject::Field(path).key(LANGUAGES_LABEL))
+        {
+            field.languages = Language::from_names(names).unwrap_or_default();
+        }
+        Ok(field)
     }
 
     /// Like [`CollectionSpec::text_field`], but returns only the analyzer and parses no list.

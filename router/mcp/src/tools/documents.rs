@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_parts::{Document, FIELDS, PART_ANNOTATION, PART_DELIMITER, check_name};
+use flotilla_parts::{
+    Document, FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER, check_name,
+    with_languages,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -31,9 +34,9 @@ impl Tool for CreateCollection {
 
     async fn run(self, api: &Api) -> Result<Output, Status> {
         let model = if self.model.is_empty() { only_model(api).await? } else { json!(self.model) };
-        let mut spec = json!({
-            "name": self.collection, "fields": BTreeMap::from(FIELDS), "annotations": {PART_ANNOTATION: PART_DELIMITER},
-        });
+        let annotations = json!({PART_ANNOTATION: PART_DELIMITER, LANGUAGES_ANNOTATION: FIRST_LANGUAGES});
+        let mut spec =
+            json!({"name": self.collection, "fields": BTreeMap::from(FIELDS), "annotations": annotations});
         if !model.is_null() {
             spec["vectors"]["default"]["embedding"] = json!({"model": model, "fields": ["text"]});
         }
@@ -89,7 +92,8 @@ impl Tool for AddDocuments {
         let mut documents = documents_by_file(self.documents)?;
         // An empty upsert creates a missing collection from its template.
         api.call("records/upsert", &json!({"collection": self.collection})).await?;
-        if !has_documents(api, &self.collection).await? {
+        let annotations = annotations_of(api, &self.collection).await?;
+        if annotations[PART_ANNOTATION] != PART_DELIMITER {
             return Err(Status::invalid_argument(
                 "collection: is not a collection of documents; use create_collection, or upsert_records",
             ));
@@ -115,16 +119,22 @@ impl Tool for AddDocuments {
             let records = Vec::from_iter(documents.iter().flat_map(|(file, document)| document.parts(file)));
             let request = json!({"collection": self.collection, "filter": filter, "records": records});
             api.call("records/replace", &request).await?;
+            if let Some(languages) = with_languages(annotations[LANGUAGES_ANNOTATION].as_str(), &records) {
+                let request =
+                    json!({"name": self.collection, "annotations": {LANGUAGES_ANNOTATION: languages}});
+                if let Err(status) = api.call("collections/update", &request).await {
+                    output.set("warning", format!("searches miss inflected words: {}", status.message()));
+                }
+            }
         }
         output.set("written", documents.len());
         Ok(output)
     }
 }
 
-/// In other collections, the field `file` can have another meaning.
-async fn has_documents(api: &Api, collection: &str) -> Result<bool, Status> {
-    let response = api.call("collections/get", &json!({"name": collection})).await?;
-    Ok(response["collection"]["spec"]["annotations"][PART_ANNOTATION] == PART_DELIMITER)
+async fn annotations_of(api: &Api, collection: &str) -> Result<Value, Status> {
+    let mut response = api.call("collections/get", &json!({"name": collection})).await?;
+    Ok(response["collection"]["spec"]["annotations"].take())
 }
 
 /// Returns a filter for these keys and for all other parts of their documents; `None` in other collections.
@@ -135,7 +145,9 @@ pub(super) async fn with_all_parts(
 ) -> Result<Option<Value>, Status> {
     let files = Vec::from_iter(items(keys).filter_map(|key| key.as_str()?.split(PART_DELIMITER).next()));
     let parts = json!({"all": [{"in": {"field": "file", "values": files}}, {"exists": {"field": "origin"}}]});
-    let may_have_parts = !files.is_empty() && has_documents(api, collection).await?;
+    // In other collections, the field `file` can have another meaning.
+    let may_have_parts =
+        !files.is_empty() && annotations_of(api, collection).await?[PART_ANNOTATION] == PART_DELIMITER;
     Ok(may_have_parts.then(|| json!({"any": [{"keys": {"keys": keys}}, parts]})))
 }
 

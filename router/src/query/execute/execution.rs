@@ -61,6 +61,8 @@ pub(super) struct Execution<'a> {
     memory: Vec<Reservation>,
     /// The word weights of each full-text query so far.
     word_weights: Vec<(&'a Text, Arc<TermQuery>)>,
+    /// The records that wait for a searched derived vector, by partition.
+    pending_vectors: BTreeMap<usize, u64>,
     /// The number of stages that have begun and not ended.
     depth: u32,
 }
@@ -88,6 +90,7 @@ impl<'a> Execution<'a> {
             has_cut_input: false,
             memory: Vec::new(),
             word_weights: Vec::new(),
+            pending_vectors: BTreeMap::new(),
             depth: 0,
         }
     }
@@ -164,6 +167,8 @@ impl<'a> Execution<'a> {
 
     /// Adds the plan of a search in `partition` to those of the earlier ones.
     pub(super) fn add_partition_plan(&mut self, partition: usize, plan: Option<v1::PartitionPlan>) {
+        let pending = plan.as_ref().map(|plan| plan.pending_vectors).filter(|pending| *pending > 0);
+        self.pending_vectors.extend(pending.map(|pending| (partition, pending)));
         if !self.output.explain {
             return;
         }
@@ -186,7 +191,17 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the response with its coverage.
-    pub(super) fn finish(self) -> Result<passed::SearchResponse, Status> {
+    pub(super) fn finish(mut self) -> Result<passed::SearchResponse, Status> {
+        if !self.pending_vectors.is_empty() {
+            // The count includes the records that a row filter hides.
+            let count = match self.views.context.options.restriction {
+                Some(_) => "some".to_owned(),
+                None => self.pending_vectors.values().sum::<u64>().to_string(),
+            };
+            let warning =
+                format!("the model has yet to embed {count} of the records, so hits may be missing");
+            self.warnings.push(warning);
+        }
         let mut coverage = self.views.coverage()?;
         for warning in self.warnings {
             if !coverage.warnings.contains(&warning) {

@@ -13,11 +13,12 @@ const FIELDS_MAX = 6;
 const PREVIEW_CHARS_MAX = 220;
 const PASSAGE_CHARS_MAX = 4_000;
 /** Other files are source code, in which each sign counts. */
-const PROSE_FILE = /\.(md|mdx|markdown|txt|x?html?|pdf|docx)$|^[^.]*$/i;
+const PROSE_FILE =
+  /\.(md|mdx|markdown|txt|x?html?|pdf|docx|pptx|od[tp]|epub|eml|mbox|png|jpe?g|tiff?)$|^[^.]*$/i;
 /** The fields of a document that only identify its source. */
 const SOURCE_FIELD = /^(file$|origin\.|ingest\.)/;
 /** The lines of the stored text are not those of such a file. */
-const CONVERTED_FILE = /\.(x?html?|docx)$/i;
+const CONVERTED_FILE = /\.(x?html?|docx|pptx|xlsx?|od[tsp]|epub|ipynb|eml|mbox|png|jpe?g|tiff?)$/i;
 
 export function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionSpec }) {
   const { key, payload } = hit.record;

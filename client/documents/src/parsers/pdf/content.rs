@@ -1,15 +1,26 @@
-//! Interprets the operators of a page that select fonts, and that position and show text.
+//! Interprets the operators of a page. It collects the visible glyphs, the rules and the images.
+//!
+//! Text is hidden if it is outside of the page, in a layer that is off, white on white, or neither filled nor
+//! stroked. The last kind counts as visible on an image, because OCR stores its result in this way.
 
 use std::collections::HashMap;
+use std::mem::take;
 use std::rc::Rc;
 
 use hayro_syntax::content::UntypedIter;
-use hayro_syntax::object::{Dict, Name, Object};
+use hayro_syntax::object::{self, Array, Dict, Name, Object, ObjectIdentifier, Stream};
 use hayro_syntax::page::{Page, Resources};
 
-use super::font::Font;
-use super::layout::{PageLayout, Placement, TextLine};
+use super::font::{Font, clean};
+use super::lines::{Glyph, PageContent, Rule};
+use crate::parsers::markdown_writer::Style;
 
+/// A filled rectangle of up to this many points in one direction is a rule.
+const RULE_WIDTH_MAX: f32 = 2.5;
+/// A drawing can have millions of lines, which would make the search for tables slow.
+const RULES_MAX: usize = 5_000;
+/// A smaller image contains no line of text.
+const IMAGE_POINTS_MIN: f32 = 2_000.0;
 /// Forms can contain themselves.
 const FORM_DEPTH_MAX: usize = 8;
 
@@ -38,13 +49,47 @@ impl Matrix {
         ])
     }
 
+    fn apply(self, x: f32, y: f32) -> [f32; 2] {
+        let [.., x, y] = self.moved(x, y).0;
+        [x, y]
+    }
+
     fn moved(self, x: f32, y: f32) -> Matrix {
         self.after(Matrix([1.0, 0.0, 0.0, 1.0, x, y]))
     }
 }
 
+/// Left, bottom, right and top.
+type Area = [f32; 4];
+
+fn area_around(points: impl Iterator<Item = [f32; 2]>) -> Area {
+    points.fold([f32::MAX, f32::MAX, f32::MIN, f32::MIN], |[left, bottom, right, top], [x, y]| {
+        [left.min(x), bottom.min(y), right.max(x), top.max(y)]
+    })
+}
+
+fn contains([left, bottom, right, top]: Area, [x, y]: [f32; 2], margin: f32) -> bool {
+    (left - margin..=right + margin).contains(&x) && (bottom - margin..=top + margin).contains(&y)
+}
+
+/// The content of a page besides its text.
+#[derive(Default)]
+pub struct PageGraphics<'a> {
+    pub images: Vec<Stream<'a>>,
+    /// Whether the images cover most of the page.
+    pub covers_page: bool,
+    /// Letters can be converted to curves.
+    pub has_curves: bool,
+    image_areas: Vec<Area>,
+    /// The areas that may not be white.
+    painted: Vec<Area>,
+}
+
 #[derive(Clone, Default)]
 struct GraphicsState {
+    is_white: bool,
+    rendering_mode: u8,
+    rise: f32,
     page_matrix: Matrix,
     line_matrix: Matrix,
     /// The distance from the start of the line, in text space.
@@ -70,21 +115,59 @@ impl GraphicsState {
 
 /// Reads the pages of one file.
 #[derive(Default)]
-pub struct Interpreter {
+pub struct Interpreter<'a> {
     /// By the source of the dictionary, because names differ between pages.
     fonts: HashMap<Vec<u8>, Rc<Font>>,
-    layout: PageLayout,
+    hidden_layers: Vec<ObjectIdentifier>,
+    page_area: Area,
+    content: PageContent,
+    graphics: PageGraphics<'a>,
+    /// The points of the current path, and whether a straight line leads to each.
+    path: Vec<([f32; 2], bool)>,
+    marked: Vec<MarkedContent>,
     form_depth: usize,
 }
 
-impl Interpreter {
-    pub fn read_page(&mut self, page: &Page) -> Vec<TextLine> {
-        let state = GraphicsState { horizontal_scale: 1.0, ..GraphicsState::default() };
-        self.run(page.operations(), page.resources(), state);
-        std::mem::take(&mut self.layout).lines
+struct MarkedContent {
+    is_hidden: bool,
+    /// The text that replaces the glyphs from this position on.
+    replacement: Option<(String, usize)>,
+}
+
+impl<'a> Interpreter<'a> {
+    pub fn new(catalog: &Dict) -> Interpreter<'a> {
+        let off = catalog
+            .get::<Dict>("OCProperties")
+            .and_then(|layers| layers.get::<Dict>("D")?.get::<Array>("OFF"));
+        let hidden_layers =
+            off.iter().flat_map(Array::iter::<Dict>).filter_map(|layer| layer.obj_id()).collect();
+        Interpreter { hidden_layers, ..Interpreter::default() }
     }
 
-    fn run(&mut self, mut operations: UntypedIter, resources: &Resources, mut state: GraphicsState) {
+    pub fn read_page(&mut self, page: &'a Page<'a>) -> (PageContent, PageGraphics<'a>) {
+        let area = page.intersected_crop_box();
+        self.page_area = [area.x0, area.y0, area.x1, area.y1].map(|edge| edge as f32);
+        self.marked.clear();
+        let state = GraphicsState { horizontal_scale: 1.0, ..GraphicsState::default() };
+        self.run(page.operations(), page.resources(), state);
+        let size = |[left, bottom, right, top]: Area| (right - left) * (top - bottom);
+        let covered: f32 = self.graphics.image_areas.iter().copied().map(size).sum();
+        self.graphics.covers_page = covered > 0.6 * size(self.page_area);
+        let mut content = take(&mut self.content);
+        // OCR can write its text before it places the image.
+        let is_on_image = |glyph: &Glyph| {
+            self.graphics.covers_page
+                || self
+                    .graphics
+                    .image_areas
+                    .iter()
+                    .any(|area| contains(*area, [glyph.start, glyph.baseline], 2.0))
+        };
+        content.glyphs.retain(|glyph| !glyph.is_invisible || is_on_image(glyph));
+        (content, take(&mut self.graphics))
+    }
+
+    fn run(&mut self, mut operations: UntypedIter, resources: &Resources<'a>, mut state: GraphicsState) {
         let mut saved_states = Vec::new();
         let mut fonts = HashMap::new();
         let mut numbers = Vec::new();
@@ -131,9 +214,109 @@ impl Interpreter {
                     state.next_line();
                     self.show(text, &mut state);
                 }
-                (b"Do", _, Some(Object::Name(name))) => self.run_form(name, resources, state.clone()),
-                _ => {}
+                (b"Ts", &[rise], _) => state.rise = rise,
+                (b"Tr", &[mode], _) => state.rendering_mode = mode as u8,
+                (b"g", color, _) | (b"rg" | b"sc" | b"scn", color @ [_, _, _], None) => {
+                    state.is_white = color.iter().all(|value| *value > 0.99);
+                }
+                (b"k", color, _) => state.is_white = color.iter().all(|value| *value < 0.01),
+                (b"cs" | b"sc" | b"scn", ..) => state.is_white = false,
+                (b"Do", _, Some(Object::Name(name))) => self.run_object(name, resources, state.clone()),
+                (b"BI", ..) => _ = self.add_image_area(state.page_matrix),
+                (b"sh", ..) => self.graphics.painted.push(self.page_area),
+                (b"BMC" | b"BDC", _, properties) => self.start_marked_content(properties, resources),
+                (b"EMC", ..) => self.end_marked_content(),
+                (operator, numbers, _) => self.build_path(operator, numbers, &state),
             }
+        }
+    }
+
+    fn build_path(&mut self, operator: &[u8], numbers: &[f32], state: &GraphicsState) {
+        let matrix = state.page_matrix;
+        match (operator, numbers) {
+            (b"m" | b"l" | b"c" | b"v" | b"y", &[.., x, y]) => {
+                self.graphics.has_curves |= numbers.len() > 2;
+                self.path.push((matrix.apply(x, y), operator == b"l"));
+            }
+            (b"re", &[x, y, width, height]) => {
+                let corners = [(x, y), (x + width, y), (x + width, y + height), (x, y + height), (x, y)];
+                self.path.extend(
+                    corners.iter().enumerate().map(|(index, (x, y))| (matrix.apply(*x, *y), index > 0)),
+                );
+            }
+            (b"n", _) => self.path.clear(),
+            (b"S" | b"s" | b"B" | b"B*" | b"b" | b"b*" | b"f" | b"F" | b"f*", _) => {
+                let is_stroked = !operator[0].eq_ignore_ascii_case(&b'f');
+                let path = take(&mut self.path);
+                if is_stroked || !state.is_white {
+                    self.graphics.painted.push(area_around(path.iter().map(|(point, _)| *point)));
+                }
+                let shapes =
+                    path.chunk_by(|_, (_, is_line)| *is_line).filter(|_| is_stroked || !state.is_white);
+                for shape in shapes {
+                    let edges = shape.windows(2).filter(|_| is_stroked);
+                    for points in edges.chain((!is_stroked).then_some(shape)) {
+                        self.add_rule(area_around(points.iter().map(|(point, _)| *point)));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn add_rule(&mut self, [left, bottom, right, top]: Area) {
+        let (rules, rule) = match (right - left <= RULE_WIDTH_MAX, top - bottom <= RULE_WIDTH_MAX) {
+            (false, true) => (
+                &mut self.content.horizontal_rules,
+                Rule { start: left, end: right, at: bottom.midpoint(top) },
+            ),
+            (true, false) => {
+                (&mut self.content.vertical_rules, Rule { start: bottom, end: top, at: left.midpoint(right) })
+            }
+            _ => return,
+        };
+        rules.extend((rules.len() < RULES_MAX).then_some(rule));
+    }
+
+    /// Returns whether the image is large enough for text.
+    fn add_image_area(&mut self, matrix: Matrix) -> bool {
+        let area = area_around(
+            [(0.0, 0.0), (0.0, 1.0), (1.0, 0.0), (1.0, 1.0)].into_iter().map(|(x, y)| matrix.apply(x, y)),
+        );
+        self.graphics.painted.push(area);
+        self.graphics.image_areas.push(area);
+        (area[2] - area[0]) * (area[3] - area[1]) >= IMAGE_POINTS_MIN
+    }
+
+    fn is_hidden_layer(&self, layer: &Dict) -> bool {
+        let member = layer.get::<Dict>("OCGs").and_then(|group| group.obj_id());
+        member.or(layer.obj_id()).is_some_and(|id| self.hidden_layers.contains(&id))
+    }
+
+    fn start_marked_content(&mut self, properties: Option<&Object>, resources: &Resources) {
+        let properties = match properties {
+            Some(Object::Dict(properties)) => properties.clone(),
+            Some(Object::Name(name)) => resources.properties.get(name).unwrap_or_default(),
+            _ => Dict::default(),
+        };
+        let text =
+            properties.get::<object::String>("ActualText").map(|text| clean(&super::decode_text(&text)));
+        self.marked.push(MarkedContent {
+            is_hidden: self.marked.last().is_some_and(|outer| outer.is_hidden)
+                || self.is_hidden_layer(&properties),
+            replacement: text.map(|text| (text, self.content.glyphs.len())),
+        });
+    }
+
+    fn end_marked_content(&mut self) {
+        let Some((text, first)) = self.marked.pop().and_then(|marked| marked.replacement) else { return };
+        let replaced = self.content.glyphs.split_off(first.min(self.content.glyphs.len()));
+        // In some scripts, the first glyph of a syllable can be a mark above the line.
+        if let Some(widest) = replaced.iter().max_by(|a, b| (a.end - a.start).total_cmp(&(b.end - b.start))) {
+            let [start, _, end, _] =
+                area_around(replaced.iter().flat_map(|glyph| [[glyph.start, 0.0], [glyph.end, 0.0]]));
+            let text = self.content.store(&text);
+            self.content.glyphs.push(Glyph { text, start, end, ..widest.clone() });
         }
     }
 
@@ -142,10 +325,17 @@ impl Interpreter {
         Some(self.fonts.entry(dict.data().to_vec()).or_insert_with(|| Rc::new(Font::new(&dict))).clone())
     }
 
-    fn run_form(&mut self, name: &Name, resources: &Resources, mut state: GraphicsState) {
-        if self.form_depth < FORM_DEPTH_MAX
-            && let Some(form) = resources.get_x_object(name)
-            && form.dict().get::<Name>("Subtype").is_some_and(|subtype| subtype.as_str() == "Form")
+    fn run_object(&mut self, name: &Name, resources: &Resources<'a>, mut state: GraphicsState) {
+        let Some(form) = resources.get_x_object(name) else { return };
+        let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
+        if is_in_hidden_layer || form.dict().get("OC").is_some_and(|layer| self.is_hidden_layer(&layer)) {
+            return;
+        }
+        if form.dict().get::<Name>("Subtype").is_some_and(|subtype| subtype.as_str() == "Image") {
+            if self.add_image_area(state.page_matrix) {
+                self.graphics.images.push(form);
+            }
+        } else if self.form_depth < FORM_DEPTH_MAX
             && let Ok(content) = form.decoded()
         {
             let own_resources = form.dict().get::<Dict>("Resources").map(Resources::new);
@@ -168,17 +358,27 @@ impl Interpreter {
         let Matrix([a, b, c, d, x, y]) = state.page_matrix.after(state.line_matrix);
         let unit = (a * a + b * b).sqrt().copysign(scale);
         let line_start = (x * a + y * b) / unit;
-        let baseline = (y * a - x * b) / unit;
+        let baseline = (y * a - x * b) / unit + state.rise * (a * d - b * c) / unit;
         let size = ((a * d - b * c) / unit * state.font_size * font.height).abs();
+        let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
         font.decode(codes, |glyph| {
             let spacing = state.char_spacing + if glyph.has_word_spacing { state.word_spacing } else { 0.0 };
             let advance = glyph.width * scale + spacing * state.horizontal_scale;
             // Ghostscript uses narrowed spaces for kerning within words.
             let is_kerning = glyph.text == " " && spacing < 0.0 && advance * unit < 0.1 * size;
-            if !is_kerning {
+            let point = [x + state.offset * a, y + state.offset * b];
+            let is_filled_white = state.is_white && state.rendering_mode == 0;
+            let is_hidden = is_in_hidden_layer
+                || !contains(self.page_area, point, size)
+                || is_filled_white
+                    && !self.graphics.painted.iter().rev().any(|area| contains(*area, point, size / 2.0));
+            if !is_kerning && !is_hidden {
                 let start = line_start + state.offset * unit;
                 let end = start + glyph.width * scale * unit;
-                self.layout.add(&glyph.text, Placement { start, end, baseline, size });
+                let text = self.content.store(&glyph.text);
+                let is_invisible = matches!(state.rendering_mode, 3 | 7);
+                let style = Style { script: glyph.script, is_struck: false };
+                self.content.glyphs.push(Glyph { text, start, end, baseline, size, style, is_invisible });
             }
             state.offset += advance;
         });

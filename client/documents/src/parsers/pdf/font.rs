@@ -1,21 +1,28 @@
 //! Maps the codes of a font to characters and widths.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
 
 use hayro_cmap::{BfString, CMap, CMapName, CidFamily, load_embedded};
 use hayro_syntax::object::{self, Array, Dict, Name, Object, Stream};
 use pdf_encoding::{MACROMAN, STANDARD, SYMBOL, WINANSI, ZDINGBAT, glyphname_to_unicode};
-use unicode_normalization::char::decompose_compatible;
+use ttf_parser::{Face, GlyphId, OutlineBuilder, cff};
+use unicode_normalization::UnicodeNormalization as _;
 
-/// Old files omit the widths of the standard fonts. A low estimate prevents that separate words touch.
-const UNKNOWN_WIDTH: f32 = 350.0;
+use crate::parsers::markdown_writer::Script;
+use crate::parsers::symbols::{UNKNOWN, in_font};
 
-pub struct Glyph {
-    /// Empty if the file does not contain the meaning of the glyph.
+/// The digits of most fonts are wider, and their raised and lowered digits narrower.
+const SMALL_DIGIT_WIDTH_MAX: f32 = 0.44;
+
+pub struct FontGlyph {
+    /// [`UNKNOWN`] if the file does not contain the meaning of the glyph.
     pub text: String,
     /// Relative to the font size.
     pub width: f32,
     pub has_word_spacing: bool,
+    pub script: Script,
 }
 
 pub struct Font {
@@ -26,7 +33,7 @@ pub struct Font {
 
 enum FontCodes {
     /// One glyph for each value of a byte.
-    Simple(Vec<Glyph>),
+    Simple(Vec<FontGlyph>),
     Composite(Box<CompositeFont>),
 }
 
@@ -42,19 +49,26 @@ impl Font {
         let widths: Vec<f32> = font.get("Widths").unwrap_or_default();
         let first_code: usize = font.get("FirstChar").unwrap_or(0);
         let to_unicode = cmap(font, "ToUnicode");
-        let glyphs = encoding(font).into_iter().enumerate().map(|(code, text)| {
+        let name = base_name(font);
+        let is_used =
+            |code: usize| code.checked_sub(first_code).and_then(|index| widths.get(index)) > Some(&0.0);
+        let is_bitmap_text = unit.is_some() && (is_used(b'.'.into()) || is_used(b','.into()));
+        let glyphs = encoding(font, is_bitmap_text).into_iter().enumerate().map(|(code, text)| {
             let width = code.checked_sub(first_code).and_then(|index| widths.get(index));
-            Glyph {
-                text: clean(&lookup(to_unicode.as_ref(), code as u32).unwrap_or(text)),
-                width: width.unwrap_or(&UNKNOWN_WIDTH) * unit.unwrap_or(0.001),
+            let text =
+                meaning(&name, lookup(to_unicode.as_ref(), code as u32).unwrap_or(text), width > Some(&0.0));
+            FontGlyph {
+                width: width.copied().unwrap_or_else(|| standard_width(&name, &text)) * unit.unwrap_or(0.001),
+                text,
                 has_word_spacing: code == 32,
+                script: Script::Normal,
             }
         });
         let height = unit.map_or(1.0, |unit| unit * widths.iter().copied().fold(0.0, f32::max));
         Font { height, codes: FontCodes::Simple(glyphs.collect()) }
     }
 
-    pub fn decode(&self, mut codes: &[u8], mut show: impl FnMut(&Glyph)) {
+    pub fn decode(&self, mut codes: &[u8], mut show: impl FnMut(&FontGlyph)) {
         match &self.codes {
             FontCodes::Simple(glyphs) => codes.iter().for_each(|code| show(&glyphs[usize::from(*code)])),
             FontCodes::Composite(font) => {
@@ -68,42 +82,98 @@ impl Font {
 
 /// A font with codes of 1 to 4 bytes, which select character identifiers (CIDs).
 struct CompositeFont {
+    name: String,
     code_to_cid: CMap,
     code_to_unicode: Option<CMap>,
     cid_to_unicode: Option<CMap>,
     /// The last CID and the width of each range, by its first CID.
     widths: BTreeMap<u32, (u32, f32)>,
     default_width: f32,
+    /// The embedded font, if its CIDs select its glyphs directly.
+    program: Option<Vec<u8>>,
+    /// The glyphs so far, by the length and the value of their code.
+    known: RefCell<HashMap<(u8, u32), Rc<FontGlyph>>>,
 }
 
 impl CompositeFont {
     fn new(font: &Dict, descendant: &Dict) -> CompositeFont {
         let code_to_unicode = cmap(font, "ToUnicode");
+        let widths = cid_widths(&descendant.get::<Vec<Object>>("W").unwrap_or_default());
+        let has_small_digit = code_to_unicode.is_some()
+            && widths.iter().any(|(cid, (_, width))| {
+                is_small_digit(&lookup(code_to_unicode.as_ref(), *cid).unwrap_or_default(), width / 1_000.0)
+            });
+        let descriptor: Dict = descendant.get("FontDescriptor").unwrap_or_default();
+        let program = descriptor.get::<Stream>("FontFile2").or_else(|| descriptor.get("FontFile3"));
+        let program =
+            program.filter(|_| has_small_digit && descendant.get::<Stream>("CIDToGIDMap").is_none());
         CompositeFont {
+            program: program.and_then(|program| Some(program.decoded().ok()?.into_owned())),
+            known: RefCell::default(),
+            name: base_name(font),
             code_to_cid: cmap(font, "Encoding").unwrap_or_else(CMap::identity_h),
             cid_to_unicode: if code_to_unicode.is_none() { standard_characters(descendant) } else { None },
             code_to_unicode,
-            widths: cid_widths(&descendant.get::<Vec<Object>>("W").unwrap_or_default()),
+            widths,
             default_width: descendant.get("DW").unwrap_or(1_000.0),
         }
     }
 
-    fn take_glyph(&self, codes: &mut &[u8]) -> Option<Glyph> {
+    fn take_glyph(&self, codes: &mut &[u8]) -> Option<Rc<FontGlyph>> {
         let mut code = 0;
+        let mut known = self.known.borrow_mut();
         for len in 1..=4 {
             code = code << 8 | u32::from(*codes.split_off_first()?);
-            let Some(cid) = self.code_to_cid.lookup_cid_code(code, len) else { continue };
-            let text = lookup(self.code_to_unicode.as_ref(), code)
-                .or_else(|| lookup(self.cid_to_unicode.as_ref(), cid));
-            let range = self.widths.range(..=cid).next_back().filter(|(_, (last, _))| cid <= *last);
-            return Some(Glyph {
-                text: clean(&text.unwrap_or_default()),
-                width: range.map_or(self.default_width, |(_, (_, width))| *width) / 1_000.0,
-                has_word_spacing: code == 32 && len == 1,
-            });
+            if let Some(cid) = self.code_to_cid.lookup_cid_code(code, len) {
+                return Some(
+                    known.entry((len, code)).or_insert_with(|| self.glyph(code, len, cid).into()).clone(),
+                );
+            }
         }
         None
     }
+
+    fn glyph(&self, code: u32, len: u8, cid: u32) -> FontGlyph {
+        let text =
+            lookup(self.code_to_unicode.as_ref(), code).or_else(|| lookup(self.cid_to_unicode.as_ref(), cid));
+        let text = meaning(&self.name, text.unwrap_or_default(), true);
+        let range = self.widths.range(..=cid).next_back().filter(|(_, (last, _))| cid <= *last);
+        let width = range.map_or(self.default_width, |(_, (_, width))| *width) / 1_000.0;
+        let program = self.program.as_deref().filter(|_| is_small_digit(&text, width));
+        let script = match program.and_then(|program| glyph_heights(program, cid as u16)) {
+            Some((0.2.., _)) => Script::Raised,
+            Some((..-0.05, ..0.38)) => Script::Lowered,
+            _ => Script::Normal,
+        };
+        FontGlyph { text, width, has_word_spacing: code == 32 && len == 1, script }
+    }
+}
+
+fn is_small_digit(text: &str, width: f32) -> bool {
+    matches!(text.as_bytes(), [b'0'..=b'9']) && width < SMALL_DIGIT_WIDTH_MAX
+}
+
+/// Returns the bottom and the top of a glyph, relative to the font size. A font can have glyphs for raised
+/// digits, which a file then places on the baseline and maps to ordinary digits.
+fn glyph_heights(program: &[u8], cid: u16) -> Option<(f32, f32)> {
+    let (bounds, unit) = if let Ok(face) = Face::parse(program, 0) {
+        (face.glyph_bounding_box(GlyphId(cid))?, 1.0 / f32::from(face.units_per_em()))
+    } else {
+        let table = cff::Table::parse(program)?;
+        let glyph = (0..table.number_of_glyphs()).map(GlyphId).find(|id| table.glyph_cid(*id) == Some(cid));
+        (table.outline(glyph.unwrap_or(GlyphId(cid)), &mut IgnoredOutline).ok()?, table.matrix().sy)
+    };
+    Some((f32::from(bounds.y_min) * unit, f32::from(bounds.y_max) * unit))
+}
+
+struct IgnoredOutline;
+
+impl OutlineBuilder for IgnoredOutline {
+    fn move_to(&mut self, _: f32, _: f32) {}
+    fn line_to(&mut self, _: f32, _: f32) {}
+    fn quad_to(&mut self, _: f32, _: f32, _: f32, _: f32) {}
+    fn curve_to(&mut self, _: f32, _: f32, _: f32, _: f32, _: f32, _: f32) {}
+    fn close(&mut self) {}
 }
 
 fn cid_widths(mut entries: &[Object]) -> BTreeMap<u32, (u32, f32)> {
@@ -150,18 +220,28 @@ fn lookup(cmap: Option<&CMap>, code: u32) -> Option<String> {
 }
 
 /// Returns the text of each of the 256 codes of a simple font.
-fn encoding(font: &Dict) -> Vec<String> {
+fn encoding(font: &Dict, is_bitmap_text: bool) -> Vec<String> {
     let changes: Dict = font.get("Encoding").unwrap_or_default();
-    let base_name: Option<Name> = font.get("Encoding").or_else(|| changes.get("BaseEncoding"));
-    let base = match base_name.clone().or_else(|| font.get("BaseFont")).as_ref().map(Name::as_str) {
-        Some("WinAnsiEncoding") => &WINANSI,
-        Some("MacRomanEncoding") => &MACROMAN,
-        Some("Symbol") => &SYMBOL,
-        Some("ZapfDingbats") => &ZDINGBAT,
+    let name: Option<Name> = font.get("Encoding").or_else(|| changes.get("BaseEncoding"));
+    let base = match (base_name(font).as_str(), name.as_ref().map(Name::as_str)) {
+        ("Symbol" | "SymbolMT", _) => &SYMBOL,
+        ("ZapfDingbats", _) => &ZDINGBAT,
+        (_, Some("WinAnsiEncoding")) => &WINANSI,
+        (_, Some("MacRomanEncoding")) => &MACROMAN,
         _ => &STANDARD,
     };
-    let mut texts: Vec<String> = (0..=u8::MAX).map(|code| base.get(code).into_iter().collect()).collect();
-    if base_name.is_none() {
+    // One of these tables has a soft hyphen for the ordinary one.
+    let characters = (0..=u8::MAX).map(|code| if code == b'-' { Some('-') } else { base.get(code) });
+    let mut texts: Vec<String> = characters.map(String::from_iter).collect();
+    // The ligatures and the punctuation in the encodings OT1 and T1 of TeX.
+    for (first, characters) in [(11, "ﬀﬁﬂﬃﬄ“”„«»–—"), (27, "ﬀﬁﬂﬃﬄ")].into_iter().filter(|_| is_bitmap_text)
+    {
+        texts[first..]
+            .iter_mut()
+            .zip(characters.chars())
+            .for_each(|(text, character)| *text = character.into());
+    }
+    if name.is_none() {
         for (code, text) in built_in_encoding(font).unwrap_or_default() {
             texts[usize::from(code)] = text;
         }
@@ -197,7 +277,10 @@ fn built_in_encoding(font: &Dict) -> Option<Vec<(u8, String)>> {
 /// Follows the Adobe Glyph List Specification, for names such as `eacute`, `f_i.alt` and `uni20AC`.
 fn glyph_text(name: &str) -> Option<String> {
     let components = name.split('.').next()?.split('_').map(|component| {
-        glyphname_to_unicode(component).map(str::to_owned).or_else(|| {
+        // TeX has several sizes of a sign.
+        let sizes = ["", "display", "text", "bigg", "Bigg", "big", "Big"].into_iter();
+        let mut names = sizes.filter_map(|size| component.strip_suffix(size));
+        names.find_map(glyphname_to_unicode).map(str::to_owned).or_else(|| {
             let digits = component.strip_prefix("uni").or(component.strip_prefix('u'))?;
             Some(char::from_u32(u32::from_str_radix(digits, 16).ok()?)?.into())
         })
@@ -205,17 +288,51 @@ fn glyph_text(name: &str) -> Option<String> {
     components.collect()
 }
 
+/// Returns the name of a font without the prefix of a subset.
+fn base_name(font: &Dict) -> String {
+    font.get::<Name>("BaseFont")
+        .and_then(|name| Some(name.as_str().rsplit('+').next()?.to_owned()))
+        .unwrap_or_default()
+}
+
+/// Old files omit the widths of the standard fonts. Returns about that of Helvetica, Times or Courier.
+fn standard_width(font: &str, text: &str) -> f32 {
+    let width = match text.chars().next().unwrap_or(' ') {
+        _ if font.starts_with("Courier") => return 600.0,
+        'm' | 'w' | 'M' | 'W' => 780.0,
+        narrow if " !'(),-./:;I[]fijlrt".contains(narrow) => 260.0,
+        capital if capital.is_uppercase() => 650.0,
+        _ => 530.0,
+    };
+    if font.starts_with("Times") { 0.9 * width } else { width }
+}
+
+fn meaning(font: &str, text: String, is_visible: bool) -> String {
+    match text.chars().next() {
+        None if is_visible => UNKNOWN.into(),
+        // LibreOffice replaces the font Symbol by its own, and keeps the codes.
+        Some('\u{f020}'..='\u{f0ff}') if font == "OpenSymbol" => clean(&in_font("Symbol", &text)),
+        Some('\u{f020}'..='\u{f0ff}') => clean(&in_font(font, &text)),
+        _ => clean(&text),
+    }
+}
+
 /// Replaces ligatures and other presentation forms by the characters that a query contains.
-fn clean(text: &str) -> String {
+pub fn clean(text: &str) -> String {
     let mut cleaned = String::new();
     for character in text.chars() {
         match character {
-            '\u{2f00}'..='\u{2fdf}' | '\u{fb00}'..='\u{fb06}' => {
-                decompose_compatible(character, |part| cleaned.push(part));
+            '\u{feff}' | '\u{ffff}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' => {}
+            '\u{2f00}'..='\u{2fdf}'
+            | '\u{fb00}'..='\u{fdff}'
+            | '\u{fe70}'..='\u{fefc}'
+            | '\u{1d400}'..='\u{1d7ff}'
+            | 'ℎ' => {
+                cleaned.extend(character.nfkc().skip_while(|part| *part == ' '));
             }
-            '\u{ad}' | '\u{2212}' => cleaned.push('-'),
+            '\u{2010}' | '\u{2011}' | '\u{2212}' => cleaned.push('-'),
             _ if character.is_whitespace() => cleaned.push(' '),
-            _ if character.is_control() || character == '\u{ffff}' => {}
+            _ if character.is_control() => {}
             _ => cleaned.push(character),
         }
     }

@@ -88,6 +88,9 @@ impl<'a> Dictionary<'a> {
 
     /// Visits each word that matches `expansion`, once.
     pub(super) fn expand(self, expansion: &TermExpansion, visit: &mut WordCallback<'_>) -> Result<(), Fault> {
+        if expansion.languages().next().is_some() {
+            return self.visit_inflections(expansion, visit);
+        }
         let prefix = expansion.word().as_bytes();
         let start = self.partition_point(0..self.len(), |word| word < prefix);
         let mut end = start;
@@ -99,6 +102,21 @@ impl<'a> Dictionary<'a> {
         if expansion.edits_max() > 0 {
             self.visit_similar(0..start, expansion, visit)?;
             self.visit_similar(end..self.len(), expansion, visit)?;
+        }
+        Ok(())
+    }
+
+    fn visit_inflections(self, expansion: &TermExpansion, visit: &mut WordCallback<'_>) -> Result<(), Fault> {
+        // No script with a stemmer follows Arabic.
+        let mut ordinals = 0..self.partition_point(0..self.len(), |word| word < "\u{700}".as_bytes());
+        while let Some(ordinal) = ordinals.next() {
+            meter::charge(100);
+            let word = self.text(ordinal);
+            if let Some(start) = expansion.failing_start(word) {
+                ordinals.start = self.end_of_prefix(ordinal + 1, start.as_bytes());
+            } else if expansion.edits_to(word).is_some() {
+                visit(word, self.value(ordinal))?;
+            }
         }
         Ok(())
     }

@@ -365,7 +365,8 @@ impl<'a> ClauseBuilder<'a> {
         expansions
     }
 
-    /// Like [`ClauseBuilder::expansions`], but returns none if they would find no further records.
+    /// Like [`ClauseBuilder::expansions`], but omits those that would find no further records, and adds the
+    /// inflections.
     fn dictionary_expansions(
         &self,
         field: usize,
@@ -373,12 +374,14 @@ impl<'a> ClauseBuilder<'a> {
         part: &InputPart<'_>,
         is_prefix: bool,
     ) -> Vec<TermExpansion> {
-        self.expansions(
-            field,
-            word,
-            part,
-            is_prefix && !self.unfinished(field, word, part).is_complete_term(),
-        )
+        let is_prefix = is_prefix && !self.unfinished(field, word, part).is_complete_term();
+        let mut expansions = self.expansions(field, word, part, is_prefix);
+        let languages = &self.fields[field].rules.languages;
+        if !languages.is_empty() && !part.is_phrase {
+            let inflections = TermExpansion::of_inflections(&word.token.form, languages);
+            expansions.extend(Some(inflections).filter(TermExpansion::has_expansions));
+        }
+        expansions
     }
 
     /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is

@@ -78,7 +78,7 @@ export function DocumentImport({ files, onReadAsTable, onReset }: DocumentImport
 
 function DocumentProgress({ job, onReset }: { job: DocumentJob; onReset(): void }) {
   const { isStopped, failure, resume, pause } = usePausable((checkpoint) => job.run(checkpoint));
-  const { collection, current, skipped } = job;
+  const { collection, current } = job;
   const activity = isStopped
     ? `The import stopped at ${current?.name}.`
     : `Importing ${current?.name}. Keep this page open.`;
@@ -109,25 +109,30 @@ function DocumentProgress({ job, onReset }: { job: DocumentJob; onReset(): void 
           {(!current || isStopped) && <Button onClick={onReset}>Import other files</Button>}
         </div>
       </ProgressCard>
-      {skipped.length > 0 && (
-        <TableCard
-          label="Skipped files"
-          title={plural(skipped.length, "skipped file")}
-          rows={skipped}
-          pageSize={10}
-          columns={[
-            { header: "File", cell: ({ name }) => <span class="mono">{name}</span> },
-            {
-              header: "Reason",
-              cell: ({ error }) => (
-                <p class="import-reason">
-                  <Prose text={describeError(error)} />
-                </p>
-              ),
-            },
-          ]}
-        />
-      )}
+      <FileProblems kind="Skipped" rows={job.skipped} />
+      <FileProblems kind="Incomplete" rows={job.incomplete} />
     </>
+  );
+}
+
+function FileProblems({ kind, rows }: { kind: string; rows: DocumentJob["skipped"] }) {
+  return rows.length === 0 ? null : (
+    <TableCard
+      label={`${kind} files`}
+      title={plural(rows.length, `${kind.toLowerCase()} file`)}
+      rows={rows}
+      pageSize={10}
+      columns={[
+        { header: "File", cell: ({ name }) => <span class="mono">{name}</span> },
+        {
+          header: "Reason",
+          cell: ({ error }) => (
+            <p class="import-reason">
+              <Prose text={describeError(error)} />
+            </p>
+          ),
+        },
+      ]}
+    />
   );
 }

@@ -6,19 +6,24 @@ import { client, sendHttp } from "../../../app";
 import { byteLength, embeddingTimeoutMs } from "../embedding-timeout";
 
 const PART_DELIMITER = "#part=";
+/** The annotation with the languages of the texts, and its first value. */
+const LANGUAGES = "field:languages:text";
+const FIRST_LANGUAGES = "arabic,english,greek,russian";
 /** The limit of the server. A browser can report a rejected upload as a lost connection. */
 const FILE_BYTES_MAX = 32 << 20;
+
+type Conversion = { records: v1.RecordInput[]; warnings?: string[] };
 
 /** The schema that `flotilla ingest` also creates. Without a model, searches use only words. */
 export function documentSchema(model: string): v1.CollectionSpecInput {
   return {
     fields: { text: "text", title: "text", file: "keyword" },
     vectors: model ? { default: { embedding: { model, fields: ["text"] } } } : {},
-    annotations: { part_delimiter: PART_DELIMITER },
+    annotations: { part_delimiter: PART_DELIMITER, [LANGUAGES]: FIRST_LANGUAGES },
   };
 }
 
-async function convert(file: File): Promise<v1.RecordInput[]> {
+async function convert(file: File): Promise<Conversion> {
   if (file.size > FILE_BYTES_MAX) {
     const reason = `file: must have at most ${FILE_BYTES_MAX} bytes, got ${file.size}`;
     throw new FlotillaError("out_of_range", `${reason}; \`flotilla ingest\` reads larger files`);
@@ -37,7 +42,18 @@ async function convert(file: File): Promise<v1.RecordInput[]> {
       error?.message ?? `the conversion failed with the HTTP status ${response.status}`,
     );
   }
-  return (parseJson(await response.text()) as { records: v1.RecordInput[] }).records;
+  return parseJson(await response.text()) as Conversion;
+}
+
+/** Lets searches find inflected words. A key that may only write cannot do this, and still stores the file. */
+async function addLanguages(name: string, parts: v1.RecordInput[]): Promise<void> {
+  const { collection } = await client().call("collections/get", { name });
+  const known = (collection?.spec?.annotations[LANGUAGES] ?? FIRST_LANGUAGES).split(",");
+  const all = new Set([...known, ...parts.flatMap(({ payload }) => payload?.["language"] ?? [])]);
+  if (all.size > known.length) {
+    const annotations = { [LANGUAGES]: [...all].join(",") };
+    await client().call("collections/update", { name, annotations });
+  }
 }
 
 /** Other errors, such as a lost server or a failed model, would also affect the following files. */
@@ -50,6 +66,8 @@ function isFileError(error: unknown): boolean {
 export class DocumentJob {
   stored = 0;
   readonly skipped: { name: string; error: unknown }[] = [];
+  /** The stored files with a part that could not be read. */
+  readonly incomplete: { name: string; error: unknown }[] = [];
   /** The written share of the current file, 0 to 1. */
   #fileProgress = 0;
 
@@ -92,7 +110,7 @@ export class DocumentJob {
 
   async #store(file: File, checkpoint: () => void): Promise<void> {
     const { collection } = this;
-    const parts = await convert(file);
+    const { records: parts, warnings } = await convert(file);
     // `flotilla ingest` would no longer update the record.
     const stored = await client().call("records/get", {
       collection,
@@ -112,6 +130,7 @@ export class DocumentJob {
       await client().call("records/upsert", { collection, records: [part] }, { timeoutMs });
       this.#fileProgress += 1 / parts.length;
     }
+    await addLanguages(collection, parts).catch(() => {});
     // An earlier version can have more parts. Other records that name the file remain.
     const documents = client().collection(collection);
     const written = { keys: { keys: parts.map(({ key }) => key!) } };
@@ -119,6 +138,9 @@ export class DocumentJob {
     for await (const { records } of documents.pages({ filter, fields: [] })) {
       const keys = records.map(({ key }) => String(key));
       await documents.delete(keys.filter((key) => key.startsWith(file.name + PART_DELIMITER)));
+    }
+    if (warnings) {
+      this.incomplete.push({ name: file.name, error: new Error(warnings.join("; ")) });
     }
   }
 }

@@ -81,8 +81,8 @@ export function ImportPage() {
               </label>
             }
           >
-            Documents can be PDF, DOCX, HTML, Markdown, text or source code. A table is a CSV or JSON Lines
-            file.
+            Documents can be PDF, office files, HTML, mail, scans, text or source code. A table is a CSV or
+            JSON Lines file.
           </EmptyState>
         </div>
       )}

@@ -1,0 +1,418 @@
+//! Derives the lines of a page from the positions of its glyphs. It keeps the order of the file, which is
+//! usually the reading order, also with several columns. Wide gaps divide a line into segments.
+
+use std::ops::Range;
+
+use unicode_bidi::{BidiClass, Level, ParagraphBidiInfo, bidi_class};
+use unicode_normalization::char::is_combining_mark;
+
+use crate::parsers::markdown_writer::{MarkdownWriter, Script, Style, grouped};
+
+/// The smallest distances that separate words and lines, relative to the font size.
+const WORD_DISTANCE: f32 = 0.14;
+const LINE_DISTANCE: f32 = 0.6;
+/// The same for segments. If the file contains its spaces, a small gap without one suffices.
+const SEGMENT_DISTANCE: f32 = 0.9;
+const SEGMENT_DISTANCE_WITHOUT_SPACE: f32 = 0.24;
+/// Chinese and Japanese have no spaces, but small gaps around numbers.
+const SEGMENT_DISTANCE_IN_IDEOGRAPHS: f32 = 0.5;
+/// A glyph within this distance of an equal one only makes it bolder.
+const OVERPRINT_DISTANCE: f32 = 0.1;
+
+/// A glyph. Its position is in points along and across its line, which are x and y for upright text.
+#[derive(Clone, Default)]
+pub struct Glyph {
+    /// Its bytes in [`PageContent::text`].
+    pub text: Range<usize>,
+    pub start: f32,
+    pub end: f32,
+    pub baseline: f32,
+    pub size: f32,
+    pub style: Style,
+    /// Neither filled nor stroked.
+    pub is_invisible: bool,
+}
+
+/// A horizontal or a vertical line.
+#[derive(Clone, Copy)]
+pub struct Rule {
+    pub start: f32,
+    pub end: f32,
+    pub at: f32,
+}
+
+#[derive(Default)]
+pub struct PageContent {
+    pub text: String,
+    pub glyphs: Vec<Glyph>,
+    pub horizontal_rules: Vec<Rule>,
+    pub vertical_rules: Vec<Rule>,
+}
+
+#[derive(Clone)]
+pub struct Segment {
+    /// Markdown.
+    pub text: String,
+    pub start: f32,
+    pub end: f32,
+    pub baseline: f32,
+    /// The mean of its glyphs.
+    pub size: f32,
+    pub starts_line: bool,
+}
+
+impl PageContent {
+    pub fn store(&mut self, text: &str) -> Range<usize> {
+        self.text.push_str(text);
+        self.text.len() - text.len()..self.text.len()
+    }
+
+    fn text_of(&self, glyph: &Glyph) -> &str {
+        &self.text[glyph.text.clone()]
+    }
+
+    fn first_char(&self, glyph: &Glyph) -> char {
+        self.text_of(glyph).chars().next().unwrap_or(' ')
+    }
+
+    /// Adds the value of a form field next to its label. `area` is left, bottom, right and top.
+    pub fn insert_value(&mut self, value: &str, [left, bottom, right, top]: [f32; 4]) {
+        let distance = |glyph: &Glyph| {
+            if (bottom - 0.3 * glyph.size..top).contains(&glyph.baseline) {
+                // A label on the same line usually precedes its field.
+                if glyph.start < right { (left - glyph.end).abs() } else { 3.0 * (glyph.start - right) }
+            } else {
+                1_000.0 + (left - glyph.end).abs() / 10.0 + 10.0 * (top - glyph.baseline).abs()
+            }
+        };
+        let nearest = self.glyphs.iter().enumerate().min_by(|a, b| distance(a.1).total_cmp(&distance(b.1)));
+        let (position, size, baseline) = match nearest {
+            Some((position, label)) if distance(label) < 1_000.0 && label.start >= right => {
+                (position, label.size, label.baseline)
+            }
+            Some((position, label)) => {
+                let rest =
+                    self.glyphs[position..].iter().take_while(|glyph| glyph.baseline == label.baseline);
+                let is_beside = distance(label) < 1_000.0;
+                let count = rest.take_while(|glyph| !is_beside || glyph.start < right).count();
+                (position + count, label.size, if is_beside { label.baseline } else { top - label.size })
+            }
+            None => (0, 10.0, bottom),
+        };
+        let text = self.store(&format!(" {value} "));
+        self.glyphs
+            .insert(position, Glyph { text, start: left, end: right, baseline, size, ..Glyph::default() });
+    }
+
+    /// Whether most letters belong to a script that runs from right to left.
+    pub fn is_right_to_left(&self) -> bool {
+        let count = self.text.chars().filter(|letter| is_right_to_left(*letter)).count();
+        count > 0 && 2 * count > self.text.chars().filter(|letter| letter.is_alphabetic()).count()
+    }
+
+    /// Returns the segments in reading order.
+    pub fn segments(&mut self) -> Vec<Segment> {
+        self.horizontal_rules.sort_by(|a, b| a.at.total_cmp(&b.at));
+        self.remove_overprints();
+        self.join_fractions();
+        let mut glyphs = std::mem::take(&mut self.glyphs);
+        let is_frequent = |test: fn(char) -> bool| 12 * self.text.matches(test).count() > glyphs.len();
+        let small_gap = if is_frequent(|character| matches!(character, 'ぁ'..='鿿')) {
+            SEGMENT_DISTANCE_IN_IDEOGRAPHS
+        } else if is_frequent(|character| character == ' ') {
+            SEGMENT_DISTANCE_WITHOUT_SPACE
+        } else {
+            SEGMENT_DISTANCE
+        };
+        let is_mirrored = self.is_right_to_left();
+        let is_same_line =
+            |a: &Glyph, b: &Glyph| (a.baseline - b.baseline).abs() <= LINE_DISTANCE * a.size.max(b.size);
+        let mut segments = Vec::new();
+        for line in glyphs.chunk_by_mut(is_same_line) {
+            let is_mixed = is_mirrored || line.iter().any(|glyph| is_right_to_left(self.first_char(glyph)));
+            if is_mixed {
+                // A mark follows its letter, even if it starts a little earlier.
+                let key = |glyph: &Glyph| {
+                    glyph.start
+                        + if is_combining_mark(self.first_char(glyph)) { 0.1 * glyph.size } else { 0.0 }
+                };
+                line.sort_by(|a, b| key(a).total_cmp(&key(b)));
+            }
+            self.find_styles(line);
+            let mut own = self.split(line, small_gap);
+            if is_mirrored {
+                own.reverse();
+            }
+            for (index, glyphs) in own.into_iter().enumerate() {
+                segments.push(self.segment(glyphs, is_mixed.then_some(is_mirrored), index == 0));
+            }
+        }
+        mark_notes(&mut segments);
+        segments
+    }
+
+    fn remove_overprints(&mut self) {
+        let key =
+            |(index, glyph): (usize, &Glyph)| (self.first_char(glyph), (glyph.start * 16.0) as i32, index);
+        let mut order: Vec<_> = self.glyphs.iter().enumerate().map(key).collect();
+        order.sort_unstable();
+        let mut is_copy = vec![false; self.glyphs.len()];
+        for (position, (character, _, index)) in order.iter().enumerate() {
+            let glyph = &self.glyphs[*index];
+            let distance = OVERPRINT_DISTANCE * glyph.size;
+            let others = order[position + 1..].iter().take_while(|(other, _, index)| {
+                other == character && self.glyphs[*index].start - glyph.start < distance
+            });
+            for (.., other) in
+                others.filter(|(.., other)| (self.glyphs[*other].baseline - glyph.baseline).abs() < distance)
+            {
+                is_copy[*index.max(other)] |= self.text_of(&self.glyphs[*other]) == self.text_of(glyph);
+            }
+        }
+        let mut is_copy = is_copy.into_iter();
+        self.glyphs.retain(|_| is_copy.next() == Some(false));
+    }
+
+    pub fn rules_between(&self, low: f32, high: f32) -> impl Iterator<Item = &Rule> {
+        let first = self.horizontal_rules.partition_point(|rule| rule.at < low);
+        self.horizontal_rules[first..].iter().take_while(move |rule| rule.at <= high)
+    }
+
+    /// Moves the numerator and the denominator of each fraction into the line beside them.
+    fn join_fractions(&mut self) {
+        for next in (1..self.glyphs.len()).rev() {
+            let [above, below] = [&self.glyphs[next - 1], &self.glyphs[next]];
+            let size = above.size;
+            if below.start >= above.end
+                || !(0.5 * size..2.0 * size).contains(&(above.baseline - below.baseline))
+            {
+                continue;
+            }
+            let covers = |rule: &Rule, glyph: &Glyph| {
+                rule.start - 0.2 * size <= glyph.start && glyph.end <= rule.end + 0.2 * size
+            };
+            let is_bar = |rule: &&Rule| covers(rule, above) && covers(rule, below);
+            let Some(&bar) = self.rules_between(below.baseline, above.baseline).find(is_bar) else {
+                continue;
+            };
+            let is_part =
+                |glyph: &&Glyph| covers(&bar, glyph) && (glyph.baseline - bar.at).abs() < 1.3 * size;
+            let first = next - self.glyphs[..next].iter().rev().take_while(is_part).count();
+            let end = next + self.glyphs[next..].iter().take_while(is_part).count();
+            // The line under the items of a sum has no text beside it.
+            let mut neighbours =
+                [first.wrapping_sub(1), end].into_iter().filter_map(|index| self.glyphs.get(index));
+            let Some(&Glyph { baseline, size, .. }) = neighbours
+                .find(|glyph| {
+                    let gap = (bar.start - glyph.end).max(glyph.start - bar.end);
+                    (0.1..0.4).contains(&((bar.at - glyph.baseline) / glyph.size))
+                        && gap.abs() < 0.6 * glyph.size
+                })
+                .filter(|_| first < next && next < end)
+            else {
+                continue;
+            };
+            let [numerator, denominator] = [first..next, next..end].map(|part| {
+                let mut glyphs = self.glyphs[part].to_vec();
+                self.find_styles(&mut glyphs);
+                grouped(&self.segment(&glyphs, None, true).text)
+            });
+            let text = self.store(&format!(" {numerator}/{denominator} "));
+            self.glyphs[first] =
+                Glyph { text, start: bar.start, end: bar.end, baseline, size, ..Glyph::default() };
+            // Spaces in place of the others keep the positions in the list.
+            let space = Glyph { text: self.store(" "), start: bar.end, ..self.glyphs[first].clone() };
+            self.glyphs[first + 1..end].fill(space);
+        }
+    }
+
+    fn find_styles(&self, line: &mut [Glyph]) {
+        let Some(first) = line.first() else { return };
+        // A line can start with the mark of a note.
+        let larger =
+            line.iter().take(5).find(|glyph| glyph.size > 1.08 * first.size && self.first_char(glyph) != ' ');
+        let mut base = larger.filter(|larger| larger.baseline < first.baseline).unwrap_or(first).clone();
+        let mut end = first.start;
+        for glyph in line.iter_mut().filter(|glyph| self.first_char(glyph) != ' ' || glyph.text.len() > 1) {
+            let shift = (glyph.baseline - base.baseline) / base.size;
+            let is_near = (glyph.start - end).abs() < base.size;
+            end = glyph.end;
+            match (glyph.size / base.size, shift) {
+                (0.4..0.93, 0.18..0.7) | (0.93..1.02, 0.3..0.6) if is_near => {
+                    glyph.style.script = Script::Raised
+                }
+                (0.4..0.93, -0.5..-0.07) if is_near => glyph.style.script = Script::Lowered,
+                _ => base = glyph.clone(),
+            }
+        }
+        let (left, right) = line
+            .iter()
+            .fold((f32::MAX, f32::MIN), |(left, right), glyph| (left.min(glyph.start), right.max(glyph.end)));
+        let rules = self.rules_between(base.baseline + 0.15 * base.size, base.baseline + 0.5 * base.size);
+        // The grid of a diagram extends beyond its labels.
+        for rule in
+            rules.filter(|rule| rule.start > left - 0.4 * base.size && rule.end < right + 0.4 * base.size)
+        {
+            for glyph in line
+                .iter_mut()
+                .filter(|glyph| (rule.start..rule.end).contains(&glyph.start.midpoint(glyph.end)))
+            {
+                // The bar of a fraction is as wide as its single glyph.
+                glyph.style.is_struck = !self.text_of(glyph).contains('/') || glyph.text.len() == 1;
+            }
+        }
+    }
+
+    /// Splits a line at wide gaps and at small ones without a space, and omits the spaces around the parts.
+    fn split<'a>(&self, line: &'a [Glyph], small_gap: f32) -> Vec<&'a [Glyph]> {
+        let mut parts = Vec::new();
+        let mut open: Option<(usize, usize)> = None;
+        for (index, glyph) in
+            line.iter().enumerate().filter(|(_, glyph)| !self.text_of(glyph).trim().is_empty())
+        {
+            let Some((first, last)) = &mut open else {
+                open = Some((index, index));
+                continue;
+            };
+            let previous = &line[*last];
+            let gap = (glyph.start - previous.end) / glyph.size.max(previous.size);
+            let is_divided = || {
+                let mut rules = self.vertical_rules.iter();
+                rules.any(|rule| {
+                    (previous.end..glyph.start).contains(&rule.at)
+                        && (rule.start..rule.end).contains(&glyph.baseline)
+                })
+            };
+            let lacks_space = *last + 1 == index && !self.text_of(previous).ends_with(' ');
+            if gap > SEGMENT_DISTANCE || gap > small_gap && lacks_space || gap > WORD_DISTANCE && is_divided()
+            {
+                parts.push(&line[*first..=*last]);
+                *first = index;
+            }
+            *last = index;
+        }
+        parts.extend(open.map(|(first, last)| &line[first..=last]));
+        parts
+    }
+
+    /// `direction` is present if the glyphs can run in both directions, and true on a page from right to left.
+    fn segment(&self, glyphs: &[Glyph], direction: Option<bool>, starts_line: bool) -> Segment {
+        let mut pieces: Vec<(&str, Style)> = Vec::with_capacity(glyphs.len() * 5 / 4);
+        let mut previous = &glyphs[0];
+        for glyph in glyphs {
+            let size = glyph.size.max(previous.size);
+            let is_apart = !(-size..=WORD_DISTANCE * size).contains(&(glyph.start - previous.end));
+            if is_apart && !pieces.is_empty() && !is_combining_mark(self.first_char(glyph)) {
+                pieces.push((" ", Style::default()));
+            }
+            pieces.push((self.text_of(glyph), glyph.style));
+            if glyph.end >= previous.end || !is_combining_mark(self.first_char(glyph)) {
+                previous = glyph;
+            }
+        }
+        if let Some(is_mirrored) = direction {
+            pieces = logical_order(&pieces, is_mirrored);
+        }
+        let text = if pieces.iter().all(|(_, style)| *style == Style::default()) {
+            pieces.into_iter().map(|(text, _)| text).collect()
+        } else {
+            let mut writer = MarkdownWriter::default();
+            pieces.into_iter().for_each(|(text, style)| writer.styled(text, style));
+            writer.into_text().trim_start_matches('\\').to_owned()
+        };
+        let normal = glyphs.iter().find(|glyph| glyph.style.script == Script::Normal).unwrap_or(&glyphs[0]);
+        Segment {
+            text: text.trim().to_owned(),
+            start: glyphs.iter().map(|glyph| glyph.start).fold(f32::MAX, f32::min),
+            end: glyphs.iter().map(|glyph| glyph.end).fold(f32::MIN, f32::max),
+            baseline: normal.baseline,
+            size: glyphs.iter().map(|glyph| glyph.size).sum::<f32>() / glyphs.len() as f32,
+            starts_line,
+        }
+    }
+}
+
+fn is_right_to_left(character: char) -> bool {
+    character >= '\u{590}' && matches!(bidi_class(character), BidiClass::R | BidiClass::AL)
+}
+
+/// Reverses the bidirectional algorithm (Unicode Standard Annex 9) for the glyphs of a line from left to right.
+/// The text of each glyph already has the logical order.
+fn logical_order<'a>(visual: &[(&'a str, Style)], is_mirrored: bool) -> Vec<(&'a str, Style)> {
+    let first = |text: &str| text.chars().next().unwrap_or(' ');
+    let mut clusters: Vec<_> = visual.chunk_by(|_, (next, _)| is_combining_mark(first(next))).collect();
+    let count = |test: fn(char) -> bool| clusters.iter().filter(|cluster| test(first(cluster[0].0))).count();
+    let letters = count(is_right_to_left);
+    if letters == 0 && !is_mirrored {
+        return visual.to_vec();
+    }
+    let runs_left = is_mirrored || 2 * letters > count(char::is_alphabetic);
+    // The algorithm needs the words before a number, and the reversed line has them in their place.
+    clusters.reverse();
+    let text: String = clusters.iter().map(|cluster| first(cluster[0].0)).collect();
+    let info = ParagraphBidiInfo::new(&text, Some(if runs_left { Level::rtl() } else { Level::ltr() }));
+    let mut levels: Vec<_> =
+        text.char_indices().map(|(offset, _)| info.levels[offset].number()).zip(clusters).collect();
+    for run in levels.chunk_by_mut(|a, b| (a.0 == 2) == (b.0 == 2)).filter(|run| run[0].0 == 2) {
+        run.reverse();
+    }
+    if !runs_left {
+        levels.reverse();
+        levels
+            .chunk_by_mut(|a, b| (a.0 == 0) == (b.0 == 0))
+            .filter(|run| run[0].0 > 0)
+            .for_each(<[_]>::reverse);
+    }
+    let mut logical: Vec<_> = levels.into_iter().flat_map(|(_, cluster)| cluster).copied().collect();
+    // Some files store the shape of a mirrored bracket, and others its meaning.
+    for index in 0..logical.len() {
+        let is_word =
+            |index: usize| logical.get(index).is_some_and(|(text, _)| first(text).is_alphanumeric());
+        let opens = (is_word(index.wrapping_sub(1)), is_word(index + 1));
+        if let Some(pair) = [["(", ")"], ["[", "]"]].into_iter().find(|pair| pair.contains(&logical[index].0))
+            && opens.0 != opens.1
+        {
+            logical[index].0 = pair[usize::from(opens.0)];
+        }
+    }
+    logical
+}
+
+/// Changes `^1` to `[^1]` if it is the only such mark on a page with a note that starts with it.
+fn mark_notes(segments: &mut [Segment]) {
+    let is_mark = |text: &str, mark: &str, at: usize| !text[at + mark.len()..].starts_with(char::is_numeric);
+    for note in 0..segments.len() {
+        let Segment { text, starts_line: true, size, .. } = &segments[note] else { continue };
+        let number: String = text.trim_start_matches('^').chars().take_while(char::is_ascii_digit).collect();
+        if number.is_empty() {
+            continue;
+        }
+        let mark = format!("^{number}");
+        let uses = segments[..note].iter().enumerate().flat_map(|(index, other)| {
+            other
+                .text
+                .match_indices(&mark)
+                .filter(|(at, _)| *at > 0 && is_mark(&other.text, &mark, *at))
+                .map(move |(at, _)| (index, at))
+        });
+        let uses: Vec<_> = uses.take(2).collect();
+        // Without a raised mark, only the smaller font and the lowest place distinguish a note from a list.
+        let is_last = |user: &Segment| {
+            segments[note..].iter().all(|later| later.size < 0.93 * user.size || later.text.len() < 5)
+        };
+        if let [(index, at)] = uses[..]
+            && (text.starts_with('^') || *size < segments[index].size && is_last(&segments[index]))
+        {
+            let rest = text.trim_start_matches('^')[number.len()..].trim_start_matches(['.', ' ']);
+            segments[note].text = format!("[{mark}]: {rest}");
+            segments[index].text.replace_range(at..at + mark.len(), &format!("[{mark}]"));
+        }
+    }
+    // The note can be on another page, and only 10 gets the exponent 1.
+    for Segment { text, .. } in segments {
+        let is_first = |at: &usize| *at > 0 && is_mark(text, "^1", *at) && !text[..*at].ends_with(['[', '0']);
+        if let Some(at) = text.find("^1").filter(is_first).filter(|at| text[at + 2..].starts_with(' ')) {
+            text.replace_range(at..at + 2, "[^1]");
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Converts Excel workbooks, with the values as they are displayed. Dates follow ISO 8601.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use anyhow::Context as _;
+use office_oxide::xlsx::{date, numfmt};
+use roxmltree::{Document as Xml, Node};
+
+use super::archive::{Archive, Element as _, is_on};
+use super::markdown_writer::{MarkdownWriter, Script, Style};
+use super::symbols::in_font;
+use super::table::{Span, flatten, numbered_rows_to_text, repeated};
+use crate::Document;
+
+/// The cells of a sheet. Rows and columns start at 0.
+#[derive(Default)]
+pub struct Sheet {
+    rows: BTreeMap<usize, BTreeMap<usize, String>>,
+    merged: Vec<(usize, usize, Span)>,
+    pub hidden_columns: Vec<Range<usize>>,
+}
+
+impl Sheet {
+    pub fn set(&mut self, row: usize, column: usize, text: &str) {
+        if !text.trim().is_empty() {
+            self.rows.entry(row).or_default().insert(column, flatten(text));
+        }
+    }
+
+    pub fn merge(&mut self, row: usize, column: usize, span: Span) {
+        if span.rows > 1 || span.columns > 1 {
+            self.merged.push((row, column, span));
+        }
+    }
+
+    /// Writes the name as a heading, and each row with its number.
+    pub fn write(mut self, name: &str, writer: &mut MarkdownWriter) {
+        let mut columns: Vec<usize> = self.rows.values().flat_map(BTreeMap::keys).copied().collect();
+        columns.sort_unstable();
+        columns.dedup();
+        columns.retain(|column| !self.hidden_columns.iter().any(|hidden| hidden.contains(column)));
+        for (row, first, span) in self.merged {
+            let Some(text) = self.rows.get(&row).and_then(|cells| cells.get(&first)).cloned() else {
+                continue;
+            };
+            for (number, cells) in self.rows.range_mut(row..row.saturating_add(span.rows)) {
+                let covered = columns
+                    .iter()
+                    .filter(|column| (first..first.saturating_add(span.columns)).contains(column));
+                for column in covered.filter(|column| (*number, **column) != (row, first)) {
+                    cells.insert(*column, repeated(&text).to_owned());
+                }
+            }
+        }
+        let rows = self.rows.into_iter().map(|(number, mut cells)| {
+            (
+                number + 1,
+                columns.iter().map(|column| cells.remove(column).unwrap_or_default()).collect::<Vec<_>>(),
+            )
+        });
+        let rows: Vec<_> = rows.collect();
+        if !rows.is_empty() {
+            writer.heading(1, name);
+            writer.block(&numbered_rows_to_text(
+                rows.iter().map(|(number, cells)| (Some(*number), &cells[..])),
+            ));
+        }
+    }
+}
+
+/// The reader of `office_oxide` does not report hidden rows and struck text, so this uses only its formats.
+pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
+    const WORKBOOK: &str = "xl/workbook.xml";
+    let mut archive = Archive::new(bytes)?;
+    let workbook = archive.text(WORKBOOK)?;
+    let workbook = Xml::parse(&workbook)?;
+    let links = archive.links(WORKBOOK)?;
+    let files = [archive.optional("xl/styles.xml")?, archive.optional("xl/sharedStrings.xml")?];
+    let [styles, strings] = [Xml::parse(&files[0])?, Xml::parse(&files[1])?];
+    let list = |name| {
+        Vec::from_iter(
+            styles.root().find(name).into_iter().flat_map(|list| list.children()).filter(Node::is_element),
+        )
+    };
+    let formats = CellFormats {
+        strings: strings.root_element().all("si").collect(),
+        cells: list("cellXfs"),
+        numbers: list("numFmts"),
+        fonts: list("fonts"),
+        starts_in_1904: is_on(workbook.root().find("workbookPr").and_then(|own| own.get("date1904"))),
+    };
+    let mut writer = MarkdownWriter::default();
+    let sheets = workbook.descendants().filter(|node| node.name() == "sheet");
+    for entry in sheets.filter(|entry| matches!(entry.get("state"), None | Some("visible"))) {
+        let link = links.iter().find(|link| Some(link.id.as_str()) == entry.get("id"));
+        let xml = archive.text(&link.context("a sheet is missing")?.target)?;
+        formats
+            .read_sheet(Xml::parse(&xml)?.root())
+            .write(entry.get("name").unwrap_or_default(), &mut writer);
+    }
+    let mut document = archive.document("docProps/core.xml", writer.into_text())?;
+    // The name of the first sheet is rarely a title.
+    if document.text.starts_with(&format!("# {}\n", document.title)) {
+        document.title.clear();
+    }
+    Ok(document)
+}
+
+struct CellFormats<'a> {
+    strings: Vec<Node<'a, 'a>>,
+    cells: Vec<Node<'a, 'a>>,
+    numbers: Vec<Node<'a, 'a>>,
+    fonts: Vec<Node<'a, 'a>>,
+    starts_in_1904: bool,
+}
+
+impl CellFormats<'_> {
+    fn read_sheet(&self, root: Node) -> Sheet {
+        let mut sheet = Sheet::default();
+        let mut next_row = 0;
+        for node in root.descendants() {
+            let is_hidden = is_on(node.get("hidden"));
+            match node.name() {
+                "col" if is_hidden => {
+                    let [first, last] = ["min", "max"].map(|name| node.number(name).unwrap_or(0));
+                    sheet.hidden_columns.push(first.saturating_sub(1)..last);
+                }
+                "row" => {
+                    let row = node.number("r").map_or(next_row, |number| number.saturating_sub(1));
+                    next_row = row + 1;
+                    let mut column = 0;
+                    for cell in node.all("c").filter(|_| !is_hidden) {
+                        column = cell.get("r").and_then(position).map_or(column, |(_, column)| column);
+                        sheet.set(row, column, &self.display(cell));
+                        column += 1;
+                    }
+                }
+                "mergeCell" => {
+                    if let Some((first, last)) = node.get("ref").and_then(|range| range.split_once(':'))
+                        && let Some(((top, left), (bottom, right))) = position(first).zip(position(last))
+                    {
+                        sheet.merge(
+                            top,
+                            left,
+                            Span { columns: (left..right + 1).len(), rows: (top..bottom + 1).len() },
+                        );
+                    }
+                }
+                _ => {}
+            }
+        }
+        sheet
+    }
+
+    fn display(&self, cell: Node) -> String {
+        let format = self.cells.get(cell.number("s").unwrap_or(0));
+        let font = format.and_then(|format| self.fonts.get(format.number("fontId")?)).copied();
+        let value = cell.child("v").and_then(|value| value.text());
+        let mut writer = MarkdownWriter::default();
+        let mut write = |text: &str, font: Option<Node>| {
+            let value = |name| font.and_then(|font| font.value(name));
+            let script = match value("vertAlign") {
+                Some("superscript") => Script::Raised,
+                Some("subscript") => Script::Lowered,
+                _ => Script::Normal,
+            };
+            let text = text.replace("_x000D_", "");
+            let name = value("rFont").or(value("name")).unwrap_or_default();
+            writer.styled(&in_font(name, &text), Style { script, is_struck: is_on(value("strike")) });
+        };
+        let shared = value.and_then(|index| self.strings.get(index.parse::<usize>().ok()?));
+        match (cell.get("t").unwrap_or("n"), value) {
+            ("s" | "inlineStr", _) => {
+                // Phonetic hints have another name than the runs.
+                for part in cell.child("is").iter().chain(shared).flat_map(Node::children) {
+                    let text = if part.name() == "r" {
+                        part.child("t")
+                    } else {
+                        Some(part).filter(|part| part.name() == "t")
+                    };
+                    write(text.and_then(|text| text.text()).unwrap_or_default(), part.child("rPr").or(font));
+                }
+            }
+            ("b", Some(value)) => write(if value == "1" { "TRUE" } else { "FALSE" }, font),
+            ("n", Some(value)) => {
+                let id = format.and_then(|format| format.number("numFmtId")).unwrap_or(0);
+                let own = self.numbers.iter().find(|format| format.number("numFmtId") == Some(id));
+                let code = own.and_then(|format| format.get("formatCode"));
+                let shown = value.parse().map(|number| display_number(number, id, code, self.starts_in_1904));
+                write(shown.as_deref().unwrap_or(value), font);
+            }
+            (_, Some(value)) => write(value, font),
+            // The program that has written the file has not computed the formula.
+            (_, None) => cell
+                .child("f")
+                .and_then(|formula| formula.text())
+                .into_iter()
+                .for_each(|formula| write(&format!("={formula}"), font)),
+        }
+        writer.into_text()
+    }
+}
+
+/// Applies a built-in format, or the one with this `code`.
+pub fn display_number(number: f64, id: usize, code: Option<&str>, starts_in_1904: bool) -> String {
+    let id = id as u32;
+    if code.map_or(date::is_date_format_id(id), date::is_date_format_string) {
+        let code = code.or(numfmt::builtin_format_code(id)).unwrap_or("y").to_lowercase();
+        // A duration or a time has no date.
+        if code.contains("[h") || !code.contains(['y', 'd']) && code.contains(['h', 's']) {
+            let seconds =
+                (if code.contains("[h") { number.abs() } else { number.fract() } * 86_400.0).round() as u64;
+            let time = format!(
+                "{}{}:{:02}",
+                if number < 0.0 { "-" } else { "" },
+                seconds / 3_600,
+                seconds / 60 % 60
+            );
+            return if code.contains('s') { format!("{time}:{:02}", seconds % 60) } else { time };
+        }
+        if let Some(date) = date::DateTimeValue::from_serial(number, starts_in_1904) {
+            return date.to_iso_string();
+        }
+    }
+    // The library omits the leading zeros of postal codes.
+    if let Some(zeros) = code.filter(|code| code.bytes().all(|digit| digit == b'0') && number >= 0.0) {
+        return format!("{:01$}", number.round(), zeros.len());
+    }
+    numfmt::apply_format(number, id, code)
+}
+
+/// Returns the row and the column of a reference such as `B7`.
+fn position(reference: &str) -> Option<(usize, usize)> {
+    let (letters, digits) =
+        reference.split_at(reference.find(|digit: char| digit.is_ascii_digit()).filter(|end| *end <= 3)?);
+    let column = letters.bytes().fold(0_usize, |column, letter| 26 * column + usize::from(letter & 31));
+    Some(((digits.parse::<u32>().ok()?.checked_sub(1)?) as usize, column.checked_sub(1)?))
+}

@@ -1,0 +1,253 @@
+//! Checks each kind of lost meaning in each format. `fixtures/make.py` writes the files of other programs.
+
+use std::io::{Cursor, Write as _};
+use std::path::Path;
+
+use serde_json::json;
+use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, ZipWriter};
+
+use super::{Format, OCR_REMEDY, has_ocr};
+use crate::Document;
+
+fn parse(name: &str, bytes: impl Into<Vec<u8>>) -> Document {
+    Format::of(name).unwrap().parse(bytes.into()).unwrap()
+}
+
+fn fixture(name: &str) -> Vec<u8> {
+    std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)).unwrap()
+}
+
+fn archive(files: &[(&str, &str)]) -> Vec<u8> {
+    let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
+    let options = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
+    for (name, content) in files {
+        writer.start_file(*name, options).unwrap();
+        writer.write_all(content.as_bytes()).unwrap();
+    }
+    writer.finish().unwrap().into_inner()
+}
+
+/// The parser ignores namespaces, so the elements have no prefixes.
+fn word_text(body: &str) -> String {
+    let level = r#"<lvl ilvl="0"><start val="5"/><numFmt val="lowerRoman"/><lvlText val="(%1)"/></lvl>"#;
+    let list = r#"<num numId="1"><abstractNumId val="0"/></num>"#;
+    let files = [
+        ("word/document.xml", &format!("<document><body>{body}</body></document>")[..]),
+        (
+            "word/numbering.xml",
+            &format!(r#"<a><abstractNum abstractNumId="0">{level}</abstractNum>{list}</a>"#),
+        ),
+        ("word/footnotes.xml", r#"<a><footnote id="7"><p><r><t>Net</t></r></p></footnote></a>"#),
+    ];
+    parse("a.docx", archive(&files)).text
+}
+
+/// Each page has a content stream and further entries. `/F` is Helvetica, and `/S` is Symbol.
+fn pdf(pages: &[(&str, &str)]) -> Vec<u8> {
+    let widths = format!("/FirstChar 0 /Widths [{}]", "500 ".repeat(256));
+    let fonts = [("F", "Helvetica"), ("S", "Symbol")]
+        .map(|(key, name)| format!("/{key} << /Subtype /Type1 /BaseFont /{name} {widths} >>"));
+    let resources = format!("<< /Font << {} >> /XObject << /I 3 0 R >> >>", fonts.concat());
+    let stream =
+        |entries, data: &str| format!("<< {entries} /Length {} >>\nstream\n{data}\nendstream", data.len());
+    let kids: String = (0..pages.len()).map(|index| format!("{} 0 R ", 4 + 2 * index)).collect();
+    let mut objects = vec![
+        "<< /Type /Catalog /Pages 2 0 R >>".to_owned(),
+        format!("<< /Type /Pages /Kids [{kids}] /MediaBox [0 0 600 800] /Resources {resources} >>"),
+        stream("/Subtype /Image /Width 9 /Height 9 /BitsPerComponent 8 /Filter /DCTDecode", "no image"),
+    ];
+    for (content, entries) in pages {
+        objects
+            .push(format!("<< /Type /Page /Parent 2 0 R /Contents {} 0 R {entries} >>", objects.len() + 2));
+        objects.push(stream("", content));
+    }
+    let objects =
+        objects.iter().zip(1..).map(|(object, number)| format!("{number} 0 obj\n{object}\nendobj\n"));
+    format!("%PDF-1.7\n{}trailer\n<< /Root 1 0 R >>\n%%EOF\n", objects.collect::<String>()).into_bytes()
+}
+
+#[test]
+fn files_of_other_programs_keep_their_meaning() {
+    let parts = [
+        "A dose of 20 µg suffices for 10^6 cells in the final office. The rent is ~~800~~ 900.",
+        "5. Open the valve",
+        "6. Close the door",
+        "سلام على ميناء 2027 الكبير",
+        "חלון של משרד",
+        "Month | Debit | Credit | Balance\nMay | 120 | | 880\nJune | | 45 | 925\nJuly | 25 | | 900",
+    ];
+    let names = "chromium.pdf typst.pdf libreoffice.pdf libreoffice.docx libreoffice.odt libreoffice.odp \
+        pandoc.epub pandoc.pptx";
+    for name in names.split(' ') {
+        let text = parse(name, fixture(name)).text.replace('⁶', "^6").replace('μ', "µ");
+        for part in parts {
+            assert!(text.contains(part), "{name} lacks `{part}`:\n{text}");
+        }
+    }
+}
+
+#[test]
+fn sheets_have_their_displayed_values_and_row_numbers() {
+    for kind in ["ods", "xls", "xlsx"] {
+        let document = parse(&format!("a.{kind}"), fixture(&format!("libreoffice.{kind}")));
+        let rows = [
+            "row 1 | Item | Code | Share | Day | Price",
+            "row 2 | Bolt | 00123 | 25.5% | 2027-01-02 | 1,234.50 €",
+            "row 4 | | ~~5~~ | | |",
+        ];
+        assert_eq!(document.text, format!("# Prices\n\n{}", rows.join("\n")), "{kind}");
+        assert_eq!(document.fields["type"], kind);
+    }
+}
+
+#[test]
+fn word_keeps_what_a_reader_sees() {
+    let run = |text: &str| format!("<r><t>{text}</t></r>");
+    let item = format!(r#"<p><pPr><numPr><numId val="1"/></numPr></pPr>{}</p>"#, run("a"));
+    let cell = |properties, text| format!("<tc><tcPr>{properties}</tcPr><p>{}</p></tc>", run(text));
+    let rows = [
+        cell(r#"<vMerge val="restart"/>"#, "a") + &cell(r#"<gridSpan val="2"/>"#, "b"),
+        cell("<vMerge/>", "") + &cell("", "") + &cell("", "1"),
+    ];
+    for (body, expected) in [
+        (r#"<r><t>20 </t><sym font="Symbol" char="F06D"/><t>g</t></r>"#.to_owned(), "20 µg"),
+        (r#"<r><t>2</t><sym font="Private" char="F06D"/><t>g</t></r>"#.to_owned(), "2\u{fffd}g"),
+        (
+            format!("<oMath>{}<f><num>{}</num><den>{}</den></f></oMath>", run("3"), run("1"), run("2")),
+            "3 1/2",
+        ),
+        (format!("<oMath><rad><deg/><e>{}</e></rad></oMath>", run("2")), "√2"),
+        (r#"<r><t>25</t><footnoteReference id="7"/></r>"#.to_owned(), "25[^1]\n[^1]: Net"),
+        (format!("<del>{}</del><ins>{}</ins><r><rPr><vanish/></rPr><t>3</t></r>", run("1"), run("2")), "2"),
+        (item.repeat(2), "(v) a\n\n(vi) a"),
+        (format!("<tbl><tr>{}</tr></tbl>", rows.join("</tr><tr>")), "a | b | b\na | | 1"),
+    ] {
+        assert_eq!(word_text(&body), expected);
+    }
+}
+
+#[test]
+fn html_keeps_what_a_reader_sees() {
+    for (page, expected) in [
+        ("<form>20 <font face=Symbol>m</font>g</form>", "20 µg"),
+        ("25<sup><a href=#n>1</a></sup> on the 1<sup>st</sup>", "25[^1] on the 1st"),
+        ("<math><mn>3</mn><mfrac><mn>1</mn><mn>2</mn></mfrac></math>", "3 1/2"),
+        ("<style>.a{display:none}</style><p class=a>a<p hidden>b<p>c<input type=hidden value=d>", "c"),
+        ("Ship: <input value=Endeavour><input type=checkbox checked>", "Ship: Endeavour ☒"),
+        ("<table><tr><td rowspan=2>a<td colspan=2>b<tr><td><td>1</table>", "a | b | b\na | | 1"),
+    ] {
+        assert_eq!(parse("a.html", page).text, expected);
+    }
+}
+
+#[test]
+fn pdf_keeps_what_a_reader_sees() {
+    let field = "/Annots [<< /Subtype /Widget /V (Endeavour) /Rect [90 495 200 510] >>]";
+    for (content, entries, expected) in [
+        ("(20 ) Tj /S 10 Tf (m) Tj /F 10 Tf (g) Tj", "", "20 μg"),
+        ("(10) Tj /F 7 Tf 4 Ts (6) Tj /F 10 Tf 0 Ts ( cells) Tj", "", "10^6 cells"),
+        ("(Total 120) Tj 0.3 0 Td (Total 120) Tj", "", "Total 120"),
+        ("(a well-) Tj (known dose of 10-) ' (20 mg) '", "", "a well-known dose of 10-20 mg"),
+        ("(Ship:) Tj", field, "Ship: Endeavour"),
+        ("(shown) Tj 3 Tr ( invisible) Tj 0 Tr 1 g ( white) Tj 0 g 0 -900 Td (outside) Tj", "", "shown"),
+    ] {
+        let content = format!("BT /F 10 Tf 12 TL 50 500 Td {content} ET");
+        assert_eq!(parse("a.pdf", pdf(&[(&content, entries)])).text, format!("{expected}\n\x0c"));
+    }
+}
+
+#[test]
+fn pdf_omits_running_headers_page_numbers_and_contents() {
+    let bodies = ["Toner . . . . . . . 3", "Paper", "Toner"];
+    let pages = bodies.iter().zip(1..).map(|(body, number)| {
+        format!("BT /F 10 Tf 50 780 Td (Manual) Tj 0 -300 Td ({body}) Tj 0 -460 Td ({number}) Tj ET")
+    });
+    let pages: Vec<String> = pages.collect();
+    let text = parse("a.pdf", pdf(&Vec::from_iter(pages.iter().map(|page| (&page[..], ""))))).text;
+    assert_eq!(Vec::from_iter(text.split('\x0c').map(str::trim)), ["Manual", "Paper", "Toner", ""]);
+}
+
+#[test]
+fn scanned_page_keeps_its_text_layer_or_is_reported() {
+    let scan = "q 600 0 0 800 0 0 cm /I Do Q";
+    let layer = format!("{scan} BT /F 10 Tf 3 Tr 50 500 Td ({}) Tj ET", "layer ".repeat(15));
+    let document = parse("a.pdf", pdf(&[(&layer, ""), (scan, ""), (scan, "")]));
+    assert!(document.text.starts_with("layer layer"));
+    let reason = if has_ocr() { "the image is damaged" } else { &format!("only an image, {OCR_REMEDY}") };
+    assert_eq!(document.warnings, [format!("page 2, 3: {reason}")]);
+}
+
+#[test]
+fn each_block_of_a_long_table_has_the_headings() {
+    let rows: String = (0..200).map(|number| format!("<tr><td>bolt<td>{number}")).collect();
+    let text = parse("a.html", format!("<table><tr><th>Item<th>Count{rows}</table>")).text;
+    assert!(text.split("\n\n").all(|block| block.starts_with("Item | Count\nbolt") && block.len() < 900));
+    assert_eq!(text.matches("bolt").count(), 200);
+}
+
+#[test]
+fn older_encodings_are_detected() {
+    for (encoding, text) in [
+        (encoding_rs::GBK, "员工每年有三十天的带薪假期。"),
+        (encoding_rs::SHIFT_JIS, "社員には毎年三十日の有給休暇があります。"),
+        (encoding_rs::EUC_KR, "직원은 매년 삼십 일의 유급 휴가를 받습니다."),
+        (encoding_rs::WINDOWS_1251, "У сотрудников тридцать дней отпуска."),
+        (encoding_rs::WINDOWS_1252, "Größe: 20 µg"),
+    ] {
+        assert_eq!(parse("a.txt", encoding.encode(text).0).text, text);
+    }
+}
+
+#[test]
+fn markdown_has_fields_and_keeps_its_line_numbers() {
+    let image = format!("![a](data:image/png;base64,{})", "iVB0".repeat(75_000));
+    let document =
+        parse("a.md", format!("---\ntags: [a]\nfile: b\ntype: c\n---\nLeave\n=====\n{image}\nend"));
+    assert_eq!(document.text, "\n\n\n\n\n# Leave\n\n![a](data:image/png;base64,)\nend");
+    assert_eq!(json!(document.fields), json!({"tags": ["a"], "type": "markdown"}));
+}
+
+#[test]
+fn notebook_has_its_outputs_without_images() {
+    let output = json!({"data": {"text/plain": ["2"], "image/png": "iVB0"}});
+    let cells = json!([
+        {"cell_type": "markdown", "source": ["# Sum"]},
+        {"cell_type": "code", "source": "1 + 1", "outputs": [output]},
+    ]);
+    let text = parse("a.ipynb", json!({"cells": cells}).to_string()).text;
+    assert_eq!(text, "# Sum\n\n```\n1 + 1\n```\n\n```\n2\n```");
+}
+
+#[test]
+fn damaged_attachment_costs_no_other_part_of_a_mailbox() {
+    let attachment = |name, content| {
+        let headers = format!("Content-Type: application/octet-stream; name={name}");
+        format!("--b\n{headers}\nContent-Disposition: attachment\n\n{content}\n")
+    };
+    let mail = format!(
+        "From: a@example.com\nDate: Sat, 2 Jan 2027 10:00:00 +0000\nSubject: Offer\n\
+         Content-Type: multipart/mixed; boundary=b\n\n--b\n\nHello\n{}{}--b--\n",
+        attachment("a.pdf", "damaged"),
+        attachment("b.html", "10<sup>6</sup>"),
+    );
+    let fields = json!({"author": "a@example.com", "date": "2027-01-02", "type": "eml"});
+    assert_eq!(json!(parse("a.eml", mail.clone()).fields), fields);
+    let document = parse("a.mbox", format!("From a\nSubject: First\n\nOne\n\nFrom a\n{mail}"));
+    let second = document.text.split('\x0c').nth(1).unwrap().trim();
+    assert!(second.starts_with("# Offer") && second.ends_with("## Attachment b.html\n\n10^6"), "{second}");
+    assert_eq!(document.warnings, ["message 2: attachment a.pdf: the PDF file is damaged"]);
+}
+
+#[test]
+fn nested_mails_end_with_a_warning() {
+    let mail = "Subject: a\nContent-Type: message/rfc822\n\n".repeat(12) + "Subject: b\n\ntext";
+    assert!(parse("a.eml", mail).warnings[0].ends_with("it is within more than 8 mails"));
+}
+
+#[test]
+fn entities_of_xml_are_not_expanded() {
+    let xml = r#"<!DOCTYPE a [<!ENTITY b "text">]><document><p><r><t>&b;</t></r></p></document>"#;
+    let error = Format::Docx.parse(archive(&[("word/document.xml", xml)])).unwrap_err();
+    assert_eq!(error.to_string(), "the DOCX file is damaged or encrypted");
+}
