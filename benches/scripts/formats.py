@@ -1,22 +1,25 @@
 """Measures how much of a known text comes back from each format and producer, and compares PDF manuals with pdfium.
 
-  python formats.py --bin FLOTILLA --folder FILES producers manuals
+  python formats.py --bin FLOTILLA --folder FILES producers manuals words
 
 producers  writes 30 documents in ten languages, lets LibreOffice, Typst, pandoc and Chromium convert them, and scans some at 200 dpi.
            Prints the shares of the word triples, of the numbers with their units, and of the cells under the right heading.
 manuals    the shares of the word triples of Debian's HTML manuals that their PDF editions yield, and the CPU time
+words      ingests 1,000 pages of these manuals with a local model, and prints when a search by words finds the last file
 
 Requires the Debian packages libreoffice-writer, -calc and -impress, pandoc, chromium, poppler-utils, tesseract-ocr, fonts-noto-core and
--cjk, debian-reference-en, developers-reference and maint-guide, and from PyPI typst, openpyxl and pypdfium2.
+-cjk, debian-reference-en, -de, -es and -fr, developers-reference and maint-guide, and from PyPI typst, openpyxl and pypdfium2.
 """
 import argparse
 import collections
+import contextlib
 import html
 import json
 import os
 import random
 import re
 import subprocess
+import tempfile
 import time
 import unicodedata
 from pathlib import Path
@@ -24,6 +27,8 @@ from pathlib import Path
 import openpyxl
 import pypdfium2
 import typst
+
+from model_server import serve
 
 WORDS = {
     "en": "harbor window garden letter market engine silver meadow summer ticket pocket valley forest doctor bridge office",
@@ -170,15 +175,38 @@ def manuals(options):
         before = time.process_time()
         theirs = "\n".join(page.get_textpage().get_text_range() for page in pypdfium2.PdfDocument(f"/usr/share/{pdf}"))
         their_seconds = time.process_time() - before
-        shares = [len(wanted & triples(text)) / len(wanted) for text in (ours, theirs.replace("\ufffe", ""))]
-        print(f"{Path(pdf).name:28} triples {shares[0]:.4f}, pdfium {shares[1]:.4f}; CPU s {seconds:.2f}, pdfium {their_seconds:.2f}")
+        visible = "\n".join(page.get_textpage().get_text_bounded() for page in pypdfium2.PdfDocument(f"/usr/share/{pdf}"))
+        shares = [len(wanted & triples(re.sub("[\2\ufffe]", "", text))) / len(wanted) for text in (ours, theirs, visible)]
+        print(f"{Path(pdf).name:26} triples {shares[0]:.4f}, pdfium {shares[1]:.4f}, within the page {shares[2]:.4f};", end=" ")
+        print(f"CPU s {seconds:.2f}, pdfium {their_seconds:.2f}")
+
+
+def words(options):
+    books = map(pypdfium2.PdfDocument, sorted(Path("/usr/share/debian-reference").glob("*.pdf")))
+    ranges = [(book, list(range(first, first + 10))) for book in books for first in range(20, len(book) - 10, 10)][:100]
+    with tempfile.TemporaryDirectory() as folder, serve(options.bin, {"m": {"hub": "Xenova/all-MiniLM-L6-v2"}}) as server:
+        for number, (book, pages) in enumerate(ranges):
+            file = pypdfium2.PdfDocument.new()
+            file.import_pages(book, pages)
+            file.save(f"{folder}/{number:03}.pdf")
+        Path(folder, "last.md").write_text("The quokka sleeps.")
+        started, found = time.monotonic(), None
+        with subprocess.Popen([options.bin, "ingest", folder, f"--to=http://127.0.0.1:{server.port}"]) as ingest:
+            while not found and ingest.poll() is None:
+                time.sleep(0.2)
+                with contextlib.suppress(OSError):
+                    found = server.call("search/search", collection="documents", text={"query": "quokka"})["hits"]
+            seconds = time.monotonic() - started
+            print(server.call("search/search", collection="documents", near_text="backup")["coverage"].get("warnings"))
+        whole = time.monotonic() - started
+        print(f"{10 * len(ranges)} pages: the last file is found after {seconds:.1f} s of {whole:.0f} s, which is {seconds / whole:.3f}")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin", required=True)
     parser.add_argument("--folder", type=lambda name: Path(name).resolve(), required=True, help="keeps the produced files")
-    parser.add_argument("parts", nargs="+", choices=["producers", "manuals"])
+    parser.add_argument("parts", nargs="+", choices=["producers", "manuals", "words"])
     options = parser.parse_args()
     for part in options.parts:
         globals()[part](options)
