@@ -8,6 +8,8 @@
 //! [`flotilla_parts`] cuts a long text into records, and the server splits each record into passages.
 
 #[cfg(feature = "parsers")]
+mod limits;
+#[cfg(feature = "parsers")]
 mod parsers;
 #[cfg(feature = "parsers")]
 pub mod process;

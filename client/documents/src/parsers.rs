@@ -8,6 +8,7 @@ mod html;
 mod mail;
 mod markdown;
 mod markdown_writer;
+mod number_format;
 mod ocr;
 mod open_document;
 mod pdf;

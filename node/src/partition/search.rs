@@ -263,8 +263,8 @@ impl ViewSearch {
     }
 
     /// Returns the estimated duration in these partitions if the search is short. A request may search all
-    /// partitions of the collection one after the other on the same thread, so the limit applies to all of them
-    /// together.
+    /// partitions of the collection one after the other on the same thread, so the limit applies to all of
+    /// them together.
     fn short_time(&self) -> Option<Duration> {
         let views = &self.read.0;
         let segments: Vec<&dyn SegmentView> = self.read.segments().collect();

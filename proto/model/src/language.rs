@@ -79,8 +79,8 @@ impl Language {
         Some(Language::ALL.into_iter().filter(|language| named.contains(language)).collect())
     }
 
-    /// Returns the language with the most stop words at the beginning of a text. Returns `None` if they are too
-    /// few, as in a table.
+    /// Returns the language with the most stop words at the beginning of a text. Returns `None` if they are
+    /// too few, as in a table.
     pub fn of_text(text: &str) -> Option<Language> {
         let start = text[..text.floor_char_boundary(DETECTED_BYTES_MAX)].to_lowercase();
         let words =

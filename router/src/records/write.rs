@@ -78,7 +78,8 @@ pub struct Write {
     /// Whether the derived vectors in the write belong to its texts.
     pub has_computed_vectors: bool,
     /// Present if earlier writes of the same request are applied, or if the caller does not want to wait. The
-    /// write then leaves a text to the background fill if its model has failed, or has no result at this time.
+    /// write then leaves a text to the background fill if its model has failed, or has no result at this
+    /// time.
     pub embed_until: Option<Instant>,
     /// The term of the sync that sends the write, or 0.
     pub sync_term: u64,

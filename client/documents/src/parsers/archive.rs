@@ -3,9 +3,9 @@
 
 use std::io::{Cursor, Read as _};
 
+use anyhow::Context as _;
 use roxmltree::Node;
 use zip::ZipArchive;
-use zip::result::ZipError;
 
 use crate::Document;
 
@@ -23,22 +23,28 @@ impl<'a> Archive<'a> {
         Ok(Archive(ZipArchive::new(Cursor::new(bytes))?))
     }
 
-    pub fn names(&self) -> Vec<String> {
+    fn names(&self) -> Vec<String> {
         self.0.file_names().flatten().map(String::from).collect()
+    }
+
+    /// Some programs write backslashes, or another case than that of their references.
+    fn position(&self, name: &str) -> Option<usize> {
+        let is_equal = |other: &String| other.replace('\\', "/").eq_ignore_ascii_case(name);
+        self.0
+            .index_for_name(name)
+            .or_else(|| self.0.index_for_name(&self.names().into_iter().find(is_equal)?))
     }
 
     pub fn text(&mut self, name: &str) -> anyhow::Result<String> {
         let mut bytes = Vec::new();
-        self.0.by_name(name).map_err(|error| anyhow::anyhow!("{name}: {error}"))?.read_to_end(&mut bytes)?;
+        let position = self.position(name).with_context(|| format!("{name} is missing"))?;
+        self.0.by_index(position)?.read_to_end(&mut bytes)?;
         super::decode(&bytes, None)
     }
 
     /// Returns an empty element for a missing file.
     pub fn optional(&mut self, name: &str) -> anyhow::Result<String> {
-        if matches!(self.0.by_name(name), Err(ZipError::FileNotFound)) {
-            return Ok("<missing/>".to_owned());
-        }
-        self.text(name)
+        if self.position(name).is_some() { self.text(name) } else { Ok("<missing/>".to_owned()) }
     }
 
     /// Returns the references of a file in Office Open XML.

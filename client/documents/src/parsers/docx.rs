@@ -18,16 +18,27 @@ const STYLE_DEPTH_MAX: usize = 16;
 pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let mut archive = Archive::new(bytes)?;
     // Word for the web uses the second name.
-    let body = archive
-        .text("word/document.xml")
-        .or_else(|error| archive.text("word/document2.xml").or(Err(error)))?;
-    let is_margin = |name: &String| name.starts_with("word/header") || name.starts_with("word/footer");
+    let (name, body) = match archive.text("word/document.xml") {
+        Ok(body) => ("word/document.xml", body),
+        Err(error) => ("word/document2.xml", archive.text("word/document2.xml").or(Err(error))?),
+    };
+    let body = Xml::parse(&body)?;
+    let has_even_pages = archive.optional("word/settings.xml")?.contains("evenAndOddHeaders");
+    let is_shown = |margin: &Node| match margin.get("type") {
+        Some("first") => body.descendants().any(|node| is_on(node.value("titlePg"))),
+        kind => kind != Some("even") || has_even_pages,
+    };
+    let margins =
+        body.descendants().filter(|node| matches!(node.name(), "headerReference" | "footerReference"));
+    let margins = Vec::from_iter(margins.filter(is_shown).filter_map(|margin| margin.get("id")));
+    let links = archive.links(name)?.into_iter().filter(|link| margins.contains(&link.id.as_str()));
     let names = ["styles", "numbering", "footnotes", "endnotes"].map(|name| format!("word/{name}.xml"));
-    let names = names.into_iter().chain(archive.names().into_iter().filter(is_margin));
+    let names = names.into_iter().chain(links.map(|link| link.target));
     let files = names.map(|name| archive.optional(&name)).collect::<Result<Vec<_>, _>>()?;
     let files = files.iter().map(|xml| Xml::parse(xml)).collect::<Result<Vec<_>, _>>()?;
-    let body = Xml::parse(&body)?;
-    let mut word = WordDocument::default();
+    let mut nodes = files[4..].iter().chain([&body]).flat_map(Xml::descendants);
+    let has_background = nodes.any(|node| matches!(node.name(), "anchor" | "pict" | "background"));
+    let mut word = WordDocument { has_background, ..WordDocument::default() };
     for node in files[..4].iter().flat_map(|file| file.root_element().children()) {
         let id = ["styleId", "numId", "abstractNumId", "id"].iter().find_map(|name| node.get(name));
         word.definitions.extend(id.map(|id| ((node.name(), id), node)));
@@ -52,6 +63,8 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
 #[derive(Default)]
 struct WordDocument<'a> {
     body: MarkdownWriter,
+    /// Whether a color or a picture can be behind any text.
+    has_background: bool,
     /// Styles, lists and notes, by the name of their element and their id.
     definitions: HashMap<(&'a str, &'a str), Node<'a, 'a>>,
     /// The last number of each level, by the definition of the list.
@@ -172,7 +185,15 @@ impl<'a> WordDocument<'a> {
         let styles = ids.into_iter().flat_map(|id| self.styles(id)).filter_map(|style| style.child("rPr"));
         let properties: Vec<Node> = own.into_iter().chain(styles).collect();
         let value = |name| properties.iter().find_map(|properties| properties.value(name));
-        if is_on(value("vanish")) {
+        let is_on_paper = || {
+            let styles = ids.into_iter().flat_map(|id| self.styles(id));
+            let mut formats =
+                paragraph.into_iter().chain(own).chain(styles).flat_map(|own| own.descendants());
+            !self.has_background
+                && run.ancestors().all(|node| node.name() != "tc")
+                && !formats.any(|node| matches!(node.name(), "shd" | "highlight"))
+        };
+        if is_on(value("vanish")) || value("color") == Some("FFFFFF") && is_on_paper() {
             return;
         }
         // In half points. Smaller shifts only align the text.

@@ -42,12 +42,20 @@ pub fn parse(html: &str, styles: StyleSheet) -> Document {
     document
 }
 
-/// The CSS rules with a single class as their selector.
+/// The CSS rules that select by names of elements, classes and ids, also of ancestors.
 #[derive(Clone, Default)]
 pub struct StyleSheet {
-    declarations: HashMap<String, String>,
-    /// Other rules can show elements of these classes, as in tabs and menus.
+    /// By the last name of the selector.
+    rules: HashMap<String, Vec<StyleRule>>,
+    /// Other rules can show elements with these names, as in tabs and menus.
     switched: HashSet<String>,
+}
+
+#[derive(Clone)]
+struct StyleRule {
+    /// The names of each element, such as `td` and `.total`, from the outermost one.
+    selector: Vec<Vec<String>>,
+    declarations: String,
 }
 
 impl StyleSheet {
@@ -55,51 +63,98 @@ impl StyleSheet {
         let mut depth = 0_usize;
         for rule in css.split('}') {
             depth += rule.matches('{').count();
-            if let Some((selectors, declarations)) = rule.rsplit_once('{') {
-                for selector in selectors.rsplit("*/").next().unwrap_or_default().split(',').map(str::trim) {
-                    let is_name =
-                        |character: char| character.is_alphanumeric() || matches!(character, '-' | '_');
-                    match selector.split_once('.') {
-                        Some((tag, class)) if depth == 1 && tag.chars().chain(class.chars()).all(is_name) => {
-                            self.declarations
-                                .entry(class.to_owned())
-                                .or_default()
-                                .extend([declarations, ";"]);
-                        }
-                        _ if declarations.contains("display") => {
-                            self.switched
-                                .extend(selector.split(|character| !is_name(character)).map(str::to_owned));
-                        }
-                        _ => {}
-                    }
+            let (selectors, declarations) = rule.rsplit_once('{').unwrap_or_default();
+            let shows = declarations.contains("display") && !declarations.contains("none");
+            for text in selectors.rsplit("*/").next().unwrap_or_default().split(',') {
+                let is_name = |character: char| character.is_alphanumeric() || "-_.#".contains(character);
+                let names = |element: &str| {
+                    element
+                        .replace('.', " .")
+                        .replace('#', " #")
+                        .split_whitespace()
+                        .map(String::from)
+                        .collect()
+                };
+                let elements =
+                    text.split(|character| !is_name(character)).filter(|element| !element.is_empty());
+                let selector: Vec<Vec<String>> = elements.map(names).collect();
+                let is_plain = depth == 1 && text.chars().all(|next| is_name(next) || next.is_whitespace());
+                let Some(own) = selector.last() else { continue };
+                if shows && (!is_plain || selector.concat().len() > 1) {
+                    self.switched.extend(own.iter().filter(|name| name.starts_with(['.', '#'])).cloned());
+                }
+                if let Some(last) = own.last().filter(|_| is_plain).cloned() {
+                    let rule = StyleRule { selector, declarations: declarations.to_owned() };
+                    self.rules.entry(last).or_default().push(rule);
                 }
             }
             depth = depth.saturating_sub(1);
         }
     }
+
+    /// Returns the declarations for an element. Longer selectors are later, so that they override the others.
+    fn declarations(&self, element: &OpenElement, ancestors: &[OpenElement]) -> String {
+        let rules = element.names.iter().filter_map(|name| self.rules.get(name)).flatten();
+        let mut rules = Vec::from_iter(rules.filter(|rule| {
+            let has = |element: &OpenElement, names: &[String]| {
+                names.iter().all(|name| element.names.contains(name))
+            };
+            let mut selector = rule.selector.iter().rev();
+            let mut ancestors = ancestors.iter().rev().take(UNCLOSED_MAX);
+            selector.next().is_some_and(|names| has(element, names))
+                && selector.all(|names| ancestors.any(|ancestor| has(ancestor, names)))
+        }));
+        rules.sort_by_key(|rule| rule.selector.iter().map(Vec::len).sum::<usize>());
+        rules.iter().flat_map(|rule| [&rule.declarations, ";"]).collect()
+    }
 }
 
-/// An open element. All but the name and the list are inherited.
+/// An open element. All but the names, the list and `is_transparent` are inherited.
 #[derive(Clone, Default)]
 struct OpenElement {
     name: String,
+    /// Its name, classes and id, as in a selector.
+    names: Vec<String>,
     style: Style,
     font: String,
     /// Such a link makes a raised text the mark of a note.
     is_local_link: bool,
     is_omitted: bool,
-    /// The number of the next item of a numbered list, and an example of its notation.
-    list: Option<(usize, String)>,
+    /// The element keeps its place, as in a table.
+    is_invisible: bool,
+    /// Pages also use this for the layout and for animations, so it hides only the element's own text.
+    is_transparent: bool,
+    list: Option<OrderedList>,
+}
+
+#[derive(Clone)]
+struct OrderedList {
+    /// A reversed list can start with its length, which is not known yet.
+    next: Option<usize>,
+    step: isize,
+    /// The first number in its notation.
+    example: String,
 }
 
 impl OpenElement {
     fn apply(&mut self, declarations: &str, can_hide: bool) {
         let was_omitted = self.is_omitted;
+        // Scripts show such a page when it is complete.
+        let can_hide = can_hide && !matches!(self.name.as_str(), "html" | "body");
         for (name, value) in declarations.split(';').filter_map(|declaration| declaration.split_once(':')) {
             let value = value.split(['!', ',']).next().unwrap_or_default().trim();
             match (name.trim().to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
                 ("display", shown) => self.is_omitted = was_omitted || can_hide && shown == "none",
-                ("visibility", "hidden") => self.is_omitted |= can_hide,
+                ("visibility", shown) => self.is_invisible = can_hide && shown == "hidden",
+                ("opacity" | "font-size", "0" | "0px") => self.is_transparent = can_hide,
+                ("list-style-type" | "list-style", notation) if let Some(list) = &mut self.list => {
+                    let example = if notation.contains("roman") { "i" } else { "a" };
+                    list.example = match notation.split('-').next() {
+                        Some("lower") => example.to_owned(),
+                        Some("upper") => example.to_uppercase(),
+                        _ => "1".to_owned(),
+                    };
+                }
                 ("vertical-align", "super") => self.style.script = Script::Raised,
                 ("vertical-align", "sub") => self.style.script = Script::Lowered,
                 ("text-decoration" | "text-decoration-line", lines) => {
@@ -135,7 +190,7 @@ impl HtmlPage {
                 let parent = self.open.last().unwrap_or(&outside);
                 match &mut self.captured {
                     _ if parent.name == "style" => self.styles.read(&text),
-                    _ if parent.is_omitted => {}
+                    _ if parent.is_omitted || parent.is_invisible || parent.is_transparent => {}
                     Some((code, start)) if self.open[*start].name == "pre" => code.push_str(&text),
                     Some((xml, _)) => xml.push_str(&text.replace('&', "&amp;").replace('<', "&lt;")),
                     None if parent.name == "title" => self.title.words(&text),
@@ -163,8 +218,16 @@ impl HtmlPage {
             _ => (&[], &[]),
         };
         ended.iter().for_each(|name| self.close(name, parents));
-        let mut element = OpenElement { name, list: None, ..self.open.last().cloned().unwrap_or_default() };
-        element.is_omitted |= is_omitted(tag);
+        let classes =
+            attribute(tag, "class").unwrap_or_default().split_whitespace().map(|class| format!(".{class}"));
+        let names =
+            [name.clone()].into_iter().chain(classes).chain(attribute(tag, "id").map(|id| format!("#{id}")));
+        let parent = self.open.last().cloned().unwrap_or_default();
+        let mut element =
+            OpenElement { name, names: names.collect(), list: None, is_transparent: false, ..parent };
+        // The title of a drawing is a tooltip.
+        element.is_omitted |=
+            is_omitted(tag) || element.name == "title" && self.open.iter().any(|outer| outer.name == "svg");
         match element.name.as_str() {
             "sup" => element.style.script = Script::Raised,
             "a" => element.is_local_link = attribute(tag, "href").is_some_and(|target| target.contains('#')),
@@ -172,17 +235,15 @@ impl HtmlPage {
             "s" | "del" | "strike" => element.style.is_struck = true,
             "font" => element.font = attribute(tag, "face").map_or(element.font, str::to_owned),
             "ol" => {
-                element.list = Some((
-                    number(tag, "start").unwrap_or(1),
-                    attribute(tag, "type").unwrap_or("1").to_owned(),
-                ))
+                let step = if attribute(tag, "reversed").is_some() { -1 } else { 1 };
+                let next = number(tag, "start").or((step == 1).then_some(1));
+                let example = attribute(tag, "type").unwrap_or("1").to_owned();
+                element.list = Some(OrderedList { next, step, example });
             }
             _ => {}
         }
-        for class in attribute(tag, "class").unwrap_or_default().split_whitespace() {
-            let can_hide = !self.styles.switched.contains(class);
-            element.apply(self.styles.declarations.get(class).map_or("", String::as_str), can_hide);
-        }
+        let can_hide = !element.names.iter().any(|name| self.styles.switched.contains(name));
+        element.apply(&self.styles.declarations(&element, &self.open), can_hide);
         element.apply(attribute(tag, "style").unwrap_or_default(), true);
         if !element.is_omitted {
             self.start(&element.name, tag);
@@ -232,15 +293,13 @@ impl HtmlPage {
             b"math" => self.captured = Some(("<math>".to_owned(), self.open.len())),
             [b'h', level @ b'1'..=b'6'] => self.body.start_heading(usize::from(level - b'0')),
             b"li" => {
-                let label = match self.open.last_mut().and_then(|parent| parent.list.as_mut()) {
-                    Some((next, example)) => {
-                        let own = number(tag, "value").unwrap_or(*next);
-                        *next = own.saturating_add(1);
-                        item_number(own, example) + "."
-                    }
-                    None => "-".to_owned(),
-                };
-                self.body.start_item(&label);
+                let label = self.open.last_mut().and_then(|parent| {
+                    let list = parent.list.as_mut()?;
+                    let own = number(tag, "value").or(list.next)?;
+                    list.next = own.checked_add_signed(list.step);
+                    Some(item_number(own, &list.example) + ".")
+                });
+                self.body.start_item(label.as_deref().unwrap_or("-"));
             }
             b"table" => self.body.start_table(),
             b"tr" => self.body.start_row(),
@@ -303,7 +362,7 @@ fn gap_around(name: &[u8]) -> Gap {
         | b"footer" | b"form" | b"header" | b"hr" | b"main" | b"ol" | b"p" | b"section" | b"table"
         | b"ul" => Gap::Paragraph,
         b"br" | b"caption" | b"center" | b"dd" | b"dt" | b"figcaption" | b"summary" => Gap::Line,
-        b"button" | b"img" | b"label" | b"option" | b"textarea" => Gap::Space,
+        b"button" | b"img" | b"label" | b"option" | b"text" | b"textarea" => Gap::Space,
         _ => Gap::None,
     }
 }
@@ -313,9 +372,9 @@ fn is_omitted(tag: &StartTag<()>) -> bool {
     let is_navigation = matches!(attribute(tag, "role"), Some("navigation" | "doc-toc" | "doc-index"))
         || matches!(attribute(tag, "class"), Some("navheader" | "navfooter" | "headerlink" | "toc"));
     match tag.name.as_slice() {
-        b"iframe" | b"nav" | b"noscript" | b"script" | b"style" | b"svg" | b"template" | b"rt" | b"rp" => {
-            true
-        }
+        b"iframe" | b"nav" | b"noscript" | b"script" | b"style" | b"desc" | b"metadata" | b"template"
+        | b"rt" | b"rp" => true,
+        b"dialog" => attribute(tag, "open").is_none(),
         b"option" => attribute(tag, "selected").is_none(),
         _ => is_navigation || attribute(tag, "hidden").is_some_and(|value| value != "until-found"),
     }

@@ -64,7 +64,8 @@ fn convert(message: &Message, depth: usize) -> Document {
             part.attachment_name().unwrap_or(if part.is_message() { "mail" } else { "without a name" });
         let is_inline =
             part.content_id().is_some() && part.content_disposition().is_none_or(|kind| kind.is_inline());
-        let attachment = match (&part.body, Format::of(name)) {
+        let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or_default();
+        let attachment = match (&part.body, Format::of(name).or_else(|| Format::of(&format!(".{subtype}")))) {
             // These are mostly the logos of signatures.
             (_, Some(Format::Image) | None) if is_inline && !part.is_message() => continue,
             _ if depth >= DEPTH_MAX => Err(anyhow::anyhow!("it is within more than {DEPTH_MAX} mails")),

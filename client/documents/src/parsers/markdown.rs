@@ -26,7 +26,29 @@ fn front_matter(text: &str) -> Option<(Map<String, Value>, usize)> {
         end += if is_last { 0 } else { line.len() };
         is_last
     })?;
-    Some((serde_saphyr::from_str(&text[start..end]).ok()?, end + last.len()))
+    let yaml = &text[start..end];
+    let options = serde_saphyr::options! { strict_booleans: true };
+    let mut fields: Map<String, Value> = serde_saphyr::from_str_with_options(yaml, options).ok()?;
+    fields.values_mut().for_each(|value| keep_digits(value, yaml));
+    Some((fields, end + last.len()))
+}
+
+/// Restores the codes that have become floating-point numbers, such as `01234`.
+fn keep_digits(value: &mut Value, yaml: &str) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| keep_digits(item, yaml)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| keep_digits(field, yaml)),
+        Value::Number(number) if number.is_f64() => {
+            let mut words = yaml.split(|next: char| !next.is_ascii_digit() && next != '.');
+            let is_code = |word: &str| {
+                !word.contains('.') && (word.starts_with('0') && word.len() > 1 || word.len() > 18)
+            };
+            if let Some(digits) = words.find(|word| is_code(word) && word.parse().ok() == number.as_f64()) {
+                *value = digits.into();
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Converts underlined headings, and removes comments and embedded data outside of code.

@@ -149,13 +149,22 @@ impl MarkdownWriter {
         }
     }
 
-    /// Adds the notation for the style of the last words. Returns whether it ends with an exponent or an index.
+    /// Adds the notation for the style of the last words. Returns whether it ends with an exponent or an
+    /// index.
     fn end_style(&mut self) -> bool {
         let style = take(&mut self.style);
         if style == Style::default() {
             return false;
         }
         let mut words = self.text.split_off(self.style_start);
+        // A raised number, a slash and a lowered number are a fraction.
+        let before_slash = self.text.strip_suffix(['/', '⁄']).unwrap_or_default();
+        if style.script == Script::Lowered
+            && let Some(start) = before_slash.trim_end_matches(char::is_numeric).strip_suffix('^')
+        {
+            self.text = format!("{start} {}/{words}", &before_slash[start.len() + 1..]);
+            return true;
+        }
         let sign = match style.script {
             // A note mark has its own notation.
             Script::Raised if !RAISED_SUFFIXES.contains(&words.as_str()) && !words.starts_with('[') => "^",

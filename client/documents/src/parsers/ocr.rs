@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 
 use super::markdown_writer::{Gap, MarkdownWriter};
-use crate::process::{CHECK_INTERVAL, LIMITS, without_time_limit};
+use crate::limits::{CHECK_INTERVAL, LIMITS, without_time_limit};
 
 /// The end of each message about a missing Tesseract.
 pub const OCR_REMEDY: &str = "install Tesseract for OCR";

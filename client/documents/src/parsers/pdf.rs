@@ -12,6 +12,7 @@
 
 mod content;
 mod font;
+mod geometry;
 mod layout;
 mod lines;
 mod tables;
@@ -47,8 +48,8 @@ pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
     let mut problems: Vec<(String, Vec<String>)> = Vec::new();
     for (page, number) in pdf.pages().iter().zip(1..) {
         let (mut content, graphics) = interpreter.read_page(page);
-        let letters = content.text.chars().filter(|letter| letter.is_alphanumeric()).count();
-        let lacks_meaning = content.text.matches(UNKNOWN).count() > letters.max(STAMP_LETTERS_MAX);
+        let letters = content.count(char::is_alphanumeric);
+        let lacks_meaning = content.count(|character| character == UNKNOWN) > letters.max(STAMP_LETTERS_MAX);
         add_form_values(page, &mut content);
         let area = page.intersected_crop_box();
         let mut layout = PageLayout::new(content, area.y0 as f32..area.y1 as f32);

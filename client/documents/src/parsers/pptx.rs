@@ -8,6 +8,7 @@ use roxmltree::{Document as Xml, Node};
 use super::archive::{Archive, Element as _, is_on};
 use super::equation;
 use super::markdown_writer::{Gap, MarkdownWriter, Script, Style};
+use super::number_format::display_number;
 use super::symbols::{in_font, item_number};
 use super::table::{Span, flatten, grid_to_text};
 use crate::Document;
@@ -22,6 +23,7 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let presentation = archive.text(PRESENTATION)?;
     let presentation = Xml::parse(&presentation)?;
     let slides = archive.links(PRESENTATION)?;
+    let size = presentation.root().find("sldSz");
     let mut writer = MarkdownWriter::default();
     for entry in presentation.root().find("sldIdLst").iter().flat_map(|list| list.all("sldId")) {
         // The other attribute with this name is a number.
@@ -31,7 +33,8 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
         let slide = archive.text(name)?;
         let slide = Xml::parse(&slide)?;
         if !matches!(slide.root_element().get("show"), Some("0" | "false")) {
-            write(slide.root(), &mut writer);
+            let shapes = slide.root().find("spTree").into_iter().flat_map(|tree| tree.children());
+            shapes.filter(|shape| !is_outside(*shape, size)).for_each(|shape| write(shape, &mut writer));
             let links = archive.links(name)?;
             for kind in ["/diagramData", "/chart", "/notesSlide"] {
                 for link in links.iter().filter(|link| link.kind.ends_with(kind)) {
@@ -44,7 +47,18 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     archive.document("docProps/core.xml", writer.into_text())
 }
 
-fn write(node: Node, writer: &mut MarkdownWriter) {
+fn is_outside(shape: Node, slide_size: Option<Node>) -> bool {
+    let place = shape.find("xfrm").filter(|place| place.get("rot").is_none());
+    [("x", "cx"), ("y", "cy")].iter().any(|(start, length)| {
+        let get = |node: Option<Node>, name| node?.get(name)?.parse::<f64>().ok();
+        let [offset, extent] = ["off", "ext"].map(|name| place?.child(name));
+        let values = (get(offset, start), get(extent, length), get(slide_size, length));
+        matches!(values, (Some(start), Some(length), Some(end)) if start > end || start + length < 0.0)
+    })
+}
+
+/// Writes the shapes of DrawingML.
+pub fn write(node: Node, writer: &mut MarkdownWriter) {
     let properties = node.first_element_child().filter(|first| first.name().starts_with("nv"));
     let role = properties.and_then(|properties| properties.find("ph")?.get("type"));
     match node.name() {
@@ -145,8 +159,11 @@ fn write_chart(chart: Node, writer: &mut MarkdownWriter) {
             {
                 let row = first_row + point.number("idx").unwrap_or(0).min(CHART_POINTS_MAX);
                 rows.resize(rows.len().max(row + 1), vec![String::new(); width]);
-                rows[row][column] =
-                    flatten(point.child("v").and_then(|value| value.text()).unwrap_or_default());
+                let value = point.child("v").and_then(|value| value.text()).unwrap_or_default();
+                let code = point.parent().and_then(|list| list.child("formatCode")?.text());
+                let shown =
+                    code.and_then(|code| Some(display_number(value.parse().ok()?, 0, Some(code), false)));
+                rows[row][column] = flatten(shown.as_deref().unwrap_or(value));
             }
         }
     }

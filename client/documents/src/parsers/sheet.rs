@@ -1,14 +1,15 @@
-//! Converts Excel workbooks, with the values as they are displayed. Dates follow ISO 8601.
+//! Converts Excel workbooks, with the values as they are displayed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::Context as _;
-use office_oxide::xlsx::{date, numfmt};
 use roxmltree::{Document as Xml, Node};
 
 use super::archive::{Archive, Element as _, is_on};
 use super::markdown_writer::{MarkdownWriter, Script, Style};
+use super::number_format::{HIDING_FORMAT, display_number};
+use super::pptx;
 use super::symbols::in_font;
 use super::table::{Span, flatten, numbered_rows_to_text, repeated};
 use crate::Document;
@@ -69,7 +70,7 @@ impl Sheet {
     }
 }
 
-/// The reader of `office_oxide` does not report hidden rows and struck text, so this uses only its formats.
+/// The reader of `office_oxide` does not report hidden rows and struck text.
 pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
     const WORKBOOK: &str = "xl/workbook.xml";
     let mut archive = Archive::new(bytes)?;
@@ -94,10 +95,15 @@ pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
     let sheets = workbook.descendants().filter(|node| node.name() == "sheet");
     for entry in sheets.filter(|entry| matches!(entry.get("state"), None | Some("visible"))) {
         let link = links.iter().find(|link| Some(link.id.as_str()) == entry.get("id"));
-        let xml = archive.text(&link.context("a sheet is missing")?.target)?;
+        let name = &link.context("a sheet is missing")?.target;
+        let xml = archive.text(name)?;
         formats
             .read_sheet(Xml::parse(&xml)?.root())
             .write(entry.get("name").unwrap_or_default(), &mut writer);
+        // Text boxes.
+        for link in archive.links(name)?.iter().filter(|link| link.kind.ends_with("/drawing")) {
+            pptx::write(Xml::parse(&archive.optional(&link.target)?)?.root(), &mut writer);
+        }
     }
     let mut document = archive.document("docProps/core.xml", writer.into_text())?;
     // The name of the first sheet is rarely a title.
@@ -165,12 +171,16 @@ impl CellFormats<'_> {
                 Some("subscript") => Script::Lowered,
                 _ => Script::Normal,
             };
-            let text = text.replace("_x000D_", "");
+            let text = unescape(text);
             let name = value("rFont").or(value("name")).unwrap_or_default();
             writer.styled(&in_font(name, &text), Style { script, is_struck: is_on(value("strike")) });
         };
         let shared = value.and_then(|index| self.strings.get(index.parse::<usize>().ok()?));
+        let id = format.and_then(|format| format.number("numFmtId")).unwrap_or(0);
+        let own = self.numbers.iter().find(|format| format.number("numFmtId") == Some(id));
+        let code = own.and_then(|format| format.get("formatCode"));
         match (cell.get("t").unwrap_or("n"), value) {
+            _ if code == Some(HIDING_FORMAT) => {}
             ("s" | "inlineStr", _) => {
                 // Phonetic hints have another name than the runs.
                 for part in cell.child("is").iter().chain(shared).flat_map(Node::children) {
@@ -184,9 +194,6 @@ impl CellFormats<'_> {
             }
             ("b", Some(value)) => write(if value == "1" { "TRUE" } else { "FALSE" }, font),
             ("n", Some(value)) => {
-                let id = format.and_then(|format| format.number("numFmtId")).unwrap_or(0);
-                let own = self.numbers.iter().find(|format| format.number("numFmtId") == Some(id));
-                let code = own.and_then(|format| format.get("formatCode"));
                 let shown = value.parse().map(|number| display_number(number, id, code, self.starts_in_1904));
                 write(shown.as_deref().unwrap_or(value), font);
             }
@@ -202,32 +209,16 @@ impl CellFormats<'_> {
     }
 }
 
-/// Applies a built-in format, or the one with this `code`.
-pub fn display_number(number: f64, id: usize, code: Option<&str>, starts_in_1904: bool) -> String {
-    let id = id as u32;
-    if code.map_or(date::is_date_format_id(id), date::is_date_format_string) {
-        let code = code.or(numfmt::builtin_format_code(id)).unwrap_or("y").to_lowercase();
-        // A duration or a time has no date.
-        if code.contains("[h") || !code.contains(['y', 'd']) && code.contains(['h', 's']) {
-            let seconds =
-                (if code.contains("[h") { number.abs() } else { number.fract() } * 86_400.0).round() as u64;
-            let time = format!(
-                "{}{}:{:02}",
-                if number < 0.0 { "-" } else { "" },
-                seconds / 3_600,
-                seconds / 60 % 60
-            );
-            return if code.contains('s') { format!("{time}:{:02}", seconds % 60) } else { time };
-        }
-        if let Some(date) = date::DateTimeValue::from_serial(number, starts_in_1904) {
-            return date.to_iso_string();
-        }
+/// Replaces notations such as `_x000D_`.
+fn unescape(text: &str) -> String {
+    let (mut plain, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once("_x") {
+        let digits = after.get(..5).and_then(|code| code.strip_suffix('_'));
+        let character = digits.and_then(|digits| char::from_u32(u32::from_str_radix(digits, 16).ok()?));
+        plain.extend([before, &character.map_or("_x".to_owned(), |found| found.max(' ').into())]);
+        rest = &after[if character.is_some() { 5 } else { 0 }..];
     }
-    // The library omits the leading zeros of postal codes.
-    if let Some(zeros) = code.filter(|code| code.bytes().all(|digit| digit == b'0') && number >= 0.0) {
-        return format!("{:01$}", number.round(), zeros.len());
-    }
-    numfmt::apply_format(number, id, code)
+    plain + rest
 }
 
 /// Returns the row and the column of a reference such as `B7`.

@@ -10,6 +10,7 @@ const SECTION_BYTES_MIN: usize = 640;
 /// A longer merged cell appears only once.
 const REPEATED_BYTES_MAX: usize = 120;
 const SPAN_MAX: usize = 1_000;
+const HEADING_ROWS_MAX: usize = 4;
 
 /// The number of columns and of rows that a cell covers.
 #[derive(Clone, Copy, smart_default::SmartDefault)]
@@ -106,7 +107,10 @@ pub fn flatten(cell: &str) -> String {
 
 /// Whether a row probably names the columns.
 pub fn is_heading(row: &[String]) -> bool {
-    let is_year = |cell: &str| cell.parse().is_ok_and(|year: u32| (1900..2100).contains(&year));
+    let is_year = |cell: &str| {
+        let mut years = cell.split(['-', '–', '/']).map(str::parse::<u32>);
+        matches!((years.next(), years.next(), years.next()), (Some(Ok(1900..2100)), None | Some(Ok(_)), None))
+    };
     let is_name = |cell: &&String| cell.contains(char::is_alphabetic) || is_year(cell);
     let filled = row.iter().filter(|cell| !cell.is_empty());
     let names = filled.clone().filter(is_name).count();
@@ -129,19 +133,31 @@ pub fn numbered_rows_to_text<'a>(rows: impl Iterator<Item = (Option<usize>, &'a 
     let rows: Vec<_> = rows.filter(|(_, row)| used(row) > 0).collect();
     let width = rows.iter().map(|(_, row)| used(row)).max().unwrap_or(0);
     // A title can precede the headings.
-    let is_title = |row: &[String]| row.iter().all(|cell| cell.is_empty() || *cell == row[used(row) - 1]);
+    let texts = |row: &'a [String]| {
+        let mut texts = Vec::from_iter(row.iter().map(String::as_str).filter(|cell| !cell.is_empty()));
+        texts.dedup();
+        texts
+    };
+    let is_title = |row| match texts(row)[..] {
+        [label, title] => width > 4 && label.len() + title.len() > REPEATED_BYTES_MAX / 3,
+        ref others => others.len() == 1,
+    };
     let first = rows.iter().position(|(_, row)| !is_title(row)).unwrap_or(0);
-    // A merged heading has further ones below it.
-    let has_groups = |row: &[String]| row.windows(2).any(|pair| pair[0] == pair[1] && !pair[0].is_empty());
-    let levels = rows[first..].iter().take_while(|(_, row)| is_heading(row)).take(3).enumerate();
-    let count = levels.take_while(|(level, _)| *level == 0 || has_groups(rows[first + level - 1].1)).count();
+    // A merged or missing heading has further ones below it.
+    let has_groups = |row: &[String]| {
+        used(row) < width || row.windows(2).any(|pair| pair[0] == pair[1] || pair[1].is_empty())
+    };
+    let levels = rows[first..].iter().take_while(|(_, row)| is_heading(row)).take(HEADING_ROWS_MAX).count();
+    let has_amounts = rows.get(first + levels).is_some_and(|(_, row)| !is_heading(row));
+    let is_level = |level: &usize| *level == 0 || has_groups(rows[first + level - 1].1);
+    let count = (0..if has_amounts { levels } else { levels.min(2) }).take_while(is_level).count();
     let mut headings = String::new();
     let mut text = String::new();
     let mut block_tokens = 0;
     for (index, (number, row)) in rows.iter().enumerate() {
         let mut line = number.map(|number| format!("row {number} | ")).unwrap_or_default();
         if index < first {
-            line.push_str(&row[used(row) - 1]);
+            line.push_str(&texts(row).join(" "));
         } else {
             let cells = (0..width).map(|column| row.get(column).map_or("", String::as_str));
             line.push_str(cells.collect::<Vec<_>>().join(" | ").replace("|  ", "| ").trim());

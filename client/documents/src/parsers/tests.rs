@@ -7,6 +7,7 @@ use serde_json::json;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
+use super::number_format::display_number;
 use super::{Format, OCR_REMEDY, has_ocr};
 use crate::Document;
 
@@ -120,6 +121,7 @@ fn word_keeps_what_a_reader_sees() {
         (format!("<oMath><rad><deg/><e>{}</e></rad></oMath>", run("2")), "√2"),
         (r#"<r><t>25</t><footnoteReference id="7"/></r>"#.to_owned(), "25[^1]\n[^1]: Net"),
         (format!("<del>{}</del><ins>{}</ins><r><rPr><vanish/></rPr><t>3</t></r>", run("1"), run("2")), "2"),
+        (format!(r#"{}<r><rPr><color val="FFFFFF"/></rPr><t>white</t></r>"#, run("black")), "black"),
         (item.repeat(2), "(v) a\n\n(vi) a"),
         (format!("<tbl><tr>{}</tr></tbl>", rows.join("</tr><tr>")), "a | b | b\na | | 1"),
     ] {
@@ -135,6 +137,9 @@ fn html_keeps_what_a_reader_sees() {
         ("<math><mn>3</mn><mfrac><mn>1</mn><mn>2</mn></mfrac></math>", "3 1/2"),
         ("<style>.a{display:none}</style><p class=a>a<p hidden>b<p>c<input type=hidden value=d>", "c"),
         ("Ship: <input value=Endeavour><input type=checkbox checked>", "Ship: Endeavour ☒"),
+        ("<style>#a,.b .c,td.d{display:none}</style><p id=a>a<p class=b><i class=c>b</i><p class=d>c", "c"),
+        ("<table><tr><td style=visibility:hidden>1<td>2</table>", "| 2"),
+        ("3<sup>1</sup>&frasl;<sub>2</sub><ol reversed start=2><li>a<li>b</ol>", "3 1/2\n\n2. a\n1. b"),
         ("<table><tr><td rowspan=2>a<td colspan=2>b<tr><td><td>1</table>", "a | b | b\na | | 1"),
     ] {
         assert_eq!(parse("a.html", page).text, expected);
@@ -149,6 +154,8 @@ fn pdf_keeps_what_a_reader_sees() {
         ("(10) Tj /F 7 Tf 4 Ts (6) Tj /F 10 Tf 0 Ts ( cells) Tj", "", "10^6 cells"),
         ("(Total 120) Tj 0.3 0 Td (Total 120) Tj", "", "Total 120"),
         ("(a well-) Tj (known dose of 10-) ' (20 mg) '", "", "a well-known dose of 10-20 mg"),
+        (r"[(B\310) 500 (orsch)] TJ", "", "Börsch"),
+        ("(800) Tj 1 g 45 495 99 20 re f 0 g 0 0 Td (900) Tj 0 0 9 9 re W n ( clipped) Tj", "", "900"),
         ("(Ship:) Tj", field, "Ship: Endeavour"),
         ("(shown) Tj 3 Tr ( invisible) Tj 0 Tr 1 g ( white) Tj 0 g 0 -900 Td (outside) Tj", "", "shown"),
     ] {
@@ -166,6 +173,54 @@ fn pdf_omits_running_headers_page_numbers_and_contents() {
     let pages: Vec<String> = pages.collect();
     let text = parse("a.pdf", pdf(&Vec::from_iter(pages.iter().map(|page| (&page[..], ""))))).text;
     assert_eq!(Vec::from_iter(text.split('\x0c').map(str::trim)), ["Manual", "Paper", "Toner", ""]);
+}
+
+#[test]
+fn pdf_keeps_consecutive_numbers_of_invoices() {
+    let pages = [4711, 4712, 4713].map(|number| format!("BT /F 10 Tf 50 780 Td (Invoice {number}) Tj ET"));
+    let text = parse("a.pdf", pdf(&pages.each_ref().map(|page| (&page[..], "")))).text;
+    assert_eq!(text.matches("Invoice").count(), 3);
+}
+
+#[test]
+fn standard_font_needs_no_widths() {
+    let file = pdf(&[("BT /F 10 Tf 50 500 Td (little 12) Tj 31.68 0 Td (50) Tj ET", "")]);
+    let file = String::from_utf8(file).unwrap().replace("/Widths", "/Unused");
+    assert_eq!(parse("a.pdf", file).text, "little 1250\n\x0c");
+}
+
+#[test]
+fn pdf_table_is_independent_of_the_order_of_its_cells() {
+    let rows =
+        ["Item Q1 Q2", "a 11 12", "b 21 22", "c 31 32", "d 41 42"].map(|row| Vec::from_iter(row.split(' ')));
+    let horizontal = (0..6).map(|row| format!("40 {} 300 0.5 re f ", 514 - 20 * row));
+    let grid = String::from_iter(
+        horizontal.chain((0..4).map(|column| format!("{} 414 0.5 100 re f ", 40 + 100 * column))),
+    );
+    for (rules, step) in [("", 1), ("", 3), (&grid, 1), (&grid, 3), (&grid, 11)] {
+        let mut places: Vec<usize> = (0..15).collect();
+        places.sort_by_key(|place| place * 2 % step);
+        let cells = places.iter().map(|place| (place / 3, place % 3)).map(|(row, column)| {
+            format!("BT /F 10 Tf {} {} Td ({}) Tj ET ", 50 + 100 * column, 500 - 20 * row, rows[row][column])
+        });
+        let text = parse("a.pdf", pdf(&[(&(String::from_iter(cells) + rules), "")])).text;
+        assert_eq!(text.trim(), rows.each_ref().map(|row| row.join(" | ")).join("\n"), "{step} {rules}");
+    }
+}
+
+#[test]
+fn numbers_follow_their_formats() {
+    for (number, code, expected) in [
+        (3.5, "# ?/?", "3 1/2"),
+        (2.675, "0.00", "2.68"),
+        (1_234_567.0, "#,##0,\"k\"", "1,235k"),
+        (12.5, "General\" kg\"", "12.5 kg"),
+        (0.1 + 0.2, "General", "0.3"),
+        (1.5, "[h]:mm", "36:00"),
+        (46_000.0, "mmm yyyy", "Dec 2025"),
+    ] {
+        assert_eq!(display_number(number, 164, Some(code), false), expected);
+    }
 }
 
 #[test]
@@ -203,9 +258,9 @@ fn older_encodings_are_detected() {
 fn markdown_has_fields_and_keeps_its_line_numbers() {
     let image = format!("![a](data:image/png;base64,{})", "iVB0".repeat(75_000));
     let document =
-        parse("a.md", format!("---\ntags: [a]\nfile: b\ntype: c\n---\nLeave\n=====\n{image}\nend"));
+        parse("a.md", format!("---\ntags: [no, 007]\nfile: b\ntype: c\n---\nLeave\n=====\n{image}\nend"));
     assert_eq!(document.text, "\n\n\n\n\n# Leave\n\n![a](data:image/png;base64,)\nend");
-    assert_eq!(json!(document.fields), json!({"tags": ["a"], "type": "markdown"}));
+    assert_eq!(json!(document.fields), json!({"tags": ["no", "007"], "type": "markdown"}));
 }
 
 #[test]

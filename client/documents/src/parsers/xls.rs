@@ -1,5 +1,6 @@
-//! Converts workbooks of Excel 97 to 2003. `office_oxide` reads the values. It does not report the fonts and the
-//! hidden rows, which decide what the values mean, so this module reads those records ([MS-XLS], section 2.4).
+//! Converts workbooks of Excel 97 to 2003. `office_oxide` reads the values. It does not report the fonts and
+//! the hidden rows, which decide what the values mean, so this module reads those records ([MS-XLS], section
+//! 2.4).
 
 use std::collections::{HashMap, HashSet};
 use std::io::Cursor;
@@ -9,7 +10,8 @@ use office_oxide::cfb::CfbReader;
 use office_oxide::xls::{CellValue, XlsDocument};
 
 use super::markdown_writer::{MarkdownWriter, Script, Style};
-use super::sheet::{Sheet, display_number};
+use super::number_format::{HIDING_FORMAT, display_number};
+use super::sheet::Sheet;
 use super::symbols::in_font;
 use super::table::Span;
 use crate::Document;
@@ -70,6 +72,11 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
                 let format =
                     source.xf.get(row).and_then(|row| formats.cells.get(usize::from(*row.get(column)?)));
                 let text = match (value, format) {
+                    (_, Some([_, id]))
+                        if formats.numbers.get(id).is_some_and(|code| code == HIDING_FORMAT) =>
+                    {
+                        continue;
+                    }
                     (CellValue::Number(value), Some([_, id])) => {
                         let code = formats.numbers.get(id).map(String::as_str);
                         display_number(*value, *id, code, formats.starts_in_1904).into()

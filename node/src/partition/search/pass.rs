@@ -58,8 +58,8 @@ pub(crate) struct SearchQueue {
     next_number: AtomicU64,
     /// Number of short passes that must be fast on CPU threads, before the next one runs on the runtime.
     cold_passes: AtomicU32,
-    /// Twice the last start value of `cold_passes`. It doubles with each bad read on the runtime, and falls with
-    /// each good one. A busy machine delays single reads too.
+    /// Twice the last start value of `cold_passes`. It doubles with each bad read on the runtime, and falls
+    /// with each good one. A busy machine delays single reads too.
     backoff: AtomicU32,
 }
 
@@ -142,8 +142,8 @@ impl SearchQueue {
         pass
     }
 
-    /// Runs the searches of all calls, and empties the list if it succeeds. The first call is the current one.
-    /// Returns the mean duration of a search, or `None` without calls.
+    /// Runs the searches of all calls, and empties the list if it succeeds. The first call is the current
+    /// one. Returns the mean duration of a search, or `None` without calls.
     fn run(calls: &mut Vec<Call>) -> Result<Option<Duration>, Fault> {
         let Some(Call { searches: own, kind, request, .. }) = calls.first() else { return Ok(None) };
         let ViewSearch { read, spec, .. } = &*own[0].0;
@@ -187,8 +187,8 @@ impl SearchQueue {
 }
 
 impl Replica {
-    /// Runs one or more searches of the same views, and passes their results to the cache. Each result reports
-    /// an equal share of the time.
+    /// Runs one or more searches of the same views, and passes their results to the cache. Each result
+    /// reports an equal share of the time.
     pub(super) async fn run_pass(
         &self,
         mut searches: Vec<(Arc<ViewSearch>, Option<InFlight>)>,

@@ -1,9 +1,11 @@
 //! Interprets the operators of a page. It collects the visible glyphs, the rules and the images.
 //!
-//! Text is hidden if it is outside of the page, in a layer that is off, white on white, or neither filled nor
-//! stroked. The last kind counts as visible on an image, because OCR stores its result in this way.
+//! Text is hidden if it is outside of the page or clipped, in a layer that is off, white on white, under an
+//! opaque rectangle, or transparent. The last kind counts as visible on an image, because OCR stores its
+//! result so.
 
 use std::collections::HashMap;
+use std::f32::consts::FRAC_PI_2;
 use std::mem::take;
 use std::rc::Rc;
 
@@ -72,6 +74,10 @@ fn contains([left, bottom, right, top]: Area, [x, y]: [f32; 2], margin: f32) -> 
     (left - margin..=right + margin).contains(&x) && (bottom - margin..=top + margin).contains(&y)
 }
 
+fn intersection(a: Area, b: Area) -> Area {
+    [a[0].max(b[0]), a[1].max(b[1]), a[2].min(b[2]), a[3].min(b[3])]
+}
+
 /// The content of a page besides its text.
 #[derive(Default)]
 pub struct PageGraphics<'a> {
@@ -88,6 +94,12 @@ pub struct PageGraphics<'a> {
 #[derive(Clone, Default)]
 struct GraphicsState {
     is_white: bool,
+    is_pattern: bool,
+    is_transparent: bool,
+    /// Whether a filled rectangle may leave something below it visible, because of a mask or a blend mode.
+    may_blend: bool,
+    /// Contains the clipping path.
+    clip: Area,
     rendering_mode: u8,
     rise: f32,
     page_matrix: Matrix,
@@ -120,6 +132,8 @@ pub struct Interpreter<'a> {
     fonts: HashMap<Vec<u8>, Rc<Font>>,
     hidden_layers: Vec<ObjectIdentifier>,
     page_area: Area,
+    /// The number of glyphs for each quarter turn of their line.
+    directions: [usize; 4],
     content: PageContent,
     graphics: PageGraphics<'a>,
     /// The points of the current path, and whether a straight line leads to each.
@@ -148,22 +162,22 @@ impl<'a> Interpreter<'a> {
         let area = page.intersected_crop_box();
         self.page_area = [area.x0, area.y0, area.x1, area.y1].map(|edge| edge as f32);
         self.marked.clear();
-        let state = GraphicsState { horizontal_scale: 1.0, ..GraphicsState::default() };
+        let state = GraphicsState { horizontal_scale: 1.0, clip: self.page_area, ..GraphicsState::default() };
         self.run(page.operations(), page.resources(), state);
         let size = |[left, bottom, right, top]: Area| (right - left) * (top - bottom);
         let covered: f32 = self.graphics.image_areas.iter().copied().map(size).sum();
         self.graphics.covers_page = covered > 0.6 * size(self.page_area);
         let mut content = take(&mut self.content);
+        let directions = take(&mut self.directions);
+        let turns = (0..4).rev().max_by_key(|turns| directions[*turns]).unwrap_or(0);
+        (0..turns).for_each(|_| content.turn_rules());
         // OCR can write its text before it places the image.
         let is_on_image = |glyph: &Glyph| {
             self.graphics.covers_page
-                || self
-                    .graphics
-                    .image_areas
-                    .iter()
-                    .any(|area| contains(*area, [glyph.start, glyph.baseline], 2.0))
+                || self.graphics.image_areas.iter().any(|area| contains(*area, glyph.center, 2.0))
         };
-        content.glyphs.retain(|glyph| !glyph.is_invisible || is_on_image(glyph));
+        content.glyphs.retain(|glyph| !glyph.is_covered && (!glyph.is_invisible || is_on_image(glyph)));
+        content.restore_leaders();
         (content, take(&mut self.graphics))
     }
 
@@ -217,10 +231,27 @@ impl<'a> Interpreter<'a> {
                 (b"Ts", &[rise], _) => state.rise = rise,
                 (b"Tr", &[mode], _) => state.rendering_mode = mode as u8,
                 (b"g", color, _) | (b"rg" | b"sc" | b"scn", color @ [_, _, _], None) => {
-                    state.is_white = color.iter().all(|value| *value > 0.99);
+                    (state.is_white, state.is_pattern) = (color.iter().all(|value| *value > 0.99), false);
                 }
-                (b"k", color, _) => state.is_white = color.iter().all(|value| *value < 0.01),
-                (b"cs" | b"sc" | b"scn", ..) => state.is_white = false,
+                (b"k", color, _) => {
+                    (state.is_white, state.is_pattern) = (color.iter().all(|value| *value < 0.01), false);
+                }
+                (b"cs" | b"sc" | b"scn", _, name) => {
+                    (state.is_white, state.is_pattern) = (false, name.is_some())
+                }
+                (b"gs", _, Some(Object::Name(name))) => {
+                    let changes = resources.get_ext_g_state(name).unwrap_or_default();
+                    let opacity = changes.get::<f32>("ca");
+                    state.is_transparent = opacity.map_or(state.is_transparent, |opacity| opacity == 0.0);
+                    state.may_blend |= opacity.is_some_and(|opacity| opacity < 1.0)
+                        || changes.get::<Dict>("SMask").is_some()
+                        || changes.get::<Name>("BM").is_some_and(|mode| mode.as_str() != "Normal");
+                }
+                (b"W" | b"W*", ..) => {
+                    state.may_blend |= !self.is_rectangle();
+                    state.clip =
+                        intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
+                }
                 (b"Do", _, Some(Object::Name(name))) => self.run_object(name, resources, state.clone()),
                 (b"BI", ..) => _ = self.add_image_area(state.page_matrix),
                 (b"sh", ..) => self.graphics.painted.push(self.page_area),
@@ -247,12 +278,19 @@ impl<'a> Interpreter<'a> {
             (b"n", _) => self.path.clear(),
             (b"S" | b"s" | b"B" | b"B*" | b"b" | b"b*" | b"f" | b"F" | b"f*", _) => {
                 let is_stroked = !operator[0].eq_ignore_ascii_case(&b'f');
+                let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
+                let is_opaque = !(state.may_blend || state.is_pattern || is_in_hidden_layer);
+                if is_opaque && !operator[0].eq_ignore_ascii_case(&b's') && self.is_rectangle() {
+                    self.cover(intersection(
+                        state.clip,
+                        area_around(self.path.iter().map(|(point, _)| *point)),
+                    ));
+                }
                 let path = take(&mut self.path);
                 if is_stroked || !state.is_white {
                     self.graphics.painted.push(area_around(path.iter().map(|(point, _)| *point)));
                 }
-                let shapes =
-                    path.chunk_by(|_, (_, is_line)| *is_line).filter(|_| is_stroked || !state.is_white);
+                let shapes = path.chunk_by(|_, (_, is_line)| *is_line);
                 for shape in shapes {
                     let edges = shape.windows(2).filter(|_| is_stroked);
                     for points in edges.chain((!is_stroked).then_some(shape)) {
@@ -261,6 +299,26 @@ impl<'a> Interpreter<'a> {
                 }
             }
             _ => {}
+        }
+    }
+
+    fn is_rectangle(&self) -> bool {
+        let is_straight =
+            |pair: &[([f32; 2], bool)]| pair[1].1 && (0..2).any(|axis| pair[0].0[axis] == pair[1].0[axis]);
+        matches!(self.path.len(), 4 | 5) && self.path.windows(2).all(is_straight)
+    }
+
+    /// Marks the glyphs below an area. Marked content still needs their positions in the list.
+    fn cover(&mut self, area: Area) {
+        if (area[2] - area[0]).min(area[3] - area[1]) > RULE_WIDTH_MAX
+            && self.graphics.painted.len() < RULES_MAX
+        {
+            let covered = self
+                .content
+                .glyphs
+                .iter_mut()
+                .filter(|glyph| contains(area, glyph.center, -0.2 * glyph.size));
+            covered.filter(|glyph| !glyph.is_invisible).for_each(|glyph| glyph.is_covered = true);
         }
     }
 
@@ -304,7 +362,9 @@ impl<'a> Interpreter<'a> {
         self.marked.push(MarkedContent {
             is_hidden: self.marked.last().is_some_and(|outer| outer.is_hidden)
                 || self.is_hidden_layer(&properties),
-            replacement: text.map(|text| (text, self.content.glyphs.len())),
+            replacement: text
+                .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
+                .map(|text| (text, self.content.glyphs.len())),
         });
     }
 
@@ -341,6 +401,8 @@ impl<'a> Interpreter<'a> {
             let own_resources = form.dict().get::<Dict>("Resources").map(Resources::new);
             state.page_matrix =
                 state.page_matrix.after(form.dict().get("Matrix").map(Matrix).unwrap_or_default());
+            // The box of the form clips its rectangles.
+            state.may_blend = true;
             self.form_depth += 1;
             self.run(UntypedIter::new(&content), own_resources.as_ref().unwrap_or(resources), state);
             self.form_depth -= 1;
@@ -357,6 +419,7 @@ impl<'a> Interpreter<'a> {
         // Positions are measured along and across the baseline, so rotated text needs no special case.
         let Matrix([a, b, c, d, x, y]) = state.page_matrix.after(state.line_matrix);
         let unit = (a * a + b * b).sqrt().copysign(scale);
+        let turns = ((b / unit).atan2(a / unit) / FRAC_PI_2 + 4.5) as usize % 4;
         let line_start = (x * a + y * b) / unit;
         let baseline = (y * a - x * b) / unit + state.rise * (a * d - b * c) / unit;
         let size = ((a * d - b * c) / unit * state.font_size * font.height).abs();
@@ -369,16 +432,31 @@ impl<'a> Interpreter<'a> {
             let point = [x + state.offset * a, y + state.offset * b];
             let is_filled_white = state.is_white && state.rendering_mode == 0;
             let is_hidden = is_in_hidden_layer
-                || !contains(self.page_area, point, size)
+                || !contains(state.clip, point, size)
                 || is_filled_white
                     && !self.graphics.painted.iter().rev().any(|area| contains(*area, point, size / 2.0));
             if !is_kerning && !is_hidden {
                 let start = line_start + state.offset * unit;
                 let end = start + glyph.width * scale * unit;
                 let text = self.content.store(&glyph.text);
-                let is_invisible = matches!(state.rendering_mode, 3 | 7);
+                let is_invisible =
+                    matches!((state.rendering_mode, state.is_transparent), (3 | 7, _) | (0, true));
+                let [along, across] =
+                    [0.5 * glyph.width * scale, 0.3 * state.font_size * font.height + state.rise];
+                let center = [point[0] + along * a + across * c, point[1] + along * b + across * d];
+                self.directions[turns] += 1;
                 let style = Style { script: glyph.script, is_struck: false };
-                self.content.glyphs.push(Glyph { text, start, end, baseline, size, style, is_invisible });
+                self.content.glyphs.push(Glyph {
+                    text,
+                    start,
+                    end,
+                    baseline,
+                    size,
+                    style,
+                    is_invisible,
+                    center,
+                    is_covered: false,
+                });
             }
             state.offset += advance;
         });

@@ -9,6 +9,7 @@ use hayro_syntax::object::{self, Array, Dict, Name, Object, Stream};
 use pdf_encoding::{MACROMAN, STANDARD, SYMBOL, WINANSI, ZDINGBAT, glyphname_to_unicode};
 use ttf_parser::{Face, GlyphId, OutlineBuilder, cff};
 use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::char::is_combining_mark;
 
 use crate::parsers::markdown_writer::Script;
 use crate::parsers::symbols::{UNKNOWN, in_font};
@@ -58,7 +59,10 @@ impl Font {
             let text =
                 meaning(&name, lookup(to_unicode.as_ref(), code as u32).unwrap_or(text), width > Some(&0.0));
             FontGlyph {
-                width: width.copied().unwrap_or_else(|| standard_width(&name, &text)) * unit.unwrap_or(0.001),
+                width: width
+                    .copied()
+                    .unwrap_or_else(|| if widths.is_empty() { standard_width(&name, &text) } else { 500.0 })
+                    * unit.unwrap_or(0.001),
                 text,
                 has_word_spacing: code == 32,
                 script: Script::Normal,
@@ -295,16 +299,27 @@ fn base_name(font: &Dict) -> String {
         .unwrap_or_default()
 }
 
-/// Old files omit the widths of the standard fonts. Returns about that of Helvetica, Times or Courier.
+/// Files can omit the widths of the standard fonts. Each line of the table has those of ASCII for one font.
 fn standard_width(font: &str, text: &str) -> f32 {
-    let width = match text.chars().next().unwrap_or(' ') {
-        _ if font.starts_with("Courier") => return 600.0,
-        'm' | 'w' | 'M' | 'W' => 780.0,
-        narrow if " !'(),-./:;I[]fijlrt".contains(narrow) => 260.0,
-        capital if capital.is_uppercase() => 650.0,
-        _ => 530.0,
+    if font.starts_with("Courier") {
+        return 600.0;
+    }
+    let line = match (font.starts_with("Times"), font.contains("Bold")) {
+        (true, is_bold) => 2 + usize::from(is_bold) + 2 * usize::from(font.contains("Italic")),
+        (false, is_bold) => usize::from(is_bold),
     };
-    if font.starts_with("Times") { 0.9 * width } else { width }
+    let widths = include_str!("widths.txt").lines().nth(line).unwrap_or_default();
+    let widths = text.nfd().filter(|part| !is_combining_mark(*part)).map(|character| {
+        let similar = match character {
+            '—' | '…' | '‰' | '™' => return 1_000.0,
+            '’' | '‘' | '‚' | '·' => ',',
+            '“' | '”' | '„' | '•' | '°' => '*',
+            ' '..='~' => character,
+            _ => '0',
+        };
+        widths.split(' ').nth(similar as usize - 31).and_then(|width| width.parse().ok()).unwrap_or(0.0)
+    });
+    widths.sum()
 }
 
 fn meaning(font: &str, text: String, is_visible: bool) -> String {

@@ -46,27 +46,36 @@ pub struct PageLayout {
 impl PageLayout {
     pub fn new(mut content: PageContent, heights: Range<f32>) -> PageLayout {
         let segments = content.segments();
+        // By segment: whether it is in a table, and the table that starts with it.
+        let mut is_in_table = vec![false; segments.len()];
+        let mut starts = HashMap::new();
+        for table in tables::find(&content, &segments) {
+            let members = || table.iter().flatten().flatten().copied();
+            // The entries of a table of contents are lines.
+            let is_entry = |row: &Vec<Vec<usize>>| {
+                let texts = Vec::from_iter(row.iter().flatten().map(|index| segments[*index].text.as_str()));
+                without_leader(&texts.join(" ")).is_some_and(|(_, page)| page.parse::<u16>().is_ok())
+            };
+            if 3 * table.iter().filter(|row| is_entry(row)).count() < table.len() {
+                members().for_each(|index| is_in_table[index] = true);
+                let lines = |cell: &Vec<usize>| cell.iter().map(|index| segments[*index].clone()).collect();
+                let cells = table.iter().map(|row| row.iter().map(lines).collect());
+                starts.insert(members().min(), Block::Table(cells.collect()));
+            }
+        }
         let mut blocks = Vec::new();
-        let mut next = 0;
-        let add_lines = |range: Range<usize>, blocks: &mut Vec<Block>| {
-            for line in segments[range].chunk_by(|_, next| !next.starts_line) {
+        let is_same_line =
+            |a: &usize, b: &usize| !segments[*b].starts_line && !is_in_table[*a] && !is_in_table[*b];
+        for indexes in Vec::from_iter(0..segments.len()).chunk_by(is_same_line) {
+            let line = &segments[indexes[0]..][..indexes.len()];
+            if is_in_table[indexes[0]] {
+                blocks.extend(starts.remove(&Some(indexes[0])));
+            } else {
                 let texts: Vec<&str> = line.iter().map(|segment| segment.text.as_str()).collect();
                 let longest = line.iter().max_by_key(|segment| segment.text.len()).unwrap_or(&line[0]);
                 blocks.push(Block::Line(Segment { text: texts.join(" "), ..*longest }));
             }
-        };
-        for table in tables::find(&content, &segments) {
-            // The entries of a table of contents are lines.
-            if !segments[table.segments.clone()].iter().any(|segment| without_leader(&segment.text).is_some())
-            {
-                add_lines(next..table.segments.start, &mut blocks);
-                let cells =
-                    |row: Vec<Range<usize>>| row.into_iter().map(|cell| segments[cell].to_vec()).collect();
-                blocks.push(Block::Table(table.cells.into_iter().map(cells).collect()));
-                next = table.segments.end;
-            }
         }
-        add_lines(next..segments.len(), &mut blocks);
         let margin = MARGIN * (heights.end - heights.start);
         PageLayout { blocks, body: heights.start + margin..heights.end - margin }
     }
@@ -127,12 +136,15 @@ pub fn to_markdown(mut pages: Vec<PageLayout>) -> String {
     writer.into_text()
 }
 
-/// Keeps only the first of equal lines in the margins. A number in them may follow the number of the page, and
-/// all others must be equal: the rows of a table differ only in their numbers.
+/// Keeps only the first of equal lines in the margins. A number in them may follow the number of the page,
+/// and all others must be equal: the rows of a table differ only in their numbers.
 fn remove_running_lines(pages: &mut [PageLayout]) {
     let patterns = |line: &Segment, page: usize| {
         let words: Vec<&str> = line.text.split(|character: char| !character.is_alphanumeric()).collect();
         let numbers = words.iter().enumerate().filter_map(|(at, word)| Some((at, word.parse::<i32>().ok()?)));
+        // Front matter lowers the numbers of pages. A higher one beside words can be that of an invoice.
+        let is_alone = !line.text.contains(char::is_alphabetic);
+        let numbers = numbers.filter(|(_, number)| is_alone || *number as usize <= page + 1);
         let numbered = numbers.take(4).map(|(at, number)| {
             format!(
                 "{} <{}> {}",

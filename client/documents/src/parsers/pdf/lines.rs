@@ -1,12 +1,15 @@
 //! Derives the lines of a page from the positions of its glyphs. It keeps the order of the file, which is
 //! usually the reading order, also with several columns. Wide gaps divide a line into segments.
 
+use std::collections::HashMap;
 use std::ops::Range;
 
 use unicode_bidi::{BidiClass, Level, ParagraphBidiInfo, bidi_class};
+use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
 use crate::parsers::markdown_writer::{MarkdownWriter, Script, Style, grouped};
+use crate::parsers::symbols::UNKNOWN;
 
 /// The smallest distances that separate words and lines, relative to the font size.
 const WORD_DISTANCE: f32 = 0.14;
@@ -16,8 +19,16 @@ const SEGMENT_DISTANCE: f32 = 0.9;
 const SEGMENT_DISTANCE_WITHOUT_SPACE: f32 = 0.24;
 /// Chinese and Japanese have no spaces, but small gaps around numbers.
 const SEGMENT_DISTANCE_IN_IDEOGRAPHS: f32 = 0.5;
+/// The columns of numbers can be close to each other.
+const SEGMENT_DISTANCE_IN_NUMBERS: f32 = 0.42;
+/// Accents that TeX places over a letter, and their combining forms.
+const ACCENTS: [&str; 2] = [
+    "`´ˆ˜¯˘˙¨˚˝ˇ¸˛",
+    "\u{300}\u{301}\u{302}\u{303}\u{304}\u{306}\u{307}\u{308}\u{30a}\u{30b}\u{30c}\u{327}\u{328}",
+];
 /// A glyph within this distance of an equal one only makes it bolder.
 const OVERPRINT_DISTANCE: f32 = 0.1;
+const EXPONENT_GLYPHS_MAX: usize = 24;
 
 /// A glyph. Its position is in points along and across its line, which are x and y for upright text.
 #[derive(Clone, Default)]
@@ -31,6 +42,9 @@ pub struct Glyph {
     pub style: Style,
     /// Neither filled nor stroked.
     pub is_invisible: bool,
+    pub is_covered: bool,
+    /// Its middle on the page, which is independent of the direction of its line.
+    pub center: [f32; 2],
 }
 
 /// A horizontal or a vertical line.
@@ -114,6 +128,7 @@ impl PageContent {
     pub fn segments(&mut self) -> Vec<Segment> {
         self.horizontal_rules.sort_by(|a, b| a.at.total_cmp(&b.at));
         self.remove_overprints();
+        self.compose_accents();
         self.join_fractions();
         let mut glyphs = std::mem::take(&mut self.glyphs);
         let is_frequent = |test: fn(char) -> bool| 12 * self.text.matches(test).count() > glyphs.len();
@@ -169,11 +184,73 @@ impl PageContent {
                 is_copy[*index.max(other)] |= self.text_of(&self.glyphs[*other]) == self.text_of(glyph);
             }
         }
+        // A program can print a line in several passes, each of which has only some of its glyphs.
+        let height = |glyph: &Glyph| glyph.baseline.round() as i32;
+        let copies = self
+            .glyphs
+            .iter()
+            .zip(&is_copy)
+            .filter(|(glyph, is_copy)| **is_copy && self.first_char(glyph) != ' ');
+        let mut places: HashMap<i32, Option<usize>> =
+            copies.map(|(glyph, _)| (height(glyph), None)).collect();
         let mut is_copy = is_copy.into_iter();
         self.glyphs.retain(|_| is_copy.next() == Some(false));
+        if !places.is_empty() {
+            let placed = self.glyphs.drain(..).enumerate().map(|(index, glyph)| {
+                (places.get_mut(&height(&glyph)).map_or(index, |first| *first.get_or_insert(index)), glyph)
+            });
+            let mut placed: Vec<_> = placed.collect();
+            placed.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.start.total_cmp(&b.1.start)));
+            self.glyphs.extend(placed.into_iter().map(|(_, glyph)| glyph));
+        }
     }
 
-    pub fn rules_between(&self, low: f32, high: f32) -> impl Iterator<Item = &Rule> {
+    fn compose_accents(&mut self) {
+        for index in (0..self.glyphs.len()).rev() {
+            let accent = self.glyphs[index].clone();
+            let sign = self.first_char(&accent);
+            let mut pairs = ACCENTS[0].chars().zip(ACCENTS[1].chars());
+            let Some((_, mark)) =
+                (sign == '`' || !sign.is_ascii()).then(|| pairs.find(|pair| pair.0 == sign)).flatten()
+            else {
+                continue;
+            };
+            let is_below =
+                |glyph: &Glyph| (glyph.start..glyph.end).contains(&accent.start.midpoint(accent.end));
+            let mut neighbours = [index + 1, index.wrapping_sub(1)].into_iter();
+            if let Some(base) = neighbours.find(|other| self.glyphs.get(*other).is_some_and(is_below)) {
+                let letter = self.text_of(&self.glyphs[base]).replace('ı', "i");
+                self.glyphs[base].text = self.store(&letter.chars().chain([mark]).nfc().collect::<String>());
+                self.glyphs.remove(index);
+            }
+        }
+    }
+
+    /// Some programs map the dots that lead to a value to no character.
+    pub fn restore_leaders(&mut self) {
+        let dot = self.store(".");
+        let narrow_width = |glyph: &Glyph| {
+            let width = (glyph.end - glyph.start) / glyph.size;
+            (width < 0.35 && self.text[glyph.text.clone()].starts_with(UNKNOWN))
+                .then_some((100.0 * width).round())
+        };
+        let runs =
+            self.glyphs.chunk_by_mut(|a, b| narrow_width(a).is_some() && narrow_width(a) == narrow_width(b));
+        runs.filter(|run| run.len() > 4).flatten().for_each(|glyph| glyph.text = dot.clone());
+    }
+
+    pub fn count(&self, test: impl Fn(char) -> bool) -> usize {
+        self.glyphs.iter().filter(|glyph| test(self.first_char(glyph))).count()
+    }
+
+    /// Turns the rules like the positions of a text that runs upwards.
+    pub fn turn_rules(&mut self) {
+        std::mem::swap(&mut self.horizontal_rules, &mut self.vertical_rules);
+        self.horizontal_rules.iter_mut().for_each(|rule| rule.at = -rule.at);
+        self.vertical_rules.iter_mut().for_each(|rule| (rule.start, rule.end) = (-rule.end, -rule.start));
+    }
+
+    fn rules_between(&self, low: f32, high: f32) -> impl Iterator<Item = &Rule> {
         let first = self.horizontal_rules.partition_point(|rule| rule.at < low);
         self.horizontal_rules[first..].iter().take_while(move |rule| rule.at <= high)
     }
@@ -235,7 +312,9 @@ impl PageContent {
         let mut end = first.start;
         for glyph in line.iter_mut().filter(|glyph| self.first_char(glyph) != ' ' || glyph.text.len() > 1) {
             let shift = (glyph.baseline - base.baseline) / base.size;
-            let is_near = (glyph.start - end).abs() < base.size;
+            // The text of the next cell can also be half a line higher.
+            let is_near = (glyph.start - end).abs()
+                < base.size * if glyph.size < 0.93 * base.size { 1.0 } else { 0.25 };
             end = glyph.end;
             match (glyph.size / base.size, shift) {
                 (0.4..0.93, 0.18..0.7) | (0.93..1.02, 0.3..0.6) if is_near => {
@@ -244,6 +323,12 @@ impl PageContent {
                 (0.4..0.93, -0.5..-0.07) if is_near => glyph.style.script = Script::Lowered,
                 _ => base = glyph.clone(),
             }
+        }
+        let runs = line.chunk_by_mut(|a, b| a.style == b.style || a.baseline == b.baseline);
+        for run in runs.filter(|run| {
+            run.iter().filter(|glyph| glyph.style != Style::default()).count() > EXPONENT_GLYPHS_MAX
+        }) {
+            run.iter_mut().for_each(|glyph| glyph.style = Style::default());
         }
         let (left, right) = line
             .iter()
@@ -284,7 +369,18 @@ impl PageContent {
                 })
             };
             let lacks_space = *last + 1 == index && !self.text_of(previous).ends_with(' ');
-            if gap > SEGMENT_DISTANCE || gap > small_gap && lacks_space || gap > WORD_DISTANCE && is_divided()
+            let is_between_numbers = || {
+                // In a font with one width, this is an ordinary space.
+                let is_space =
+                    (glyph.start - previous.end - (glyph.end - glyph.start)).abs() < 0.02 * glyph.size;
+                !is_space && [previous, glyph].iter().all(|glyph| self.first_char(glyph).is_ascii_digit())
+            };
+            let follows_bullet = gap < 3.0 && gap > 0.0 && self.first_char(previous) == '•';
+            if !follows_bullet
+                && (!(-2.0 * SEGMENT_DISTANCE..=SEGMENT_DISTANCE).contains(&gap)
+                    || gap > small_gap && lacks_space
+                    || gap > SEGMENT_DISTANCE_IN_NUMBERS && is_between_numbers()
+                    || gap > WORD_DISTANCE && is_divided())
             {
                 parts.push(&line[*first..=*last]);
                 *first = index;
@@ -295,7 +391,8 @@ impl PageContent {
         parts
     }
 
-    /// `direction` is present if the glyphs can run in both directions, and true on a page from right to left.
+    /// `direction` is present if the glyphs can run in both directions, and true on a page from right to
+    /// left.
     fn segment(&self, glyphs: &[Glyph], direction: Option<bool>, starts_line: bool) -> Segment {
         let mut pieces: Vec<(&str, Style)> = Vec::with_capacity(glyphs.len() * 5 / 4);
         let mut previous = &glyphs[0];
@@ -336,8 +433,8 @@ fn is_right_to_left(character: char) -> bool {
     character >= '\u{590}' && matches!(bidi_class(character), BidiClass::R | BidiClass::AL)
 }
 
-/// Reverses the bidirectional algorithm (Unicode Standard Annex 9) for the glyphs of a line from left to right.
-/// The text of each glyph already has the logical order.
+/// Reverses the bidirectional algorithm (Unicode Standard Annex 9) for the glyphs of a line from left to
+/// right. The text of each glyph already has the logical order.
 fn logical_order<'a>(visual: &[(&'a str, Style)], is_mirrored: bool) -> Vec<(&'a str, Style)> {
     let first = |text: &str| text.chars().next().unwrap_or(' ');
     let mut clusters: Vec<_> = visual.chunk_by(|_, (next, _)| is_combining_mark(first(next))).collect();
