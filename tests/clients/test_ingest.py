@@ -183,6 +183,39 @@ def test_fields_of_the_run_and_of_the_user_override_those_of_the_file():
     assert "got `file`" in error("docs", "--field=file=x")
 
 
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        (["mv x/a.md x/b.md; echo new > x/a.md"], {"x/a.md": "x/a", "x/b.md": "x/a"}),
+        (["mv x/a.md t; mv y/b.md x/a.md; mv t y/b.md"], {"x/a.md": "y/b", "y/b.md": "x/a"}),
+        (["mv x/a.md y/b.md"], {"y/b.md": "x/a"}),
+        (["mv x/a.md x/c.md; mv y/a.md y/c.md"], {"x/c.md": "x/a", "y/c.md": "y/a"}),
+        (["cp x/a.md y/b.md"], {"x/a.md": "x/a", "y/b.md": "y/b"}),
+        ([": > y/b.md", "echo new > y/b.md"], {"y/b.md": "y/b"}),
+    ],
+    ids=["reused name", "swap", "overwrite", "equal files", "copy", "empty"],
+)
+def test_fields_follow_their_content(commands, expected):
+    write({"docs/x/a.md": "a", "docs/y/a.md": "a", "docs/y/b.md": "b"})
+    ingest()
+    for name in "x/a", "y/a", "y/b":
+        patch(f"docs/{name}.md", set={"owner": name})
+    for command in commands:
+        subprocess.run(command, shell=True, check=True, cwd="docs")
+        ingest()
+    assert {name: stored()[f"docs/{name}"].get("owner") for name in expected} == expected
+
+
+def test_runs_for_a_folder_and_for_its_parts_share_their_records():
+    write({"docs/x/a.md": "a", "docs/x/b.md": "b", "docs/c.md": "c", "docs/.own/d.md": "d"})
+    assert ingest("docs/x/a.md", "--field=team=a") == ingest("docs/.own") == {"added": 1}
+    assert ingest() == {"added": 3, "removed": 1}
+    assert ingest("docs/x/b.md", "--field=team=b") == {"updated": 1}
+    assert ingest("docs/x") == {"unchanged": 2}
+    teams = {key: payload.get("team") for key, payload in stored().items()}
+    assert teams == {".own/d.md": None, "docs/c.md": None, "docs/x/a.md": "a", "docs/x/b.md": "b"}
+
+
 def test_words_find_their_inflections_in_each_language():
     write({"docs/en.md": "Employees are in the office.", "docs/de.md": "Die Häuser sind am Fluss.", "docs/ru.md": "Он уже говорил с сотрудниками."})
     ingest()

@@ -54,7 +54,8 @@ pub struct IngestArgs {
     /// Embedding model of a new collection [default: the only model of the server]
     #[arg(long)]
     model: Option<String>,
-    /// A field for all records, such as team=sales. Can be repeated. A value that is valid JSON is read as JSON
+    /// A field for all records, such as team=sales. Can be repeated. A value that is valid JSON is read as
+    /// JSON
     #[arg(long = "field", value_name = "NAME=VALUE")]
     fields: Vec<String>,
     /// Follow the changes of the folder until Ctrl-C

@@ -33,6 +33,15 @@ pub fn are_new(run: &Fields, state: &PartState) -> bool {
     run.iter().any(|(name, value)| state.run_fields.get(name) != Some(&hash(value)))
 }
 
+fn is_free((name, _): &(&String, &Value)) -> bool {
+    !RESERVED_FIELDS.contains(&name.as_str())
+}
+
+/// Iterates over the fields of a stored payload that are not from its file.
+pub fn own((payload, state): &(Fields, PartState)) -> impl Iterator<Item = (&String, &Value)> {
+    payload.iter().filter(is_free).filter(|(name, value)| state.file_fields.get(*name) != Some(&hash(value)))
+}
+
 /// Adds the fields of the run, and those that the user has set in the `former` payload, to a payload from a
 /// file. Notes their sources in `state`.
 pub fn combine(
@@ -42,16 +51,11 @@ pub fn combine(
     state: &mut PartState,
 ) {
     let nothing = Default::default();
-    let (former, former_state) = former.unwrap_or(&nothing);
-    let is_free = |(name, _): &(&String, &Value)| !RESERVED_FIELDS.contains(&name.as_str());
+    let former = former.unwrap_or(&nothing);
     state.file_fields =
         payload.iter().filter(is_free).map(|(name, value)| (name.clone(), hash(value))).collect();
-    state.run_fields = former_state.run_fields.clone();
-    let kept = former
-        .iter()
-        .filter(is_free)
-        .filter(|(name, value)| former_state.file_fields.get(*name) != Some(&hash(value)));
-    let mut own: Fields = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    state.run_fields = former.1.run_fields.clone();
+    let mut own: Fields = own(former).map(|(name, value)| (name.clone(), value.clone())).collect();
     for (name, value) in run {
         let is_new = state.run_fields.insert(name.clone(), hash(value)) != Some(hash(value));
         if is_new || !own.contains_key(name) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,7 +25,7 @@ pub struct ListedFile {
 }
 
 /// All paths except `root` are relative to the folder.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct FolderListing {
     /// The canonical path, which identifies the folder in the records.
     pub root: String,
@@ -33,7 +34,7 @@ pub struct FolderListing {
     pub errors: BTreeMap<String, String>,
     /// The files of other types.
     pub unsupported: Vec<String>,
-    /// The folder, or the only file of it that the run concerns.
+    /// The part of the folder that the run concerns.
     pub source: PathBuf,
 }
 
@@ -89,9 +90,19 @@ impl FolderListing {
         self.errors.insert(with_slashes(&path.to_string_lossy()), reason.to_string());
     }
 
+    /// Makes the paths relative to a folder that contains the present one.
+    pub fn widen(&mut self, root: &str) {
+        let steps = Path::new(&self.root).strip_prefix(root).unwrap_or(Path::new(""));
+        let longer = |path: String| with_slashes(&steps.join(path).to_string_lossy());
+        self.files = take(&mut self.files).into_iter().map(|(path, file)| (longer(path), file)).collect();
+        self.errors = take(&mut self.errors).into_iter().map(|(path, error)| (longer(path), error)).collect();
+        self.unsupported = take(&mut self.unsupported).into_iter().map(longer).collect();
+        root.clone_into(&mut self.root);
+    }
+
     /// Returns whether a file is certainly deleted or ignored.
     pub fn lacks(&self, path: &str) -> bool {
-        self.source == Path::new(&self.root)
+        Path::new(&self.root).join(path).starts_with(&self.source)
             && !self.files.contains_key(path)
             && !self.errors.keys().any(|failed| Path::new(path).starts_with(failed))
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -66,7 +67,7 @@ pub struct IngestPass<'a> {
     collection: &'a str,
     spec: CollectionSpec,
     fields: &'a Fields,
-    listing: &'a FolderListing,
+    listing: Arc<FolderListing>,
     stored: StoredFiles,
     prefix: String,
     parser: ParserProcess,
@@ -74,6 +75,8 @@ pub struct IngestPass<'a> {
     defers_embedding: bool,
     /// Whether each written file is new, by its name.
     written: HashMap<String, bool>,
+    /// The fields of the records that this run has read or replaced, by key.
+    replaced: HashMap<String, (Fields, PartState)>,
     progress: Progress,
     report: IngestReport,
 }
@@ -83,9 +86,9 @@ impl<'a> IngestPass<'a> {
         client: &'a Client,
         collection: &'a str,
         fields: &'a Fields,
-        listing: &'a FolderListing,
+        mut listing: FolderListing,
     ) -> anyhow::Result<Self> {
-        let stored = StoredFiles::read(client, collection, listing).await?;
+        let stored = StoredFiles::read(client, collection, &mut listing).await?;
         let prefix = stored.prefix(&listing.root);
         let unsupported_files =
             listing.unsupported.iter().map(|path| format!("{prefix}{path}")).sorted().collect();
@@ -94,7 +97,8 @@ impl<'a> IngestPass<'a> {
             client,
             collection,
             spec: client.get_collection(collection).await?.0.spec,
-            listing,
+            progress: Progress::new("ingest", listing.files.len() as u64).with_noun("files"),
+            listing: Arc::new(listing),
             fields,
             prefix,
             stored,
@@ -102,13 +106,13 @@ impl<'a> IngestPass<'a> {
             pending: PendingWrites::default(),
             defers_embedding: false,
             written: HashMap::new(),
-            progress: Progress::new("ingest", listing.files.len() as u64).with_noun("files"),
+            replaced: HashMap::new(),
             report: IngestReport { unsupported, unsupported_files, ..IngestReport::default() },
         })
     }
 
     pub async fn run(mut self, failures: &mut ParserFailures) -> anyhow::Result<IngestReport> {
-        let listing = self.listing;
+        let listing = self.listing.clone();
         listing.errors.iter().for_each(|(path, reason)| self.skip(path, reason));
         failures.retain(|path, (file, _)| listing.files.get(path) == Some(file));
         // A renamed file must copy its vectors before another file overwrites its former records.
@@ -252,10 +256,17 @@ impl<'a> IngestPass<'a> {
 
     async fn write_file(
         &mut self,
-        parts: Vec<DocumentPart>,
+        mut parts: Vec<DocumentPart>,
         mut state: PartState,
         mut stored: StoredFile,
     ) -> anyhow::Result<()> {
+        let former = self.former_fields(&state, &stored).await?;
+        // An empty file keeps one record for the fields that its next text needs.
+        if parts.is_empty() && former.values().any(|former| fields::own(former).next().is_some()) {
+            let key = self.name(&state.path);
+            parts.push(DocumentPart { payload: Fields::from_iter([("file".into(), json!(key))]), key });
+            state.parts = 1;
+        }
         if parts.is_empty() {
             self.report.removed += u64::from(!stored.0.is_empty());
         } else {
@@ -263,7 +274,6 @@ impl<'a> IngestPass<'a> {
         }
         let hashes: Vec<String> = parts.iter().map(|part| content_hash(text_of(part).as_bytes())).collect();
         let keys = assign_keys(&self.name(&state.path), &hashes, &stored);
-        let former = self.former_fields(&state, &stored).await?;
         for (mut part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
             let bytes = text_of(&part).len();
             if self.pending.text_bytes + bytes > BATCH_TEXT_BYTES
@@ -286,26 +296,51 @@ impl<'a> IngestPass<'a> {
         Ok(())
     }
 
-    /// Returns the payloads of the records of a file without their texts, by key. For a new file, these are the
-    /// records of its former name.
+    /// Returns the former payloads of a file without their texts, by key. They follow its content to a new
+    /// name.
     async fn former_fields(
-        &self,
+        &mut self,
         state: &PartState,
         stored: &StoredFile,
     ) -> anyhow::Result<BTreeMap<String, (Fields, PartState)>> {
-        let StoredFiles { own, missing_by_file_hash, moved_by_path, .. } = &self.stored;
-        let name = moved_by_path.get(&state.path).or(missing_by_file_hash.get(&state.file_hash));
-        let source = name.filter(|_| stored.0.is_empty()).and_then(|name| own.get(name)).unwrap_or(stored);
-        let mut former = BTreeMap::new();
-        for (key, state) in &source.0 {
-            let get = Get::new([key.as_str()]).with(RecordParts::PAYLOAD);
-            for record in self.client.get(self.collection, get).await?.records {
-                let fields = record.payload.iter().filter(|(name, _)| *name != "text");
-                let fields = fields.map(|(name, value)| (name.to_string(), json::value_to(value)));
-                former.insert(key.clone(), (fields.collect(), state.clone()));
+        let is_edit = stored.state().is_none_or(|former| former.file_hash != state.file_hash);
+        let moved = self.stored.moved_by_path.get(&state.path).and_then(|name| self.stored.own.get(name));
+        let source =
+            moved.filter(|_| stored.0.is_empty()).or_else(|| self.renamed_file(state).filter(|_| is_edit));
+        let source = source.unwrap_or(stored).clone();
+        // Another file can still receive the fields of the replaced records.
+        for (key, state) in source.0.iter().chain(&stored.0) {
+            if !self.replaced.contains_key(key) {
+                let get = Get::new([key.as_str()]).with(RecordParts::PAYLOAD);
+                for record in self.client.get(self.collection, get).await?.records {
+                    let fields = record.payload.iter().filter(|(name, _)| *name != "text");
+                    let fields = fields.map(|(name, value)| (name.to_string(), json::value_to(value)));
+                    self.replaced.insert(key.clone(), (fields.collect(), state.clone()));
+                }
             }
         }
-        Ok(former)
+        Ok(source
+            .0
+            .into_keys()
+            .filter_map(|key| Some((key.clone(), self.replaced.get(&key)?.clone())))
+            .collect())
+    }
+
+    /// Returns the file that had this content and no longer has it. Of several, that with the most similar
+    /// path.
+    fn renamed_file(&self, new: &PartState) -> Option<&StoredFile> {
+        let has_changed = |path| {
+            self.listing.files.contains_key(path)
+                && self.listing.content(path).is_ok_and(|content| content_hash(&content) != new.file_hash)
+        };
+        let similarity = |path: &str| {
+            let start = path.bytes().zip(new.path.bytes()).take_while(|(a, b)| a == b).count();
+            start + path.bytes().rev().zip(new.path.bytes().rev()).take_while(|(a, b)| a == b).count()
+        };
+        let files = self.stored.by_file_hash.get(&new.file_hash)?.iter();
+        let files = files.filter_map(|file| Some((&file.state()?.path, file)));
+        let left = files.filter(|(path, _)| self.listing.lacks(path) || has_changed(path));
+        left.max_by_key(|(path, _)| similarity(path)).map(|(_, file)| file)
     }
 
     /// Adds the derived vectors of a stored record with the same text.

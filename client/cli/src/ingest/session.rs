@@ -25,6 +25,8 @@ const WATCH_PAUSE_MIN: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The pause relative to the duration of a listing. So a large folder costs at most 2 % of a core.
 const WATCH_PAUSE_FACTOR: u32 = 50;
+/// While an editor saves a file, it can be missing. A removal would lose the fields of the user.
+const SAVE_TIME_MAX: Duration = Duration::from_secs(2);
 const NAMED_FILES_MAX: usize = 20;
 
 pub struct IngestSession {
@@ -87,7 +89,8 @@ impl IngestSession {
         self.print(&report)
     }
 
-    /// Waits for the background fill, but not for a change of the model. Returns a file that the model rejects.
+    /// Waits for the background fill, but not for a change of the model. Returns a file that the model
+    /// rejects.
     async fn wait_for_vectors(&self) -> anyhow::Result<Option<SkippedFile>> {
         let progress = Progress::new("embed", None).with_noun("records");
         let mut last_change = (0, Instant::now());
@@ -141,8 +144,12 @@ impl IngestSession {
     /// Returns the next pause.
     async fn poll(&mut self, last: &mut FolderListing, is_current: bool) -> anyhow::Result<Duration> {
         let started = Instant::now();
-        let listing = FolderListing::read(&last.source)?;
+        let mut listing = FolderListing::read(&last.source)?;
         let pause = WATCH_PAUSE_MIN.max(started.elapsed() * WATCH_PAUSE_FACTOR);
+        if last.files.keys().any(|path| listing.lacks(path)) {
+            tokio::time::sleep(SAVE_TIME_MAX).await;
+            listing = FolderListing::read(&last.source)?;
+        }
         if !is_current || listing.files != last.files || listing.errors != last.errors {
             let report = self.run_pass(&listing).await?;
             if report.added + report.updated + report.removed > 0 {
@@ -155,7 +162,10 @@ impl IngestSession {
 
     async fn run_pass(&mut self, listing: &FolderListing) -> anyhow::Result<IngestReport> {
         let client = self.client.clone().with_undo_step();
-        IngestPass::new(&client, &self.collection, &self.fields, listing).await?.run(&mut self.failures).await
+        IngestPass::new(&client, &self.collection, &self.fields, listing.clone())
+            .await?
+            .run(&mut self.failures)
+            .await
     }
 
     fn print(&self, report: &IngestReport) -> anyhow::Result<()> {

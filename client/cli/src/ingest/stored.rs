@@ -55,7 +55,7 @@ pub fn content_hash(bytes: &[u8]) -> String {
 }
 
 /// The records of one file, by key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct StoredFile(pub BTreeMap<String, PartState>);
 
 impl StoredFile {
@@ -76,14 +76,19 @@ pub struct StoredFiles {
     /// The files of other folders and writers. A run never changes them.
     pub foreign: BTreeMap<String, StoredFile>,
     pub keys_by_text_hash: HashMap<String, String>,
-    /// The names of the own files that are no longer at their place, by their hash.
-    pub missing_by_file_hash: HashMap<String, String>,
+    /// The own files as they were before this run, by their hash.
+    pub by_file_hash: HashMap<String, Vec<StoredFile>>,
     /// The names of the files of a moved folder, by their path.
     pub moved_by_path: HashMap<String, String>,
 }
 
 impl StoredFiles {
-    pub async fn read(client: &Client, collection: &str, listing: &FolderListing) -> anyhow::Result<Self> {
+    /// Widens the listing if an earlier run has stored its files as a part of a larger folder.
+    pub async fn read(
+        client: &Client,
+        collection: &str,
+        listing: &mut FolderListing,
+    ) -> anyhow::Result<Self> {
         let mut files = BTreeMap::<String, StoredFile>::new();
         let mut keys_by_text_hash = HashMap::new();
         let mut records = Box::pin(client.scan_all(collection, Scan::new().fields([STATE_FIELD])).await?);
@@ -95,19 +100,40 @@ impl StoredFiles {
             let name = key.split(PART_DELIMITER).next().unwrap_or_default();
             files.entry(name.to_owned()).or_default().0.insert(key, state);
         }
+        let place = |state: &PartState| Path::new(&state.folder).join(&state.path);
+        let is_outer = |state: &&PartState| {
+            Path::new(&listing.root).starts_with(&state.folder) && place(state).starts_with(&listing.source)
+        };
+        if let Some(root) =
+            files.values().filter_map(StoredFile::state).filter(is_outer).map(|state| &state.folder).min()
+        {
+            listing.widen(root);
+        }
         let mut folders =
             files.values().filter_map(StoredFile::state).into_group_map_by(|state| &state.folder);
         folders.retain(|folder, states| **folder == listing.root || has_moved(folder, states, listing));
         let own_folders: Vec<String> = folders.into_keys().cloned().collect();
-        let (own, foreign): (BTreeMap<_, _>, _) = files
-            .into_iter()
-            .partition(|(_, file)| file.state().is_some_and(|state| own_folders.contains(&state.folder)));
-        let states = own.iter().filter_map(|(name, file)| Some((file.state()?, name.clone())));
-        let missing = states.clone().filter(|(state, _)| listing.lacks(&state.path));
-        let missing_by_file_hash = missing.map(|(state, name)| (state.file_hash.clone(), name)).collect();
+        // A file from a run for an inner folder moves into this one.
+        let listed_path = |state: &PartState| {
+            let path = with_slashes(place(state).strip_prefix(&listing.root).ok()?.to_str()?);
+            listing.files.contains_key(&path).then_some(path)
+        };
+        let (mut own, mut foreign) = (BTreeMap::new(), BTreeMap::new());
+        for (name, mut file) in files {
+            let is_own = file.state().is_some_and(|state| own_folders.contains(&state.folder));
+            let inner_path = file.state().filter(|_| !is_own).and_then(listed_path);
+            if let Some(path) = &inner_path {
+                file.0.values_mut().for_each(|state| state.path.clone_from(path));
+            }
+            if is_own || inner_path.is_some() { &mut own } else { &mut foreign }.insert(name, file);
+        }
+        let states =
+            own.iter().filter_map(|(name, file): (&String, &StoredFile)| Some((file.state()?, name.clone())));
+        let hashed = own.values().filter_map(|file| Some((file.state()?.file_hash.clone(), file.clone())));
+        let by_file_hash = hashed.into_group_map();
         let moved = states.filter(|(state, _)| state.folder != listing.root);
         let moved_by_path = moved.map(|(state, name)| (state.path.clone(), name)).collect();
-        Ok(StoredFiles { own, foreign, keys_by_text_hash, missing_by_file_hash, moved_by_path })
+        Ok(StoredFiles { own, foreign, keys_by_text_hash, by_file_hash, moved_by_path })
     }
 
     /// Returns the prefix of earlier runs, or else the shortest end of `root` that no other folder uses.
