@@ -252,8 +252,16 @@ struct Vocabulary<'a> {
 
 impl<'a> Vocabulary<'a> {
     fn new(pages: &'a [PageLayout]) -> Vocabulary<'a> {
-        let lines: Vec<&str> =
-            pages.iter().flat_map(PageLayout::lines).map(|line| line.text.as_str()).collect();
+        let mut lines: Vec<&str> = Vec::new();
+        for block in pages.iter().flat_map(|page| &page.blocks) {
+            match block {
+                Block::Line(line) => lines.push(&line.text),
+                Block::Table(rows) => {
+                    lines.extend(rows.iter().flatten().flatten().map(|line| &line.text[..]))
+                }
+                Block::Recognized(_) => {}
+            }
+        }
         let breaks = lines
             .windows(2)
             .filter_map(|pair| Some((last_word(pair[0].strip_suffix('-')?), first_word(pair[1]))));
