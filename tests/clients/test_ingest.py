@@ -213,6 +213,8 @@ def test_runs_for_a_folder_and_for_its_parts_share_their_records():
     assert ingest("docs/x/b.md", "--field=team=b") == {"updated": 1}
     assert ingest("docs/x") == {"unchanged": 2}
     teams = {key: payload.get("team") for key, payload in stored().items()}
+    os.rename("docs/x/b.md", "docs/e.md")
+    assert (ingest("docs/e.md"), stored()["docs/e.md"]["team"]) == ({"added": 1}, "b")
     assert teams == {".own/d.md": None, "docs/c.md": None, "docs/x/a.md": "a", "docs/x/b.md": "b"}
 
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -339,7 +340,10 @@ impl<'a> IngestPass<'a> {
         };
         let files = self.stored.by_file_hash.get(&new.file_hash)?.iter();
         let files = files.filter_map(|file| Some((&file.state()?.path, file)));
-        let left = files.filter(|(path, _)| self.listing.lacks(path) || has_changed(path));
+        // A run for one file does not list the others.
+        let is_missing =
+            |path: &str| self.listing.lacks(path) || !Path::new(&self.listing.root).join(path).exists();
+        let left = files.filter(|(path, _)| is_missing(path) || has_changed(path));
         left.max_by_key(|(path, _)| similarity(path)).map(|(_, file)| file)
     }
 
@@ -360,11 +364,13 @@ impl<'a> IngestPass<'a> {
     async fn flush(&mut self) -> anyhow::Result<()> {
         let mut records = take(&mut self.pending.records);
         self.pending.text_bytes = 0;
-        // A text that the model rejects must not block the other files on every run.
+        // A rejected text, or the name of a hidden record, must not block the other files on every run.
         while let Err(error) = self.upsert(&records).await {
             let reason = error.root_cause().to_string();
-            let rejected =
-                records.iter().position(|record| reason.contains(&format!("record `{}`: model", record.key)));
+            let rejected = records.iter().position(|record| {
+                let causes = ["model", "the key belongs to a record outside the row filter"];
+                causes.iter().any(|cause| reason.contains(&format!("record `{}`: {cause}", record.key)))
+            });
             let key = records.remove(rejected.ok_or(error)?).key.to_string();
             let name = key.split(PART_DELIMITER).next().unwrap_or_default();
             if self.written.remove(name).is_some() {

@@ -28,7 +28,7 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     for item in items.clone().filter(|item| item.get("media-type") == Some("text/css")) {
         styles.read(&archive.text(&name_of(item)).unwrap_or_default());
     }
-    let mut chapters = Vec::new();
+    let (mut chapters, mut warnings) = (Vec::new(), Vec::new());
     for reference in package.descendants().filter(|node| node.name() == "itemref") {
         let item = items
             .clone()
@@ -37,9 +37,12 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
         let name = name_of(item);
         ensure!(!encrypted.contains(&name), "it has a copy protection");
         if !item.get("properties").is_some_and(|properties| properties.split(' ').any(|name| name == "nav")) {
-            chapters.push(html::parse(&archive.text(&name)?, styles.clone()).text);
+            match archive.text(&name) {
+                Ok(page) => chapters.push(html::parse(&page, styles.clone()).text),
+                Err(error) => warnings.push(format!("a chapter cannot be read: {error}")),
+            }
         }
     }
     chapters.retain(|text| !text.is_empty());
-    archive.document(path, chapters.join("\n\n"))
+    Ok(Document { warnings, ..archive.document(path, chapters.join("\n\n"))? })
 }

@@ -242,6 +242,13 @@ impl HtmlPage {
             }
             _ => {}
         }
+        if [attribute(tag, "epub:type"), attribute(tag, "role")]
+            .iter()
+            .flatten()
+            .any(|role| role.ends_with("noteref"))
+        {
+            (element.is_local_link, element.style.script) = (true, Script::Raised);
+        }
         let can_hide = !element.names.iter().any(|name| self.styles.switched.contains(name));
         element.apply(&self.styles.declarations(&element, &self.open), can_hide);
         element.apply(attribute(tag, "style").unwrap_or_default(), true);

@@ -106,7 +106,7 @@ fn without_data(line: &str) -> String {
 pub fn parse_notebook(text: &str) -> anyhow::Result<Document> {
     let notebook: Value = serde_json::from_str(text)?;
     let mut writer = MarkdownWriter::default();
-    for cell in notebook["cells"].as_array().context("it has no cells")? {
+    for cell in notebook["cells"].as_array().context("it has no cells of nbformat 4")? {
         let is_shown = |part| cell["metadata"]["jupyter"][part] != true;
         match (cell["cell_type"].as_str(), joined(&cell["source"])) {
             _ if !is_shown("source_hidden") => {}
@@ -124,7 +124,13 @@ pub fn parse_notebook(text: &str) -> anyhow::Result<Document> {
                     visible_text(&markdown)
                 });
             } else {
-                writer.code(&(plain + &joined(&output["text"]) + &joined(&output["evalue"])));
+                let text = plain + &joined(&output["text"]) + &joined(&output["evalue"]);
+                // The codes for the colors of a terminal end with a letter.
+                let mut parts = text.split("\x1b[");
+                let first = parts.next().into_iter();
+                let rest =
+                    parts.map(|part| part.split_once(char::is_alphabetic).map_or("", |(_, rest)| rest));
+                writer.code(&first.chain(rest).collect::<String>());
             }
         }
     }

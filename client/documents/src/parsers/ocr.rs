@@ -15,8 +15,8 @@ use crate::limits::{CHECK_INTERVAL, LIMITS, without_time_limit};
 pub const OCR_REMEDY: &str = "install Tesseract for OCR";
 /// The data that detects the orientation of a page.
 const ORIENTATION: &str = "osd";
-/// The starts of PNG, JPEG, TIFF and of the portable formats.
-const SIGNATURES: [&[u8]; 6] = [b"\x89PNG\r\n\x1a\n", b"\xff\xd8\xff", b"II*\0", b"MM\0*", b"P5\n", b"P6\n"];
+/// The starts of PNG, JPEG, TIFF and of a portable graymap.
+const SIGNATURES: [&[u8]; 5] = [b"\x89PNG\r\n\x1a\n", b"\xff\xd8\xff", b"II*\0", b"MM\0*", b"P5\n"];
 
 static LANGUAGES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let output = Command::new("tesseract").arg("--list-langs").stdin(Stdio::null()).output();

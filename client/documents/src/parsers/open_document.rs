@@ -23,7 +23,15 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     ensure!(!archive.optional("META-INF/manifest.xml")?.contains("encryption-data"), "it has a password");
     let files = [archive.optional("styles.xml")?, archive.text("content.xml")?];
     let [styles, content] = [Xml::parse(&files[0])?, Xml::parse(&files[1])?];
+    let is_text = content.root_element().all("body").any(|body| body.child("text").is_some());
+    let is_behind = |node: Node| {
+        node.get("anchor-type").is_some_and(|anchor| anchor != "as-char")
+            || node.name() == "page-layout-properties"
+                && (node.get("fill").or(node.get("background-color")))
+                    .is_some_and(|fill| !matches!(fill, "none" | "transparent"))
+    };
     let mut reader = OpenDocument {
+        is_on_paper: is_text && !styles.descendants().chain(content.descendants()).any(is_behind),
         archive,
         body: MarkdownWriter::default(),
         styles: HashMap::new(),
@@ -36,12 +44,25 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
         let name = if node.name() == "outline-style" { Some("") } else { node.get("name") };
         reader.styles.extend(name.map(|name| ((node.name(), name), node)));
     }
+    let controls =
+        content.descendants().filter(|node| node.name() == "form").flat_map(|form| form.children());
+    reader.styles.extend(controls.filter_map(|control| Some((("control", control.get("id")?), control))));
     content.root_element().all("body").for_each(|body| reader.read(body, Context::default()));
     for note in std::mem::take(&mut reader.notes) {
         reader.body.start_item(&format!("{}:", note_mark(note)));
         note.all("note-body").for_each(|body| reader.read(body, Context::default()));
     }
-    reader.archive.document("meta.xml", reader.body.into_text())
+    let mut blocks = vec![std::mem::take(&mut reader.body).into_text()];
+    // The headers and footers of a text appear once, after it.
+    let pages = styles.descendants().filter(|node| is_text && node.name() == "master-page");
+    for margin in pages.flat_map(|page| page.children()) {
+        reader.read(margin, Context::default());
+        let text = std::mem::take(&mut reader.body).into_text();
+        if text.contains(char::is_alphabetic) && !blocks.contains(&text) {
+            blocks.push(text);
+        }
+    }
+    reader.archive.document("meta.xml", blocks.join("\n\n"))
 }
 
 /// The properties that an element inherits.
@@ -56,7 +77,9 @@ struct Context<'a> {
 struct OpenDocument<'a> {
     archive: Archive<'a>,
     body: MarkdownWriter,
-    /// By the name of the element and that of the style.
+    /// Whether it is a text without shapes or colored pages.
+    is_on_paper: bool,
+    /// By the name of the element and that of the style. Also the controls of forms, by their id.
     styles: HashMap<(&'a str, &'a str), Node<'a, 'a>>,
     /// The last number of each level, by list. List 0 numbers the headings.
     counters: HashMap<usize, [Option<usize>; LEVELS]>,
@@ -80,7 +103,24 @@ impl<'a> OpenDocument<'a> {
                 node.get("visibility").or(self.property(node, "visibility")),
                 Some("collapse" | "filter" | "hidden")
             )
+            || node.get("is-hidden") == Some("true")
+            || node
+                .children()
+                .any(|field| field.name() == "hidden-paragraph" && field.get("is-hidden") == Some("true"))
             || matches!(node.get("class"), Some("page-number" | "footer" | "header" | "date-time"))
+    }
+
+    fn is_white_on_paper(&self, node: Node<'a, 'a>) -> bool {
+        let has_color =
+            |node| self.property(node, "background-color").is_some_and(|color| color != "transparent");
+        self.is_on_paper
+            && node
+                .descendants()
+                .all(|part| self.property(part, "color").map_or(part != node, |color| color == "#ffffff"))
+            && !node
+                .ancestors()
+                .chain(node.descendants())
+                .any(|other| has_color(other) || other.name() == "table-cell")
     }
 
     fn read_children(&mut self, node: Node<'a, 'a>, context: Context<'a>) {
@@ -111,6 +151,7 @@ impl<'a> OpenDocument<'a> {
         }
         let context = self.with_style(node, context);
         match node.name() {
+            "span" | "p" if self.is_white_on_paper(node) => {}
             // A hidden slide keeps its number.
             "page" if self.is_hidden(node) => self.body.end_page(),
             _ if self.is_hidden(node) => {}
@@ -142,6 +183,11 @@ impl<'a> OpenDocument<'a> {
             "note" => {
                 self.body.words(&note_mark(node));
                 self.notes.push(node);
+            }
+            "control" => {
+                let control = node.get("control").and_then(|id| self.styles.get(&("control", id)));
+                self.body
+                    .words(&format!(" {} ", control.map(|control| form_value(*control)).unwrap_or_default()));
             }
             "math" => self.body.words(equation::to_text(node).trim()),
             "object" if node.get("href").is_some() => self.read_object(node),
@@ -291,6 +337,23 @@ impl<'a> OpenDocument<'a> {
         self.body = outer;
         sheet.write(table.get("name").unwrap_or_default(), &mut self.body);
         table.all("shapes").for_each(|shapes| self.read(shapes, Context::default()));
+    }
+}
+
+fn form_value(control: Node) -> String {
+    let get = |names: &[&str]| names.iter().find_map(|name| control.get(name)).unwrap_or_default();
+    match control.name() {
+        "checkbox" | "radio" => {
+            let is_checked = matches!(get(&["current-state", "current-selected"]), "checked" | "true");
+            format!("{} {}", if is_checked { "☒" } else { "☐" }, get(&["label"]))
+        }
+        "listbox" => {
+            let selected =
+                control.all("option").filter(|option| option.get("current-selected") == Some("true"));
+            Vec::from_iter(selected.filter_map(|option| option.get("label"))).join(", ")
+        }
+        "password" | "hidden" | "button" => String::new(),
+        _ => get(&["current-value", "value", "label"]).to_owned(),
     }
 }
 

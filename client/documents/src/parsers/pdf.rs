@@ -5,34 +5,38 @@
 //!
 //! ```text
 //! content, font   the glyphs, rules and images of a page
-//! lines           their lines, with exponents, struck text, and the order of Arabic and Hebrew
+//! image           one picture of a scanned page
+//! lines           the lines, with exponents and struck text
+//! direction       the order of Arabic and Hebrew
 //! tables          rows and columns
 //! layout          paragraphs and headings, from all pages
 //! ```
 
 mod content;
+mod direction;
 mod font;
 mod geometry;
+mod image;
 mod layout;
 mod lines;
 mod tables;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use hayro_syntax::object::stream::ImageDecodeParams;
-use hayro_syntax::object::{Array, Dict, Name, Object, Stream};
+use anyhow::{anyhow, bail, ensure};
+use hayro_syntax::object::{Array, Dict, Name, Object};
 use hayro_syntax::page::Page;
-use hayro_syntax::{Filter, LoadPdfError, Pdf};
+use hayro_syntax::{LoadPdfError, Pdf};
 
 use self::content::Interpreter;
+use self::geometry::Matrix;
+use self::image::PageImage;
 use self::layout::PageLayout;
 use self::lines::PageContent;
 use super::ocr;
 use super::symbols::UNKNOWN;
 use crate::Document;
 
-/// A scan can have a stamp or a page number with up to this many letters.
+/// A scan can have text in its margins, and a stamp with up to this many letters.
 const STAMP_LETTERS_MAX: usize = 60;
-const PIXELS_MAX: u64 = 150_000_000;
 /// The flags of annotations that no screen shows, and of fields for passwords.
 const HIDDEN: u32 = 2 | 32;
 const PASSWORD: u32 = 1 << 13;
@@ -49,17 +53,16 @@ pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
     for (page, number) in pdf.pages().iter().zip(1..) {
         let (mut content, graphics) = interpreter.read_page(page);
         let letters = content.count(char::is_alphanumeric);
-        let lacks_meaning = content.count(|character| character == UNKNOWN) > letters.max(STAMP_LETTERS_MAX);
+        let lacks_meaning =
+            content.count(|character| character == UNKNOWN) > letters.max(STAMP_LETTERS_MAX * letters.min(1));
+        let has_layer = content.glyphs.iter().any(|glyph| glyph.is_invisible);
         add_form_values(page, &mut content);
         let area = page.intersected_crop_box();
         let mut layout = PageLayout::new(content, area.y0 as f32..area.y1 as f32);
-        let is_scan = letters <= if graphics.covers_page { STAMP_LETTERS_MAX } else { 0 }
-            && !graphics.images.is_empty();
+        let is_stamped = graphics.covers_page && !has_layer && layout.body_letters() <= STAMP_LETTERS_MAX;
+        let is_scan = (letters == 0 || is_stamped) && !graphics.images.is_empty();
         let result = if is_scan {
-            graphics.images.iter().try_for_each(|image| {
-                layout.add_recognized(ocr::read(&image_file(image)?)?);
-                Ok(())
-            })
+            recognize(page, graphics.images).map(|text| layout.add_recognized(text))
         } else if lacks_meaning || letters == 0 && graphics.has_curves {
             Err(anyhow!("only shapes without characters, convert them to images for OCR"))
         } else {
@@ -143,38 +146,10 @@ fn add_form_values(page: &Page, content: &mut PageContent) {
     }
 }
 
-/// Returns an image as JPEG, or else as a portable graymap.
-fn image_file(image: &Stream) -> anyhow::Result<Vec<u8>> {
+fn recognize(page: &Page, images: Vec<PageImage>) -> anyhow::Result<String> {
     ensure!(ocr::has_ocr(), "only an image, {}", ocr::OCR_REMEDY);
-    if image.filters()[..] == [Filter::DctDecode] {
-        return Ok(image.raw_data().into_owned());
-    }
-    let [width, height] = ["Width", "Height"].map(|key| image.dict().get::<u32>(key).unwrap_or(0));
-    ensure!(
-        u64::from(width) * u64::from(height) <= PIXELS_MAX,
-        "the image has more than {PIXELS_MAX} pixels"
-    );
-    let bits = image.dict().get::<u8>("BitsPerComponent");
-    let parameters = ImageDecodeParams { width, height, bpc: bits, ..ImageDecodeParams::default() };
-    let decoded = image.decoded_image(&parameters).ok().context("the image is damaged")?;
-    let (width, height, bits) = decoded.image_data.map_or((width, height, bits.unwrap_or(1)), |data| {
-        (data.width, data.height, data.bits_per_component)
-    });
-    let [width, height, bits] = [width as usize, height as usize, usize::from(bits)];
-    let row_bytes = decoded.data.len() / height.max(1);
-    let components = (8 * row_bytes / (width * bits).max(1)).min(4);
-    ensure!(components > 0 && matches!(bits, 1 | 2 | 4 | 8 | 16), "the image is damaged");
-    let mut pixels = Vec::with_capacity(width * height);
-    for row in decoded.data.chunks_exact(row_bytes).take(height) {
-        // Green is nearest to the brightness.
-        let offsets = (0..width).map(|x| (x * components + usize::from(components == 3)) * bits);
-        pixels.extend(offsets.map(|offset| {
-            (row[offset / 8] << (offset % 8) >> (8 - bits.min(8))) * (255 / (255 >> (8 - bits.min(8))))
-        }));
-    }
-    // Masks and palettes can exchange black and white. Most of a page is paper.
-    if 2 * pixels.iter().filter(|pixel| **pixel < 128).count() > pixels.len() {
-        pixels.iter_mut().for_each(|pixel| *pixel = !*pixel);
-    }
-    Ok([format!("P5\n{width} {height}\n255\n").into_bytes(), pixels].concat())
+    let degrees = page.raw().get::<f32>("Rotate").unwrap_or(0.0);
+    let (sine, cosine) = degrees.to_radians().sin_cos();
+    let [sine, cosine] = [sine, cosine].map(f32::round);
+    ocr::read(&image::draw(images, Matrix([cosine, -sine, sine, cosine, 0.0, 0.0]))?)
 }

@@ -105,12 +105,14 @@ pub fn flatten(cell: &str) -> String {
     lines.collect::<Vec<_>>().join(if has_table { "; " } else { " " }).replace('|', "\\|")
 }
 
+/// Also accepts a period such as `2026/27`.
+pub fn is_year(cell: &str) -> bool {
+    let mut years = cell.split(['-', '–', '/']).map(str::parse::<u32>);
+    matches!((years.next(), years.next(), years.next()), (Some(Ok(1900..2100)), None | Some(Ok(_)), None))
+}
+
 /// Whether a row probably names the columns.
 pub fn is_heading(row: &[String]) -> bool {
-    let is_year = |cell: &str| {
-        let mut years = cell.split(['-', '–', '/']).map(str::parse::<u32>);
-        matches!((years.next(), years.next(), years.next()), (Some(Ok(1900..2100)), None | Some(Ok(_)), None))
-    };
     let is_name = |cell: &&String| cell.contains(char::is_alphabetic) || is_year(cell);
     let filled = row.iter().filter(|cell| !cell.is_empty());
     let names = filled.clone().filter(is_name).count();

@@ -74,8 +74,8 @@ fn files_of_other_programs_keep_their_meaning() {
         "A dose of 20 µg suffices for 10^6 cells in the final office. The rent is ~~800~~ 900.",
         "5. Open the valve",
         "6. Close the door",
-        "سلام على ميناء 2027 الكبير",
-        "חלון של משרד",
+        "سلام على ميناء 2027 الكبير صباحاً",
+        "חלון של Windows 11 משרד",
         "Month | Debit | Credit | Balance\nMay | 120 | | 880\nJune | | 45 | 925\nJuly | 25 | | 900",
     ];
     let names = "chromium.pdf typst.pdf libreoffice.pdf libreoffice.docx libreoffice.odt libreoffice.odp \
@@ -130,6 +130,16 @@ fn word_keeps_what_a_reader_sees() {
 }
 
 #[test]
+fn open_document_keeps_what_a_reader_sees() {
+    let styles = r##"<automatic-styles><style name="white"><a color="#ffffff"/></style></automatic-styles>"##;
+    let form = r#"<forms><form><text id="c" current-value="Endeavour"/></form></forms>"#;
+    let body = r#"<p>Ship:<control control="c"/><span style-name="white">a</span></p>
+        <p><hidden-paragraph is-hidden="true"/>b</p>"#;
+    let content = format!("<a>{styles}<body><text>{form}{body}</text></body></a>");
+    assert_eq!(parse("a.odt", archive(&[("content.xml", &content)])).text, "Ship: Endeavour");
+}
+
+#[test]
 fn html_keeps_what_a_reader_sees() {
     for (page, expected) in [
         ("<form>20 <font face=Symbol>m</font>g</form>", "20 µg"),
@@ -138,6 +148,7 @@ fn html_keeps_what_a_reader_sees() {
         ("<style>.a{display:none}</style><p class=a>a<p hidden>b<p>c<input type=hidden value=d>", "c"),
         ("Ship: <input value=Endeavour><input type=checkbox checked>", "Ship: Endeavour ☒"),
         ("<style>#a,.b .c,td.d{display:none}</style><p id=a>a<p class=b><i class=c>b</i><p class=d>c", "c"),
+        ("25<a epub:type=noteref href=#n>1</a>", "25[^1]"),
         ("<table><tr><td style=visibility:hidden>1<td>2</table>", "| 2"),
         ("3<sup>1</sup>&frasl;<sub>2</sub><ol reversed start=2><li>a<li>b</ol>", "3 1/2\n\n2. a\n1. b"),
         ("<table><tr><td rowspan=2>a<td colspan=2>b<tr><td><td>1</table>", "a | b | b\na | | 1"),

@@ -1,8 +1,8 @@
 //! Interprets the operators of a page. It collects the visible glyphs, the rules and the images.
 //!
-//! Text is hidden if it is outside of the page or clipped, in a layer that is off, white on white, under an
-//! opaque rectangle, or transparent. The last kind counts as visible on an image, because OCR stores its
-//! result so.
+//! Text is hidden if it is outside of the page or clipped, in a layer that is off, white on white, black on
+//! black, under an opaque rectangle, or transparent. The last kind counts as visible on an image, because OCR
+//! stores its result so.
 
 use std::collections::HashMap;
 use std::f32::consts::FRAC_PI_2;
@@ -14,6 +14,8 @@ use hayro_syntax::object::{self, Array, Dict, Name, Object, ObjectIdentifier, St
 use hayro_syntax::page::{Page, Resources};
 
 use super::font::{Font, clean};
+use super::geometry::{Area, Matrix, area_around, contains, intersection, is_empty};
+use super::image::PageImage;
 use super::lines::{Glyph, PageContent, Rule};
 use crate::parsers::markdown_writer::Style;
 
@@ -26,62 +28,10 @@ const IMAGE_POINTS_MIN: f32 = 2_000.0;
 /// Forms can contain themselves.
 const FORM_DEPTH_MAX: usize = 8;
 
-/// An affine transformation, in the order of the operator `cm`.
-#[derive(Clone, Copy)]
-struct Matrix([f32; 6]);
-
-impl Default for Matrix {
-    fn default() -> Matrix {
-        Matrix([1.0, 0.0, 0.0, 1.0, 0.0, 0.0])
-    }
-}
-
-impl Matrix {
-    /// Returns the transformation that applies `inner` first.
-    fn after(self, Matrix(inner): Matrix) -> Matrix {
-        let [a, b, c, d, e, f] = self.0;
-        let [g, h, i, j, x, y] = inner;
-        Matrix([
-            g * a + h * c,
-            g * b + h * d,
-            i * a + j * c,
-            i * b + j * d,
-            x * a + y * c + e,
-            x * b + y * d + f,
-        ])
-    }
-
-    fn apply(self, x: f32, y: f32) -> [f32; 2] {
-        let [.., x, y] = self.moved(x, y).0;
-        [x, y]
-    }
-
-    fn moved(self, x: f32, y: f32) -> Matrix {
-        self.after(Matrix([1.0, 0.0, 0.0, 1.0, x, y]))
-    }
-}
-
-/// Left, bottom, right and top.
-type Area = [f32; 4];
-
-fn area_around(points: impl Iterator<Item = [f32; 2]>) -> Area {
-    points.fold([f32::MAX, f32::MAX, f32::MIN, f32::MIN], |[left, bottom, right, top], [x, y]| {
-        [left.min(x), bottom.min(y), right.max(x), top.max(y)]
-    })
-}
-
-fn contains([left, bottom, right, top]: Area, [x, y]: [f32; 2], margin: f32) -> bool {
-    (left - margin..=right + margin).contains(&x) && (bottom - margin..=top + margin).contains(&y)
-}
-
-fn intersection(a: Area, b: Area) -> Area {
-    [a[0].max(b[0]), a[1].max(b[1]), a[2].min(b[2]), a[3].min(b[3])]
-}
-
 /// The content of a page besides its text.
 #[derive(Default)]
 pub struct PageGraphics<'a> {
-    pub images: Vec<Stream<'a>>,
+    pub images: Vec<PageImage<'a>>,
     /// Whether the images cover most of the page.
     pub covers_page: bool,
     /// Letters can be converted to curves.
@@ -89,12 +39,21 @@ pub struct PageGraphics<'a> {
     image_areas: Vec<Area>,
     /// The areas that may not be white.
     painted: Vec<Area>,
+    black_boxes: Vec<Area>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Fill {
+    #[default]
+    Black,
+    White,
+    Color,
+    Pattern,
 }
 
 #[derive(Clone, Default)]
 struct GraphicsState {
-    is_white: bool,
-    is_pattern: bool,
+    fill: Fill,
     is_transparent: bool,
     /// Whether a filled rectangle may leave something below it visible, because of a mask or a blend mode.
     may_blend: bool,
@@ -230,19 +189,30 @@ impl<'a> Interpreter<'a> {
                 }
                 (b"Ts", &[rise], _) => state.rise = rise,
                 (b"Tr", &[mode], _) => state.rendering_mode = mode as u8,
-                (b"g", color, _) | (b"rg" | b"sc" | b"scn", color @ [_, _, _], None) => {
-                    (state.is_white, state.is_pattern) = (color.iter().all(|value| *value > 0.99), false);
+                (b"g" | b"rg", color, _) | (b"sc" | b"scn", color @ [_, _, _], None) => {
+                    let is = |level: f32| color.iter().all(|value| (value - level).abs() < 0.01);
+                    state.fill = if is(1.0) {
+                        Fill::White
+                    } else if is(0.0) {
+                        Fill::Black
+                    } else {
+                        Fill::Color
+                    };
                 }
-                (b"k", color, _) => {
-                    (state.is_white, state.is_pattern) = (color.iter().all(|value| *value < 0.01), false);
-                }
-                (b"cs" | b"sc" | b"scn", _, name) => {
-                    (state.is_white, state.is_pattern) = (false, name.is_some())
-                }
+                (b"k", [0.0, 0.0, 0.0, 0.0], _) => state.fill = Fill::White,
+                (b"k" | b"cs" | b"sc" | b"scn", _, None) => state.fill = Fill::Color,
+                (b"cs" | b"scn", ..) => state.fill = Fill::Pattern,
                 (b"gs", _, Some(Object::Name(name))) => {
                     let changes = resources.get_ext_g_state(name).unwrap_or_default();
                     let opacity = changes.get::<f32>("ca");
                     state.is_transparent = opacity.map_or(state.is_transparent, |opacity| opacity == 0.0);
+                    // Letters in a mask show the colors that follow.
+                    if let Some(mask) = changes.get::<Dict>("SMask").and_then(|mask| mask.get("G")) {
+                        let painted = std::mem::replace(&mut self.graphics.painted, vec![state.clip]);
+                        let images = take(&mut self.graphics.images);
+                        self.run_object(mask, resources, state.clone());
+                        (self.graphics.painted, self.graphics.images) = (painted, images);
+                    }
                     state.may_blend |= opacity.is_some_and(|opacity| opacity < 1.0)
                         || changes.get::<Dict>("SMask").is_some()
                         || changes.get::<Name>("BM").is_some_and(|mode| mode.as_str() != "Normal");
@@ -252,9 +222,21 @@ impl<'a> Interpreter<'a> {
                     state.clip =
                         intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
                 }
-                (b"Do", _, Some(Object::Name(name))) => self.run_object(name, resources, state.clone()),
-                (b"BI", ..) => _ = self.add_image_area(state.page_matrix),
-                (b"sh", ..) => self.graphics.painted.push(self.page_area),
+                (b"Do", _, Some(Object::Name(name))) => {
+                    resources
+                        .get_x_object(name)
+                        .into_iter()
+                        .for_each(|form| self.run_object(form, resources, state.clone()));
+                }
+                (b"BI", _, Some(Object::Stream(image))) => {
+                    if self.add_image_area(state.page_matrix) {
+                        self.graphics.images.push(PageImage::inline(image, state.page_matrix));
+                    }
+                }
+                (b"sh", ..) => {
+                    self.graphics.painted.push(state.clip);
+                    self.graphics.black_boxes.clear();
+                }
                 (b"BMC" | b"BDC", _, properties) => self.start_marked_content(properties, resources),
                 (b"EMC", ..) => self.end_marked_content(),
                 (operator, numbers, _) => self.build_path(operator, numbers, &state),
@@ -279,15 +261,18 @@ impl<'a> Interpreter<'a> {
             (b"S" | b"s" | b"B" | b"B*" | b"b" | b"b*" | b"f" | b"F" | b"f*", _) => {
                 let is_stroked = !operator[0].eq_ignore_ascii_case(&b'f');
                 let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
-                let is_opaque = !(state.may_blend || state.is_pattern || is_in_hidden_layer);
-                if is_opaque && !operator[0].eq_ignore_ascii_case(&b's') && self.is_rectangle() {
-                    self.cover(intersection(
-                        state.clip,
-                        area_around(self.path.iter().map(|(point, _)| *point)),
-                    ));
+                let is_opaque = !(state.may_blend || state.fill == Fill::Pattern || is_in_hidden_layer);
+                let area = intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
+                self.graphics.black_boxes.retain(|black| is_empty(intersection(*black, area)));
+                if is_opaque
+                    && !operator[0].eq_ignore_ascii_case(&b's')
+                    && self.is_rectangle()
+                    && self.cover(area)
+                {
+                    self.graphics.black_boxes.extend((state.fill == Fill::Black).then_some(area));
                 }
                 let path = take(&mut self.path);
-                if is_stroked || !state.is_white {
+                if is_stroked || state.fill != Fill::White {
                     self.graphics.painted.push(area_around(path.iter().map(|(point, _)| *point)));
                 }
                 let shapes = path.chunk_by(|_, (_, is_line)| *is_line);
@@ -308,18 +293,15 @@ impl<'a> Interpreter<'a> {
         matches!(self.path.len(), 4 | 5) && self.path.windows(2).all(is_straight)
     }
 
-    /// Marks the glyphs below an area. Marked content still needs their positions in the list.
-    fn cover(&mut self, area: Area) {
-        if (area[2] - area[0]).min(area[3] - area[1]) > RULE_WIDTH_MAX
-            && self.graphics.painted.len() < RULES_MAX
-        {
-            let covered = self
-                .content
-                .glyphs
-                .iter_mut()
-                .filter(|glyph| contains(area, glyph.center, -0.2 * glyph.size));
-            covered.filter(|glyph| !glyph.is_invisible).for_each(|glyph| glyph.is_covered = true);
+    /// Marks the glyphs below an area, and returns whether it can hide any.
+    fn cover(&mut self, area: Area) -> bool {
+        let is_large = (area[2] - area[0]).min(area[3] - area[1]) > RULE_WIDTH_MAX
+            && self.graphics.painted.len() < RULES_MAX;
+        // Marked content still needs their positions in the list.
+        for glyph in self.content.glyphs.iter_mut().take_while(|_| is_large) {
+            glyph.is_covered |= !glyph.is_invisible && contains(area, glyph.center, -0.2 * glyph.size);
         }
+        is_large
     }
 
     fn add_rule(&mut self, [left, bottom, right, top]: Area) {
@@ -338,10 +320,9 @@ impl<'a> Interpreter<'a> {
 
     /// Returns whether the image is large enough for text.
     fn add_image_area(&mut self, matrix: Matrix) -> bool {
-        let area = area_around(
-            [(0.0, 0.0), (0.0, 1.0), (1.0, 0.0), (1.0, 1.0)].into_iter().map(|(x, y)| matrix.apply(x, y)),
-        );
+        let area = matrix.area();
         self.graphics.painted.push(area);
+        self.graphics.black_boxes.clear();
         self.graphics.image_areas.push(area);
         (area[2] - area[0]) * (area[3] - area[1]) >= IMAGE_POINTS_MIN
     }
@@ -385,15 +366,14 @@ impl<'a> Interpreter<'a> {
         Some(self.fonts.entry(dict.data().to_vec()).or_insert_with(|| Rc::new(Font::new(&dict))).clone())
     }
 
-    fn run_object(&mut self, name: &Name, resources: &Resources<'a>, mut state: GraphicsState) {
-        let Some(form) = resources.get_x_object(name) else { return };
+    fn run_object(&mut self, form: Stream<'a>, resources: &Resources<'a>, mut state: GraphicsState) {
         let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
         if is_in_hidden_layer || form.dict().get("OC").is_some_and(|layer| self.is_hidden_layer(&layer)) {
             return;
         }
         if form.dict().get::<Name>("Subtype").is_some_and(|subtype| subtype.as_str() == "Image") {
             if self.add_image_area(state.page_matrix) {
-                self.graphics.images.push(form);
+                self.graphics.images.push(PageImage::Object(form, state.page_matrix));
             }
         } else if self.form_depth < FORM_DEPTH_MAX
             && let Ok(content) = form.decoded()
@@ -430,9 +410,13 @@ impl<'a> Interpreter<'a> {
             // Ghostscript uses narrowed spaces for kerning within words.
             let is_kerning = glyph.text == " " && spacing < 0.0 && advance * unit < 0.1 * size;
             let point = [x + state.offset * a, y + state.offset * b];
-            let is_filled_white = state.is_white && state.rendering_mode == 0;
+            let is_filled_white = state.fill == Fill::White && state.rendering_mode == 0;
             let is_hidden = is_in_hidden_layer
                 || !contains(state.clip, point, size)
+                || (state.fill, state.rendering_mode) == (Fill::Black, 0)
+                    && self.graphics.black_boxes.iter().any(|area| {
+                        contains(*area, [point[0] + 0.3 * size, point[1] + 0.3 * size], -0.2 * size)
+                    })
                 || is_filled_white
                     && !self.graphics.painted.iter().rev().any(|area| contains(*area, point, size / 2.0));
             if !is_kerning && !is_hidden {

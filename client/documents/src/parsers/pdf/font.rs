@@ -326,7 +326,11 @@ fn meaning(font: &str, text: String, is_visible: bool) -> String {
     match text.chars().next() {
         None if is_visible => UNKNOWN.into(),
         // LibreOffice replaces the font Symbol by its own, and keeps the codes.
-        Some('\u{f020}'..='\u{f0ff}') if font == "OpenSymbol" => clean(&in_font("Symbol", &text)),
+        Some('\u{f020}'..='\u{f0ff}' | 'a'..='z' | 'A'..='Z')
+            if matches!(font, "OpenSymbol" | "Symbol" | "SymbolMT") =>
+        {
+            clean(&in_font("Symbol", &text))
+        }
         Some('\u{f020}'..='\u{f0ff}') => clean(&in_font(font, &text)),
         _ => clean(&text),
     }
@@ -345,6 +349,7 @@ pub fn clean(text: &str) -> String {
             | 'ℎ' => {
                 cleaned.extend(character.nfkc().skip_while(|part| *part == ' '));
             }
+            '\u{f020}'..='\u{f0ff}' => cleaned.push(UNKNOWN),
             '\u{2010}' | '\u{2011}' | '\u{2212}' => cleaned.push('-'),
             _ if character.is_whitespace() => cleaned.push(' '),
             _ if character.is_control() => {}

@@ -1,4 +1,4 @@
-//! Intervals, regions and rules of a page, in points.
+//! Intervals, areas, rules and transformations of a page, in points.
 
 use super::lines::Rule;
 
@@ -50,4 +50,72 @@ pub fn add_region(regions: &mut Vec<Region>, mut new: Region) {
         new = [0, 1].map(|axis| hull([region[axis], new[axis]]));
     }
     regions.push(new);
+}
+
+/// An affine transformation, in the order of the operator `cm`.
+#[derive(Clone, Copy)]
+pub struct Matrix(pub [f32; 6]);
+
+impl Default for Matrix {
+    fn default() -> Matrix {
+        Matrix([1.0, 0.0, 0.0, 1.0, 0.0, 0.0])
+    }
+}
+
+impl Matrix {
+    /// Returns the transformation that applies `inner` first.
+    pub fn after(self, Matrix(inner): Matrix) -> Matrix {
+        let [a, b, c, d, e, f] = self.0;
+        let [g, h, i, j, x, y] = inner;
+        Matrix([
+            g * a + h * c,
+            g * b + h * d,
+            i * a + j * c,
+            i * b + j * d,
+            x * a + y * c + e,
+            x * b + y * d + f,
+        ])
+    }
+
+    pub fn apply(self, x: f32, y: f32) -> [f32; 2] {
+        let [.., x, y] = self.moved(x, y).0;
+        [x, y]
+    }
+
+    /// Returns the area around the square of an image.
+    pub fn area(self) -> Area {
+        area_around(
+            [(0.0, 0.0), (0.0, 1.0), (1.0, 0.0), (1.0, 1.0)].into_iter().map(|(x, y)| self.apply(x, y)),
+        )
+    }
+
+    pub fn inverse(self) -> Matrix {
+        let [a, b, c, d, e, f] = self.0;
+        Matrix([d, -b, -c, a, c * f - d * e, b * e - a * f].map(|value| value / (a * d - b * c)))
+    }
+
+    pub fn moved(self, x: f32, y: f32) -> Matrix {
+        self.after(Matrix([1.0, 0.0, 0.0, 1.0, x, y]))
+    }
+}
+
+/// Left, bottom, right and top.
+pub type Area = [f32; 4];
+
+pub fn area_around(points: impl Iterator<Item = [f32; 2]>) -> Area {
+    points.fold([f32::MAX, f32::MAX, f32::MIN, f32::MIN], |[left, bottom, right, top], [x, y]| {
+        [left.min(x), bottom.min(y), right.max(x), top.max(y)]
+    })
+}
+
+pub fn contains([left, bottom, right, top]: Area, [x, y]: [f32; 2], margin: f32) -> bool {
+    (left - margin..=right + margin).contains(&x) && (bottom - margin..=top + margin).contains(&y)
+}
+
+pub fn intersection(a: Area, b: Area) -> Area {
+    [a[0].max(b[0]), a[1].max(b[1]), a[2].min(b[2]), a[3].min(b[3])]
+}
+
+pub fn is_empty([left, bottom, right, top]: Area) -> bool {
+    right <= left || top <= bottom
 }

@@ -80,6 +80,21 @@ impl PageLayout {
         PageLayout { blocks, body: heights.start + margin..heights.end - margin }
     }
 
+    /// Returns the number of letters outside of the margins.
+    pub fn body_letters(&self) -> usize {
+        let lines = self.all_lines().filter(|line| self.body.contains(&line.baseline));
+        lines.map(|line| line.text.matches(char::is_alphanumeric).count()).sum()
+    }
+
+    /// Includes those of the tables.
+    fn all_lines(&self) -> impl Iterator<Item = &Segment> {
+        let tables = self
+            .blocks
+            .iter()
+            .filter_map(|block| if let Block::Table(rows) = block { Some(rows) } else { None });
+        self.lines().chain(tables.flatten().flatten().flatten())
+    }
+
     pub fn add_recognized(&mut self, markdown: String) {
         self.blocks.push(Block::Recognized(markdown));
     }
@@ -252,16 +267,8 @@ struct Vocabulary<'a> {
 
 impl<'a> Vocabulary<'a> {
     fn new(pages: &'a [PageLayout]) -> Vocabulary<'a> {
-        let mut lines: Vec<&str> = Vec::new();
-        for block in pages.iter().flat_map(|page| &page.blocks) {
-            match block {
-                Block::Line(line) => lines.push(&line.text),
-                Block::Table(rows) => {
-                    lines.extend(rows.iter().flatten().flatten().map(|line| &line.text[..]))
-                }
-                Block::Recognized(_) => {}
-            }
-        }
+        let lines =
+            Vec::from_iter(pages.iter().flat_map(PageLayout::all_lines).map(|line| line.text.as_str()));
         let breaks = lines
             .windows(2)
             .filter_map(|pair| Some((last_word(pair[0].strip_suffix('-')?), first_word(pair[1]))));

@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use unicode_bidi::{BidiClass, Level, ParagraphBidiInfo, bidi_class};
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
+use super::direction::{is_right_to_left, logical_order};
 use crate::parsers::markdown_writer::{MarkdownWriter, Script, Style, grouped};
 use crate::parsers::symbols::UNKNOWN;
 
@@ -127,6 +127,7 @@ impl PageContent {
     /// Returns the segments in reading order.
     pub fn segments(&mut self) -> Vec<Segment> {
         self.horizontal_rules.sort_by(|a, b| a.at.total_cmp(&b.at));
+        self.attach_marks();
         self.remove_overprints();
         self.compose_accents();
         self.join_fractions();
@@ -146,12 +147,7 @@ impl PageContent {
         for line in glyphs.chunk_by_mut(is_same_line) {
             let is_mixed = is_mirrored || line.iter().any(|glyph| is_right_to_left(self.first_char(glyph)));
             if is_mixed {
-                // A mark follows its letter, even if it starts a little earlier.
-                let key = |glyph: &Glyph| {
-                    glyph.start
-                        + if is_combining_mark(self.first_char(glyph)) { 0.1 * glyph.size } else { 0.0 }
-                };
-                line.sort_by(|a, b| key(a).total_cmp(&key(b)));
+                line.sort_by(|a, b| a.start.total_cmp(&b.start));
             }
             self.find_styles(line);
             let mut own = self.split(line, small_gap);
@@ -203,6 +199,44 @@ impl PageContent {
             placed.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.start.total_cmp(&b.1.start)));
             self.glyphs.extend(placed.into_iter().map(|(_, glyph)| glyph));
         }
+    }
+
+    /// Adds each vowel sign of Arabic and Hebrew to the nearer of the letters before and after it in the
+    /// file.
+    fn attach_marks(&mut self) {
+        let is_mark = |glyph: &Glyph| {
+            let first = self.first_char(glyph);
+            ('\u{590}'..'\u{700}').contains(&first) && (is_combining_mark(first) || glyph.start == glyph.end)
+        };
+        let marks = Vec::from_iter((0..self.glyphs.len()).filter(|index| is_mark(&self.glyphs[*index])));
+        for &index in &marks {
+            let mark = self.glyphs[index].clone();
+            let is_letter = |other: &usize| marks.binary_search(other).is_err();
+            let letters = [
+                (0..index).rev().take(4).find(is_letter),
+                (index..self.glyphs.len()).take(5).find(is_letter),
+            ];
+            let distance = |other: &usize| {
+                let letter = &self.glyphs[*other];
+                let x = mark.start + 0.1 * mark.size;
+                (letter.start - x).max(x - letter.end)
+                    + if self.first_char(letter) == ' ' { mark.size } else { 0.0 }
+            };
+            if let Some(base) =
+                letters.into_iter().flatten().min_by(|a, b| distance(a).total_cmp(&distance(b)))
+            {
+                let [letter, signs] = [&self.glyphs[base], &mark].map(|glyph| self.text_of(glyph));
+                // Some programs give the text of a whole syllable to each of its glyphs.
+                let text = match (letter.contains(signs), signs.contains(letter)) {
+                    (true, _) => letter.to_owned(),
+                    (_, true) => signs.to_owned(),
+                    _ => format!("{letter}{signs}"),
+                };
+                self.glyphs[base].text = self.store(&text);
+            }
+        }
+        let mut indexes = 0..;
+        self.glyphs.retain(|_| indexes.next().is_some_and(|index| marks.binary_search(&index).is_err()));
     }
 
     fn compose_accents(&mut self) {
@@ -427,52 +461,6 @@ impl PageContent {
             starts_line,
         }
     }
-}
-
-fn is_right_to_left(character: char) -> bool {
-    character >= '\u{590}' && matches!(bidi_class(character), BidiClass::R | BidiClass::AL)
-}
-
-/// Reverses the bidirectional algorithm (Unicode Standard Annex 9) for the glyphs of a line from left to
-/// right. The text of each glyph already has the logical order.
-fn logical_order<'a>(visual: &[(&'a str, Style)], is_mirrored: bool) -> Vec<(&'a str, Style)> {
-    let first = |text: &str| text.chars().next().unwrap_or(' ');
-    let mut clusters: Vec<_> = visual.chunk_by(|_, (next, _)| is_combining_mark(first(next))).collect();
-    let count = |test: fn(char) -> bool| clusters.iter().filter(|cluster| test(first(cluster[0].0))).count();
-    let letters = count(is_right_to_left);
-    if letters == 0 && !is_mirrored {
-        return visual.to_vec();
-    }
-    let runs_left = is_mirrored || 2 * letters > count(char::is_alphabetic);
-    // The algorithm needs the words before a number, and the reversed line has them in their place.
-    clusters.reverse();
-    let text: String = clusters.iter().map(|cluster| first(cluster[0].0)).collect();
-    let info = ParagraphBidiInfo::new(&text, Some(if runs_left { Level::rtl() } else { Level::ltr() }));
-    let mut levels: Vec<_> =
-        text.char_indices().map(|(offset, _)| info.levels[offset].number()).zip(clusters).collect();
-    for run in levels.chunk_by_mut(|a, b| (a.0 == 2) == (b.0 == 2)).filter(|run| run[0].0 == 2) {
-        run.reverse();
-    }
-    if !runs_left {
-        levels.reverse();
-        levels
-            .chunk_by_mut(|a, b| (a.0 == 0) == (b.0 == 0))
-            .filter(|run| run[0].0 > 0)
-            .for_each(<[_]>::reverse);
-    }
-    let mut logical: Vec<_> = levels.into_iter().flat_map(|(_, cluster)| cluster).copied().collect();
-    // Some files store the shape of a mirrored bracket, and others its meaning.
-    for index in 0..logical.len() {
-        let is_word =
-            |index: usize| logical.get(index).is_some_and(|(text, _)| first(text).is_alphanumeric());
-        let opens = (is_word(index.wrapping_sub(1)), is_word(index + 1));
-        if let Some(pair) = [["(", ")"], ["[", "]"]].into_iter().find(|pair| pair.contains(&logical[index].0))
-            && opens.0 != opens.1
-        {
-            logical[index].0 = pair[usize::from(opens.0)];
-        }
-    }
-    logical
 }
 
 /// Changes `^1` to `[^1]` if it is the only such mark on a page with a note that starts with it.

@@ -13,6 +13,7 @@ use super::geometry::{
     Interval, RULE_GAP, Region, add_region, hull, joined_rules, overlap, reaches, touches,
 };
 use super::lines::{PageContent, Rule, Segment};
+use crate::parsers::table::is_year;
 
 /// The largest distances between the lines of a cell, and between rows, relative to the font size.
 const CELL_LINE_DISTANCE: f32 = 1.32;
@@ -82,8 +83,10 @@ pub fn find(page: &PageContent, segments: &[Segment]) -> Vec<PageTable> {
     // A table can have rules only around its headings.
     for run in &runs {
         let near = [run[0], (run[1].0, run[1].1 + HEADING_GAP)];
+        let is_beside =
+            |grid: &Region| touches(grid, run) && run[1].1 - run[1].0 < 1.5 * (grid[1].1 - grid[1].0);
         let is_heading = |grid: &Region| touches(grid, &near) && finder.share_of_numbers(&rows, grid) == 0.0;
-        if let Some(grid) = regions.iter().find(|grid| touches(grid, run) || is_heading(grid)) {
+        if let Some(grid) = regions.iter().find(|grid| is_beside(grid) || is_heading(grid)) {
             let both = [0, 1].map(|axis| hull([grid[axis], run[axis]]));
             if rows.iter().flatten().filter(|cell| cell.is_in(run) && !cell.is_in(grid)).count() > 3 {
                 add_region(&mut regions, both);
@@ -157,6 +160,9 @@ impl TableFinder<'_> {
                 && !self.is_number(&lower[lower.len() - 1]);
             !is_title && low < heights(upper).1 && bottom(upper) - high < ROW_DISTANCE * upper[0].size
         };
+        let has_amount = |row: &[Cell]| {
+            row.iter().any(|cell| self.is_number(cell) && !is_year(&self.segments[cell.segments.start].text))
+        };
         let mut regions = Vec::new();
         let mut first = 0;
         while first < rows.len() {
@@ -167,6 +173,8 @@ impl TableFinder<'_> {
                     .take_while(|next| is_close(&rows[next - 1], &rows[*next]))
                     .take_while(|next| is_table_row(&rows[*next]) || self.fits(&rows[*next], &rows[end - 1]))
                     .find(|next| is_table_row(&rows[*next]))
+                // A caption and new headings start another table.
+                && (next == end || has_amount(&rows[next]) || !has_amount(&rows[end - 1]))
             {
                 end = next + 1;
             }
@@ -202,7 +210,7 @@ impl TableFinder<'_> {
             };
             let lowest = bottom(row);
             let count = row.len();
-            let is_higher = self.is_number(&next) && next.top > heights(row).1 + size;
+            let is_higher = next.top > heights(row).1 + size * if self.is_number(&next) { 1.0 } else { 10.0 };
             let is_free = row[..count - 1].iter().all(|cell| !cell.overlaps((next.start, next.end)));
             let last = &mut row[count - 1];
             if !segment.starts_line && is_label(&self.segments[index - 1]) && count == 1 {
@@ -447,7 +455,11 @@ impl TableFinder<'_> {
             && !self.segments[part[0].segments.start].text.starts_with(char::is_lowercase);
         let is_partial =
             row.iter().any(|cell| part.iter().all(|next| !next.overlaps((cell.start, cell.end))));
-        overlap(heights(row), heights(part)) && part.iter().all(|next| above(next).count() == 0)
+        // A centered row has its values between the lines of a longer cell.
+        let shares_line =
+            part.iter().any(|next| row.iter().any(|cell| (cell.top - next.top).abs() < 0.1 * cell.size));
+        shares_line && part.iter().all(|next| !self.is_number(next) || above(next).count() == 0)
+            || overlap(heights(row), heights(part)) && part.iter().all(|next| above(next).count() == 0)
             || !starts_row && is_partial && part.iter().all(is_further_line)
     }
 
@@ -501,7 +513,7 @@ impl TableFinder<'_> {
             }
         }
         // A merged cell has no rule where the other columns have one.
-        for (column, (start, end)) in columns.iter().enumerate().filter(|_| is_ruled) {
+        for (column, (start, end)) in columns.iter().enumerate() {
             let is_merged = |upper: &usize, lower: &usize| {
                 let between = &rules[rows[*upper].0..rows[*lower].0];
                 !between.is_empty() && !between.iter().any(|rule| reaches(rule, start.midpoint(*end)))
@@ -524,7 +536,14 @@ impl TableFinder<'_> {
             rows.iter().flat_map(|(_, row)| row).partition(|cell| covered(cell).len() > 1);
         let is_aligned = 8 * collisions < cells
             && wide.into_iter().map(bytes).sum::<usize>() < 2 * narrow.into_iter().map(bytes).sum::<usize>();
-        let is_table = full_rows.count() > 1 && (is_ruled || is_aligned);
+        let ends = rows.iter().filter(|(_, row)| row.len() > 1).filter_map(|(_, row)| row.last());
+        let (first_end, last_end) = hull(ends.map(|cell| (cell.end, cell.end)));
+        let is_justified = last_end - first_end < 0.5
+            && !rows
+                .iter()
+                .flat_map(|(_, row)| row)
+                .any(|cell| self.segments[cell.segments.start].text.contains(char::is_numeric));
+        let is_table = full_rows.count() > 1 && (is_ruled || is_aligned && !is_justified);
         if is_table && !is_ruled {
             join_headings(&mut grid, &columns);
         }
