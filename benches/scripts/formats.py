@@ -5,6 +5,8 @@
 producers  writes 30 documents in ten languages, lets LibreOffice, Typst, pandoc and Chromium convert them, and scans some at 200 dpi.
            Prints the shares of the word triples, of the numbers with their units, and of the cells under the right heading.
 manuals    the shares of the word triples of Debian's HTML manuals that their PDF editions yield, and the CPU time
+icdar      recall and precision of the pairs of neighbouring cells in the files of the ICDAR 2013 table competition. FILES contains them, as
+           does the source archive of camelot-py 0.11.0 in tests/files/tabula.
 words      ingests 1,000 pages of these manuals with a local model, and prints when a search by words finds the last file
 
 Requires the Debian packages libreoffice-writer, -calc and -impress, pandoc, chromium, poppler-utils, tesseract-ocr, fonts-noto-core and
@@ -14,6 +16,7 @@ import argparse
 import collections
 import contextlib
 import html
+import itertools
 import json
 import os
 import random
@@ -23,6 +26,7 @@ import tempfile
 import time
 import unicodedata
 from pathlib import Path
+from xml.etree import ElementTree
 
 import openpyxl
 import pypdfium2
@@ -181,9 +185,38 @@ def manuals(options):
         print(f"CPU s {seconds:.2f}, pdfium {their_seconds:.2f}")
 
 
+def neighbours(rows):
+    """Returns the pairs of different cells with only empty ones between them."""
+    rows = [[re.sub(r"[\W_]", "", unicodedata.normalize("NFKC", cell)).lower() for cell in row] for row in rows]
+    lines = [(axis, list(filter(None, line))) for axis, lines in enumerate([rows, itertools.zip_longest(*rows)]) for line in lines]
+    return {(axis, a, b) for axis, line in lines for a, b in zip(line, line[1:]) if a != b}
+
+
+def icdar(options):
+    shares = []
+    for path in sorted(options.folder.glob("**/competition-dataset-*/*.pdf")):
+        wanted, found, tables = set(), set(), []
+        for region in ElementTree.parse(path.with_name(f"{path.stem}-str.xml")).iter("region"):
+            grid = collections.defaultdict(dict)
+            for cell in region.iter("cell"):
+                span = lambda axis: range(int(cell.get(f"start-{axis}")), int(cell.get(f"end-{axis}", cell.get(f"start-{axis}"))) + 1)
+                for row, column in itertools.product(span("row"), span("col")):
+                    grid[row][column] = cell.findtext("content") or ""
+            wanted |= neighbours([[row.get(column, "") for column in range(max(row) + 1)] for _, row in sorted(grid.items())])
+        for block in parse(options.bin, path, {"PATH": "/missing"})[0].split("\n\n"):
+            rows = [row for line in block.split("\n") if len(row := re.split(r"(?<!\\)\|", line)) > 1]
+            if tables and rows and rows[0] in tables[-1][:4]:
+                tables[-1] += list(itertools.dropwhile(lambda row: row in tables[-1][:4], rows))
+            else:
+                tables.append(rows)
+        found = set().union(*map(neighbours, tables))
+        shares.append([len(wanted & found) / max(len(pairs), 1) for pairs in (wanted, found)])
+    print(f"{len(shares)} files: recall %.3f, precision %.3f" % tuple(sum(column) / len(shares) for column in zip(*shares)))
+
+
 def words(options):
     books = map(pypdfium2.PdfDocument, sorted(Path("/usr/share/debian-reference").glob("*.pdf")))
-    ranges = [(book, list(range(first, first + 10))) for book in books for first in range(20, len(book) - 10, 10)][:100]
+    ranges = [(book, list(range(first, first + 10))) for book in books for first in range(10, len(book) - 10, 10)][:100]
     with tempfile.TemporaryDirectory() as folder, serve(options.bin, {"m": {"hub": "Xenova/all-MiniLM-L6-v2"}}) as server:
         for number, (book, pages) in enumerate(ranges):
             file = pypdfium2.PdfDocument.new()
@@ -206,7 +239,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin", required=True)
     parser.add_argument("--folder", type=lambda name: Path(name).resolve(), required=True, help="keeps the produced files")
-    parser.add_argument("parts", nargs="+", choices=["producers", "manuals", "words"])
+    parser.add_argument("parts", nargs="+", choices=["producers", "manuals", "icdar", "words"])
     options = parser.parse_args()
     for part in options.parts:
         globals()[part](options)

@@ -141,6 +141,20 @@ def test_hits_cite_their_slide_sheet_and_row():
     assert sheet["passages"][0]["heading"] == "Prices" and "row 2 | Bolt" in sheet["passages"][0]["text"]
 
 
+def test_each_passage_of_a_table_has_its_headings():
+    rows = [("Item", "Count"), *((f"bolt{number}", number) for number in range(300))]
+    lines = [f"| {item} | {count} |\n" for item, count in rows]
+    write({"docs/a.md": "".join([lines[0], "|---|---|\n", *lines[1:]])})
+    write({"docs/b.html": "<table>" + "".join(f"<tr><td>{item}<td>{count}" for item, count in rows)})
+    ingest()
+    markdown, page = sorted(api("search/search", near_text="bolt", passages={"limit": 100})["hits"], key=lambda hit: hit["record"]["key"])
+    assert len(page["passages"]) > 2 and all(passage["text"].startswith("Item | Count\n") for passage in page["passages"])
+    assert len(markdown["passages"]) > 2
+    for passage in markdown["passages"]:
+        headings, row = passage["text"].splitlines(keepends=True)[:2]
+        assert headings.startswith("| Item | Count |") and (passage["line"] == 1 or row == lines[passage["line"] - 2])
+
+
 def test_scans_are_reported_until_tesseract_is_installed():
     scan = (FIXTURES / "scan.png").read_bytes()
     mail = EmailMessage()

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::charged_sort;
 
 const PAGE_BREAK: char = '\u{c}';
+const PARAGRAPH_SEPARATOR: char = '\u{2029}';
 /// Longer words are cut, for example in scripts without spaces.
 const WORD_BYTES_MAX: usize = 32;
 /// Mean number of words in a fragment of a long sentence.
@@ -135,6 +136,7 @@ fn boundary_after(word: &str, space: &str) -> PassageBoundary {
     match (space.bytes().filter(|byte| *byte == b'\n').count(), last) {
         _ if space.contains(PAGE_BREAK) => PassageBoundary::Page,
         (2.., _) => PassageBoundary::Paragraph,
+        _ if space.contains(PARAGRAPH_SEPARATOR) => PassageBoundary::Paragraph,
         (_, Some('。' | '！' | '？')) => PassageBoundary::Sentence,
         (0, Some('，' | '、')) => PassageBoundary::Word,
         _ if space.is_empty() => PassageBoundary::Avoided,

@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::html::{self, StyleSheet};
 use super::markdown_writer::MarkdownWriter;
+use super::table::repeat_headings;
 use crate::Document;
 
 pub fn parse(text: &str) -> Document {
@@ -51,12 +52,13 @@ fn keep_digits(value: &mut Value, yaml: &str) {
     }
 }
 
-/// Converts underlined headings, and removes comments and embedded data outside of code.
+/// Converts underlined headings, divides long tables, and removes comments and embedded data outside of code.
 fn visible_text(text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     let mut fence = None;
     let mut is_in_comment = false;
     let mut remaining = text;
+    let mut tables = Vec::new();
     for line in text.split_inclusive('\n') {
         let content = line.trim();
         let ending = &line[line.trim_end_matches(['\r', '\n']).len()..];
@@ -78,7 +80,18 @@ fn visible_text(text: &str) -> String {
             title.insert_str(0, marker);
             lines.push(ending.to_owned());
         } else {
+            let is_rule = content.contains('|')
+                && content.contains('-')
+                && content.chars().all(|sign| "|-: ".contains(sign));
+            tables.extend(lines.len().checked_sub(1).filter(|_| is_rule));
             lines.push(without_data(line));
+        }
+    }
+    let mut end = 0;
+    for start in tables {
+        if start >= end {
+            end = start + lines[start..].iter().take_while(|line| line.contains('|')).count();
+            repeat_headings(&mut lines[start..end]);
         }
     }
     lines.concat()

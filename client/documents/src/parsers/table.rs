@@ -170,9 +170,7 @@ pub fn numbered_rows_to_text<'a>(rows: impl Iterator<Item = (Option<usize>, &'a 
         );
         if (first..first + count).contains(&index) {
             headings.push_str(&line);
-        } else if index > first + count
-            && block_tokens + tokens(&line) > BLOCK_TOKENS.max(2 * tokens(&headings))
-        {
+        } else if index > first + count && is_full(block_tokens + tokens(&line), &headings) {
             text.extend(["\n", &headings]);
             block_tokens = tokens(&headings);
         }
@@ -183,13 +181,31 @@ pub fn numbered_rows_to_text<'a>(rows: impl Iterator<Item = (Option<usize>, &'a 
     text
 }
 
+/// Starts each further block of a Markdown table with its headings. The separators of Unicode keep the
+/// numbers of the lines.
+pub fn repeat_headings(table: &mut [String]) {
+    let [headings, rule, rows @ ..] = table else { return };
+    let mut block_tokens = tokens(headings) + tokens(rule);
+    for (index, row) in rows.iter_mut().enumerate() {
+        block_tokens += tokens(row);
+        if index > 0 && is_full(block_tokens, headings) {
+            row.insert_str(0, &format!("\u{2029}{}\u{2028}", headings.trim()));
+            block_tokens = tokens(row);
+        }
+    }
+}
+
+fn is_full(block_tokens: usize, headings: &str) -> bool {
+    block_tokens > BLOCK_TOKENS.max(2 * tokens(headings))
+}
+
 /// Estimates the tokens of a text. An English model needs one for each letter of another script.
 fn tokens(text: &str) -> usize {
     let is_same_kind = |a: &u8, b: &u8| {
         a.is_ascii_alphabetic() && b.is_ascii_alphabetic() || a.is_ascii_digit() && b.is_ascii_digit()
     };
     let runs = text.as_bytes().chunk_by(is_same_kind).map(|run| match run[0] {
-        b' ' | b'\n' | 0x80..0xc0 => 0,
+        b' ' | b'\n' | b'\r' | 0x80..0xc0 => 0,
         b'0'..=b'9' => run.len().div_ceil(2),
         _ => run.len().div_ceil(6),
     });
