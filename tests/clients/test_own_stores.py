@@ -126,7 +126,7 @@ def test_ingested_files_have_only_their_source_as_metadata(db, name, tmp_path):
     (tmp_path / "manual.md").write_text(MANUAL.replace("\f", ""))
     db.ingest(tmp_path, collection=name, model=MODEL)
     (found,) = LangChainStore(db, name).similarity_search("cable", 1)
-    assert found.metadata == {"file": f"{tmp_path.name}/manual.md", "title": "disk", "line": 9, "heading": "cable"}
+    assert found.metadata == {"file": f"{tmp_path.name}/manual.md", "title": "disk", "type": "markdown", "line": 9, "heading": "cable"}
 
 
 def test_file_in_parts_is_read_and_deleted_whole(db, name, tmp_path):

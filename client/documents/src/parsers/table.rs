@@ -5,6 +5,7 @@
 
 /// A block ends before it exceeds this estimate. Common models read 256 tokens.
 const BLOCK_TOKENS: usize = 220;
+const ENDPOINT_BLOCK_TOKENS: usize = 370;
 /// A longer cell with a heading or a table is a section of a page.
 const SECTION_BYTES_MIN: usize = 640;
 /// A longer merged cell appears only once.
@@ -209,5 +210,12 @@ fn tokens(text: &str) -> usize {
         b'0'..=b'9' => run.len().div_ceil(2),
         _ => run.len().div_ceil(6),
     });
-    runs.sum()
+    // For a model at an endpoint, the server has a higher estimate, but also passages of 384 tokens.
+    let quarters = |character| match character {
+        'a'..='z' | 'A'..='Z' => 1,
+        '0'..='9' | '\u{80}'..='\u{7ff}' => 2,
+        _ => 4,
+    };
+    let words = text.split_whitespace().map(|word| word.chars().map(quarters).sum::<usize>() / 4 + 1);
+    runs.sum::<usize>().max((words.sum::<usize>() * BLOCK_TOKENS).div_ceil(ENDPOINT_BLOCK_TOKENS))
 }

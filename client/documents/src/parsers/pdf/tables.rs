@@ -21,7 +21,6 @@ const RULED_LINE_DISTANCE: f32 = 1.8;
 const ROW_DISTANCE: f32 = 3.5;
 /// Longer cells are the columns of a page.
 const CELL_LINES_MAX: usize = 14;
-
 const RULED_CELL_LINES_MAX: usize = 40;
 const COLUMNS_MAX: usize = 64;
 /// A longer text above several columns is a caption.
