@@ -110,6 +110,24 @@ impl<'a> OpenDocument<'a> {
             || matches!(node.get("class"), Some("page-number" | "footer" | "header" | "date-time"))
     }
 
+    fn is_beside_slide(&self, shape: Node<'a, 'a>) -> bool {
+        let layout = shape.parent().and_then(|page| {
+            let master = self.styles.get(&("master-page", page.get("master-page-name")?))?;
+            self.styles.get(&("page-layout", master.get("page-layout-name")?))?.first_element_child()
+        });
+        let points = |node: Node, name| {
+            let (number, unit) = node.get(name)?.split_at_checked(node.get(name)?.len().checked_sub(2)?)?;
+            let units = [("cm", 28.35), ("mm", 2.835), ("in", 72.0), ("pt", 1.0)];
+            Some(number.parse::<f32>().ok()? * units.iter().find(|known| known.0 == unit)?.1)
+        };
+        [["x", "width", "page-width"], ["y", "height", "page-height"]].iter().any(|[start, length, end]| {
+            let values = layout.and_then(|layout| {
+                Some([points(shape, start)?, points(shape, length)?, points(layout, end)?])
+            });
+            values.is_some_and(|[start, length, end]| start > end || start + length < 0.0)
+        })
+    }
+
     fn is_white_on_paper(&self, node: Node<'a, 'a>) -> bool {
         let has_color =
             |node| self.property(node, "background-color").is_some_and(|color| color != "transparent");
@@ -154,7 +172,7 @@ impl<'a> OpenDocument<'a> {
             "span" | "p" if self.is_white_on_paper(node) => {}
             // A hidden slide keeps its number.
             "page" if self.is_hidden(node) => self.body.end_page(),
-            _ if self.is_hidden(node) => {}
+            _ if self.is_hidden(node) || self.is_beside_slide(node) => {}
             "page" => {
                 self.read_children(node, context);
                 self.body.end_page();

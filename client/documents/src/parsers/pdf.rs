@@ -8,10 +8,11 @@
 //! image           one picture of a scanned page
 //! lines           the lines, with exponents and struck text
 //! direction       the order of Arabic and Hebrew
-//! tables          rows and columns
+//! cell, tables    rows and columns
 //! layout          paragraphs and headings, from all pages
 //! ```
 
+mod cell;
 mod content;
 mod direction;
 mod font;
@@ -49,6 +50,7 @@ pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
     let catalog: Dict = pdf.xref().get(pdf.xref().root_id()).unwrap_or_default();
     let mut interpreter = Interpreter::new(&catalog);
     let mut pages = Vec::new();
+    let mut open_columns = Vec::new();
     let mut problems: Vec<(String, Vec<String>)> = Vec::new();
     for (page, number) in pdf.pages().iter().zip(1..) {
         let (mut content, graphics) = interpreter.read_page(page);
@@ -58,7 +60,7 @@ pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
         let has_layer = content.glyphs.iter().any(|glyph| glyph.is_invisible);
         add_form_values(page, &mut content);
         let area = page.intersected_crop_box();
-        let mut layout = PageLayout::new(content, area.y0 as f32..area.y1 as f32);
+        let mut layout = PageLayout::new(content, area.y0 as f32..area.y1 as f32, &mut open_columns);
         let is_stamped = graphics.covers_page && !has_layer && layout.body_letters() <= STAMP_LETTERS_MAX;
         let is_scan = (letters == 0 || is_stamped) && !graphics.images.is_empty();
         let result = if is_scan {

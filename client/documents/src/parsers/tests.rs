@@ -167,6 +167,7 @@ fn pdf_keeps_what_a_reader_sees() {
         ("(a well-) Tj (known dose of 10-) ' (20 mg) '", "", "a well-known dose of 10-20 mg"),
         (r"[(B\310) 500 (orsch)] TJ", "", "Börsch"),
         ("(800) Tj 1 g 45 495 99 20 re f 0 g 0 0 Td (900) Tj 0 0 9 9 re W n ( clipped) Tj", "", "900"),
+        ("3 Tc (SPACED TITLE) Tj", "", "SPACED TITLE"),
         ("(Ship:) Tj", field, "Ship: Endeavour"),
         ("(shown) Tj 3 Tr ( invisible) Tj 0 Tr 1 g ( white) Tj 0 g 0 -900 Td (outside) Tj", "", "shown"),
     ] {
@@ -217,6 +218,31 @@ fn pdf_table_is_independent_of_the_order_of_its_cells() {
         let text = parse("a.pdf", pdf(&[(&(String::from_iter(cells) + rules), "")])).text;
         assert_eq!(text.trim(), rows.each_ref().map(|row| row.join(" | ")).join("\n"), "{step} {rules}");
     }
+}
+
+#[test]
+fn last_row_on_another_page_keeps_its_columns() {
+    let row = |cells: [&str; 4], y| {
+        let cells = cells
+            .iter()
+            .zip(1..)
+            .map(|(text, column)| format!("BT /F 10 Tf {column}00 {y} Td ({text}) Tj ET "));
+        String::from_iter(cells)
+    };
+    let first = row(["Month", "Debit", "Credit", "Balance"], 140) + &row(["May", "120", "", "880"], 120);
+    let text = parse("a.pdf", pdf(&[(&first, ""), (&row(["June", "", "45", "925"], 700), "")])).text;
+    assert!(text.ends_with("\x0c\n\nMonth | Debit | Credit | Balance\nJune | | 45 | 925\n\x0c"), "{text}");
+}
+
+#[test]
+fn known_fault_fraction_alone_in_a_pdf_has_no_slash() {
+    let content = "BT /F 10 Tf 50 507 Td (1) Tj 0 -14 Td (2) Tj ET 50 503 5 0.4 re f";
+    assert_eq!(parse("a.pdf", pdf(&[(content, "")])).text.trim(), "1/2");
+}
+
+#[test]
+fn known_fault_white_text_of_html_is_stored() {
+    assert_eq!(parse("a.html", "<body style=background:#fff>a <span style=color:#fff>b</span>").text, "a");
 }
 
 #[test]

@@ -54,8 +54,11 @@ enum Fill {
 #[derive(Clone, Default)]
 struct GraphicsState {
     fill: Fill,
-    is_transparent: bool,
-    /// Whether a filled rectangle may leave something below it visible, because of a mask or a blend mode.
+    opacity: f32,
+    has_blend_mode: bool,
+    has_mask: bool,
+    /// Whether a filled rectangle may leave something below it visible, because of the clipping path or its
+    /// form.
     may_blend: bool,
     /// Contains the clipping path.
     clip: Area,
@@ -74,6 +77,10 @@ struct GraphicsState {
 }
 
 impl GraphicsState {
+    fn blends(&self) -> bool {
+        self.may_blend || self.has_mask || self.has_blend_mode || self.opacity < 1.0
+    }
+
     fn start_line(&mut self, matrix: Matrix) {
         self.line_matrix = matrix;
         self.offset = 0.0;
@@ -121,7 +128,12 @@ impl<'a> Interpreter<'a> {
         let area = page.intersected_crop_box();
         self.page_area = [area.x0, area.y0, area.x1, area.y1].map(|edge| edge as f32);
         self.marked.clear();
-        let state = GraphicsState { horizontal_scale: 1.0, clip: self.page_area, ..GraphicsState::default() };
+        let state = GraphicsState {
+            horizontal_scale: 1.0,
+            opacity: 1.0,
+            clip: self.page_area,
+            ..GraphicsState::default()
+        };
         self.run(page.operations(), page.resources(), state);
         let size = |[left, bottom, right, top]: Area| (right - left) * (top - bottom);
         let covered: f32 = self.graphics.image_areas.iter().copied().map(size).sum();
@@ -204,8 +216,13 @@ impl<'a> Interpreter<'a> {
                 (b"cs" | b"scn", ..) => state.fill = Fill::Pattern,
                 (b"gs", _, Some(Object::Name(name))) => {
                     let changes = resources.get_ext_g_state(name).unwrap_or_default();
-                    let opacity = changes.get::<f32>("ca");
-                    state.is_transparent = opacity.map_or(state.is_transparent, |opacity| opacity == 0.0);
+                    state.opacity = changes.get("ca").unwrap_or(state.opacity);
+                    let mode = changes.get::<Name>("BM");
+                    state.has_blend_mode =
+                        mode.map_or(state.has_blend_mode, |mode| mode.as_str() != "Normal");
+                    if changes.contains_key("SMask") {
+                        state.has_mask = changes.get::<Dict>("SMask").is_some();
+                    }
                     // Letters in a mask show the colors that follow.
                     if let Some(mask) = changes.get::<Dict>("SMask").and_then(|mask| mask.get("G")) {
                         let painted = std::mem::replace(&mut self.graphics.painted, vec![state.clip]);
@@ -213,9 +230,6 @@ impl<'a> Interpreter<'a> {
                         self.run_object(mask, resources, state.clone());
                         (self.graphics.painted, self.graphics.images) = (painted, images);
                     }
-                    state.may_blend |= opacity.is_some_and(|opacity| opacity < 1.0)
-                        || changes.get::<Dict>("SMask").is_some()
-                        || changes.get::<Name>("BM").is_some_and(|mode| mode.as_str() != "Normal");
                 }
                 (b"W" | b"W*", ..) => {
                     state.may_blend |= !self.is_rectangle();
@@ -261,7 +275,7 @@ impl<'a> Interpreter<'a> {
             (b"S" | b"s" | b"B" | b"B*" | b"b" | b"b*" | b"f" | b"F" | b"f*", _) => {
                 let is_stroked = !operator[0].eq_ignore_ascii_case(&b'f');
                 let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
-                let is_opaque = !(state.may_blend || state.fill == Fill::Pattern || is_in_hidden_layer);
+                let is_opaque = !(state.blends() || state.fill == Fill::Pattern || is_in_hidden_layer);
                 let area = intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
                 self.graphics.black_boxes.retain(|black| is_empty(intersection(*black, area)));
                 if is_opaque
@@ -381,8 +395,11 @@ impl<'a> Interpreter<'a> {
             let own_resources = form.dict().get::<Dict>("Resources").map(Resources::new);
             state.page_matrix =
                 state.page_matrix.after(form.dict().get("Matrix").map(Matrix).unwrap_or_default());
-            // The box of the form clips its rectangles.
-            state.may_blend = true;
+            if let Some([a, b, c, d]) = form.dict().get::<Area>("BBox") {
+                let corners = Matrix([c - a, 0.0, 0.0, d - b, a, b]);
+                state.clip = intersection(state.clip, state.page_matrix.after(corners).area());
+            }
+            state.may_blend = state.blends();
             self.form_depth += 1;
             self.run(UntypedIter::new(&content), own_resources.as_ref().unwrap_or(resources), state);
             self.form_depth -= 1;
@@ -423,8 +440,7 @@ impl<'a> Interpreter<'a> {
                 let start = line_start + state.offset * unit;
                 let end = start + glyph.width * scale * unit;
                 let text = self.content.store(&glyph.text);
-                let is_invisible =
-                    matches!((state.rendering_mode, state.is_transparent), (3 | 7, _) | (0, true));
+                let is_invisible = matches!((state.rendering_mode, state.opacity), (3 | 7, _) | (0, 0.0));
                 let [along, across] =
                     [0.5 * glyph.width * scale, 0.3 * state.font_size * font.height + state.rise];
                 let center = [point[0] + along * a + across * c, point[1] + along * b + across * d];

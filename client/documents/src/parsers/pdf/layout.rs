@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
+use super::geometry::Interval;
 use super::lines::{PageContent, Segment};
 use super::tables;
 use crate::parsers::markdown_writer::{Gap, MarkdownWriter};
@@ -44,12 +45,16 @@ pub struct PageLayout {
 }
 
 impl PageLayout {
-    pub fn new(mut content: PageContent, heights: Range<f32>) -> PageLayout {
+    pub fn new(
+        mut content: PageContent,
+        heights: Range<f32>,
+        open_columns: &mut Vec<Interval>,
+    ) -> PageLayout {
         let segments = content.segments();
         // By segment: whether it is in a table, and the table that starts with it.
         let mut is_in_table = vec![false; segments.len()];
         let mut starts = HashMap::new();
-        for table in tables::find(&content, &segments) {
+        for table in tables::find(&content, &segments, open_columns) {
             let members = || table.iter().flatten().flatten().copied();
             // The entries of a table of contents are lines.
             let is_entry = |row: &Vec<Vec<usize>>| {

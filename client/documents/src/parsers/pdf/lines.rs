@@ -149,6 +149,7 @@ impl PageContent {
             if is_mixed {
                 line.sort_by(|a, b| a.start.total_cmp(&b.start));
             }
+            self.close_letter_spacing(line);
             self.find_styles(line);
             let mut own = self.split(line, small_gap);
             if is_mirrored {
@@ -334,6 +335,17 @@ impl PageContent {
             // Spaces in place of the others keep the positions in the list.
             let space = Glyph { text: self.store(" "), start: bar.end, ..self.glyphs[first].clone() };
             self.glyphs[first + 1..end].fill(space);
+        }
+    }
+
+    /// Widens the glyphs of a spaced heading, so that its letters do not become words.
+    fn close_letter_spacing(&self, line: &mut [Glyph]) {
+        let gaps = || line.windows(2).map(|pair| (pair[1].start - pair[0].end) / pair[0].size);
+        let is_letter =
+            |glyph: &Glyph| self.first_char(glyph).is_alphabetic() || self.first_char(glyph) == ' ';
+        if line.len() > 5 && gaps().all(|gap| gap > WORD_DISTANCE / 2.0) && line.iter().all(is_letter) {
+            let spacing = gaps().fold(0.5, f32::min);
+            line.iter_mut().filter(|_| spacing < 0.5).for_each(|glyph| glyph.end += spacing * glyph.size);
         }
     }
 

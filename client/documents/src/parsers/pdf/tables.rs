@@ -9,6 +9,7 @@
 use std::ops::Range;
 use std::slice::from_ref;
 
+use super::cell::{Cell, bottom, heights};
 use super::geometry::{
     Interval, RULE_GAP, Region, add_region, hull, joined_rules, overlap, reaches, touches,
 };
@@ -22,6 +23,8 @@ const ROW_DISTANCE: f32 = 3.5;
 /// Longer cells are the columns of a page.
 const CELL_LINES_MAX: usize = 14;
 const RULED_CELL_LINES_MAX: usize = 40;
+/// The parts of a running header or footer.
+const MARGIN_ROWS_MAX: usize = 3;
 const COLUMNS_MAX: usize = 64;
 /// A longer text above several columns is a caption.
 const MERGED_BYTES_MAX: usize = 50;
@@ -31,34 +34,6 @@ const HEADING_GAP: f32 = 30.0;
 /// By row and column: the segments of a cell. A merged cell appears in each place that it covers.
 pub type PageTable = Vec<Vec<Vec<usize>>>;
 
-/// Horizontal positions increase in the direction of reading.
-#[derive(Clone)]
-struct Cell {
-    segments: Range<usize>,
-    start: f32,
-    end: f32,
-    top: f32,
-    bottom: f32,
-    size: f32,
-}
-
-impl Cell {
-    fn overlaps(&self, (start, end): (f32, f32)) -> bool {
-        self.start < end && start < self.end
-    }
-
-    fn is_in(&self, [horizontal, vertical]: &Region) -> bool {
-        self.overlaps(*horizontal) && overlap((self.bottom, self.top), *vertical)
-    }
-
-    fn add(&mut self, next: &Cell) {
-        self.segments.end = next.segments.end;
-        self.start = self.start.min(next.start);
-        self.end = self.end.max(next.end);
-        self.bottom = next.bottom;
-    }
-}
-
 struct TableFinder<'a> {
     segments: &'a [Segment],
     horizontal_rules: Vec<Rule>,
@@ -67,7 +42,8 @@ struct TableFinder<'a> {
     direction: f32,
 }
 
-pub fn find(page: &PageContent, segments: &[Segment]) -> Vec<PageTable> {
+/// `open_columns` are those of a table at the end of the previous page, and then of this one.
+pub fn find(page: &PageContent, segments: &[Segment], open_columns: &mut Vec<Interval>) -> Vec<PageTable> {
     let direction = if page.is_right_to_left() { -1.0 } else { 1.0 };
     let horizontal = page.horizontal_rules.iter().map(|rule| {
         let [a, b] = [rule.start, rule.end].map(|x| x * direction);
@@ -108,24 +84,32 @@ pub fn find(page: &PageContent, segments: &[Segment]) -> Vec<PageTable> {
             .into_iter()
             .filter(|run| finder.share_of_numbers(&rows, run) > 0.5 && is_full(run)),
     );
+    let former_columns = std::mem::take(open_columns);
     let mut tables = Vec::new();
     for region in regions {
         let own =
             rows.iter().map(|row| Vec::from_iter(row.iter().filter(|cell| cell.is_in(&region)).cloned()));
-        if let Some(table) = finder.table(own.filter(|row| !row.is_empty()).collect(), region) {
+        if let Some((table, columns)) = finder.table(own.filter(|row| !row.is_empty()).collect(), region) {
             tables.push(table);
             rows.iter_mut().for_each(|row| row.retain(|cell| !cell.is_in(&region)));
+            if segments.iter().filter(|segment| segment.baseline < region[1].0).count() <= MARGIN_ROWS_MAX {
+                *open_columns = columns;
+            }
         }
     }
+    tables.extend(rows.iter().take(MARGIN_ROWS_MAX).find_map(|row| last_row(row, &former_columns)));
     tables
 }
 
-fn heights(row: &[Cell]) -> Interval {
-    hull(row.iter().map(|cell| (cell.bottom - 0.1 * cell.size, cell.top + 0.5 * cell.size)))
-}
-
-fn bottom(row: &[Cell]) -> f32 {
-    row.iter().map(|cell| cell.bottom).fold(f32::MAX, f32::min)
+/// Returns a row alone as a table if it fits into the columns of the previous page.
+fn last_row(row: &[Cell], columns: &[Interval]) -> Option<PageTable> {
+    let mut places = vec![Vec::new(); columns.len()];
+    for cell in row {
+        let mut covered = columns.iter().zip(&mut places).filter(|(column, _)| cell.overlaps(**column));
+        let (Some((_, place)), None) = (covered.next(), covered.next()) else { return None };
+        place.extend(cell.segments.clone());
+    }
+    (row.len() > 2).then(|| vec![places])
 }
 
 impl TableFinder<'_> {
@@ -462,14 +446,18 @@ impl TableFinder<'_> {
             || !starts_row && is_partial && part.iter().all(is_further_line)
     }
 
-    fn table(&self, mut rows: Vec<Vec<Cell>>, [horizontal, vertical]: Region) -> Option<PageTable> {
+    fn table(
+        &self,
+        mut rows: Vec<Vec<Cell>>,
+        [horizontal, vertical]: Region,
+    ) -> Option<(PageTable, Vec<Interval>)> {
         let is_ruled = rows.iter().flatten().filter(|cell| self.is_ruled(cell)).count()
             > rows.iter().flatten().count() / 2;
         let lines_max = if is_ruled { RULED_CELL_LINES_MAX } else { CELL_LINES_MAX };
         if rows.iter().flatten().any(|cell| cell.segments.len() > lines_max) {
             return None;
         }
-        let columns = self.columns(&mut rows);
+        let mut columns = self.columns(&mut rows);
         // Shorter rules can underline a text.
         let is_level = |rule: &&Rule| {
             let ends_at = |x: f32| {
@@ -544,15 +532,15 @@ impl TableFinder<'_> {
                 .any(|cell| self.segments[cell.segments.start].text.contains(char::is_numeric));
         let is_table = full_rows.count() > 1 && (is_ruled || is_aligned && !is_justified);
         if is_table && !is_ruled {
-            join_headings(&mut grid, &columns);
+            join_headings(&mut grid, &mut columns);
         }
         // Spaces that only align some lines leave most places empty.
-        (is_table && (is_ruled || 3 * cells > grid.len() * grid[0].len())).then_some(grid)
+        (is_table && (is_ruled || 3 * cells > grid.len() * grid[0].len())).then_some((grid, columns))
     }
 }
 
 /// Joins a heading without values with the adjacent values without a heading. They differ in their alignment.
-fn join_headings(grid: &mut PageTable, columns: &[Interval]) {
+fn join_headings(grid: &mut PageTable, columns: &mut Vec<Interval>) {
     let mut removed = Vec::new();
     for column in 0..columns.len() {
         let lacks_values = grid[1..].iter().all(|row| row[column].is_empty());
@@ -567,7 +555,10 @@ fn join_headings(grid: &mut PageTable, columns: &[Interval]) {
             removed.push(column);
         }
     }
-    grid.iter_mut().for_each(|row| removed.iter().rev().for_each(|column| _ = row.remove(*column)));
+    for column in removed.into_iter().rev() {
+        grid.iter_mut().for_each(|row| _ = row.remove(column));
+        columns.remove(column);
+    }
 }
 
 /// Whether a segment is the bullet or the number of an item.
