@@ -68,7 +68,7 @@ def test_frame_of_hits_keeps_derived_and_own_vectors(create, with_vectors):
 def test_ingest_embeds_only_changed_passages(db, create, endpoint, tmp_path):
     docs = create(embedding="m64")
     (tmp_path / "a.md").write_text(MANUAL, "utf-8")
-    assert db.ingest(tmp_path, docs.name) == flotilla_db.IngestReport(added=1)
+    assert db.ingest(tmp_path, docs.name, fields={"team": "1"}) == flotilla_db.IngestReport(added=1)
     (tmp_path / "a.md").write_text(f"Preface\f{MANUAL}", "utf-8")
     (tmp_path / "b.pdf").touch()
     endpoint.texts.clear()
@@ -76,6 +76,7 @@ def test_ingest_embeds_only_changed_passages(db, create, endpoint, tmp_path):
         report = remote.ingest(tmp_path, docs.name, model="m64")
     assert (report.updated, report.skipped[0].file) == (1, f"{tmp_path.name}/b.pdf")
     assert endpoint.texts == [("m64", "Preface")]
+    assert docs.count('team = "1"') == 1
     with pytest.raises(flotilla_db.InvalidArgumentError, match=r"^model: .* m128, m64"):
         db.ingest(tmp_path)
 

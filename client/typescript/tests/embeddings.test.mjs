@@ -63,7 +63,8 @@ test("ingest writes to an opened folder and to a server", async (t) => {
   const files = freshFolder();
   writeFileSync(join(files, "a.html"), "<h1>Disks</h1>");
   await assert.rejects(db.ingest(files), { code: "invalid_argument", message: /model: .* new, old/ });
-  assert.equal((await db.ingest(files, { model: "old" })).added, 1);
+  assert.equal((await db.ingest(files, { model: "old", fields: { team: "1" } })).added, 1);
+  assert.equal(await db.collection("documents").count({ expression: 'team = "1"' }), 1);
   const remote = connect(db.url, { apiKey: db.apiKey });
   assert.equal((await remote.ingest(files)).unchanged, 1);
   await remote.close();
