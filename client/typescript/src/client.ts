@@ -88,7 +88,7 @@ export class Client {
    * It uses only the first address of the client.
    */
   async ingest(folder: string, options: IngestOptions = {}): Promise<IngestReport> {
-    checkNames("options", options, ["collection", "model", "onProgress", "signal"]);
+    checkNames("options", options, ["collection", "model", "fields", "onProgress", "signal"]);
     if (!this.#access.ingest) {
       throw new FlotillaError("unimplemented", "ingest requires Node.js");
     }
