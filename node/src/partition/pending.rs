@@ -177,6 +177,10 @@ impl Replica {
         let Ok(found) = self.pending_records(column, SEARCH_TEXTS_MAX, Arc::default()).await else {
             return 0;
         };
+        // The lookup has ended within records without text. The next one continues behind them.
+        if found.has_more && found.texts.is_empty() {
+            return 0;
+        }
         state.lock().searched = Some((serial, found.pending));
         found.pending
     }

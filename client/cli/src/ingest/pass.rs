@@ -175,8 +175,7 @@ impl<'a> IngestPass<'a> {
         let former = stored.complete_state().filter(|state| state.folder == self.listing.root);
         let former = former.filter(|state| !state.is_outdated() && !fields::are_new(self.fields, state));
         if let Some(state) = former
-            && file.modified_us.is_some()
-            && (state.size, state.modified_us) == (file.size, file.modified_us)
+            && state.has_timestamp_of(file)
         {
             self.warn(&name, &state.warnings);
             self.report.unchanged += 1;
@@ -210,7 +209,9 @@ impl<'a> IngestPass<'a> {
             let payload = json::payload_from(Fields::from_iter([(field.clone(), value.clone())]));
             let result = self.spec.check_payload("", &payload);
             result
-                .map_err(|error| document.warnings.push(format!("its field is not stored: {error}")))
+                .map_err(|error| {
+                    document.warnings.push(format!("a field of the file is not stored: {error}"))
+                })
                 .is_ok()
         });
         self.warn(&name, &document.warnings);
@@ -306,9 +307,8 @@ impl<'a> IngestPass<'a> {
     ) -> anyhow::Result<BTreeMap<String, (Fields, PartState)>> {
         let is_edit = stored.state().is_none_or(|former| former.file_hash != state.file_hash);
         let moved = self.stored.moved_by_path.get(&state.path).and_then(|name| self.stored.own.get(name));
-        let source =
-            moved.filter(|_| stored.0.is_empty()).or_else(|| self.renamed_file(state).filter(|_| is_edit));
-        let source = source.unwrap_or(stored).clone();
+        let renamed = if is_edit { self.renamed_file(state) } else { None };
+        let source = moved.filter(|_| stored.0.is_empty()).or(renamed).unwrap_or(stored).clone();
         // Another file can still receive the fields of the replaced records.
         for (key, state) in source.0.iter().chain(&stored.0) {
             if !self.replaced.contains_key(key) {
@@ -330,21 +330,22 @@ impl<'a> IngestPass<'a> {
     /// Returns the file that had this content and no longer has it. Of several, that with the most similar
     /// path.
     fn renamed_file(&self, new: &PartState) -> Option<&StoredFile> {
-        let has_changed = |path| {
-            self.listing.files.contains_key(path)
-                && self.listing.content(path).is_ok_and(|content| content_hash(&content) != new.file_hash)
-        };
-        let similarity = |path: &str| {
-            let start = path.bytes().zip(new.path.bytes()).take_while(|(a, b)| a == b).count();
-            start + path.bytes().rev().zip(new.path.bytes().rev()).take_while(|(a, b)| a == b).count()
-        };
         let files = self.stored.by_file_hash.get(&new.file_hash)?.iter();
-        let files = files.filter_map(|file| Some((&file.state()?.path, file)));
-        // A run for one file does not list the others.
-        let is_missing =
-            |path: &str| self.listing.lacks(path) || !Path::new(&self.listing.root).join(path).exists();
-        let left = files.filter(|(path, _)| is_missing(path) || has_changed(path));
-        left.max_by_key(|(path, _)| similarity(path)).map(|(_, file)| file)
+        let files = files.filter_map(|file| Some((file.state()?, file)));
+        let sources = files.filter(|(former, _)| self.has_lost_content(former));
+        sources.max_by_key(|(former, _)| common_bytes(&former.path, &new.path)).map(|(_, file)| file)
+    }
+
+    fn has_lost_content(&self, former: &PartState) -> bool {
+        let path = &former.path;
+        match self.listing.files.get(path) {
+            Some(file) if former.has_timestamp_of(file) => false,
+            Some(_) => {
+                self.listing.content(path).is_ok_and(|content| content_hash(&content) != former.file_hash)
+            }
+            // A run for one file does not list the others.
+            None => self.listing.lacks(path) || !Path::new(&self.listing.root).join(path).exists(),
+        }
     }
 
     /// Adds the derived vectors of a stored record with the same text.
@@ -407,6 +408,12 @@ impl<'a> IngestPass<'a> {
             }
         }
     }
+}
+
+/// Counts the equal bytes at the start and at the end of two paths.
+fn common_bytes(a: &str, b: &str) -> usize {
+    let start = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+    start + a.bytes().rev().zip(b.bytes().rev()).take_while(|(a, b)| a == b).count()
 }
 
 fn text_of(part: &DocumentPart) -> &str {

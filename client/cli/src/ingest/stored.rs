@@ -10,7 +10,7 @@ use futures::TryStreamExt as _;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-use super::listing::FolderListing;
+use super::listing::{FolderListing, ListedFile};
 use crate::json;
 
 /// The field of a payload that contains a [`PartState`].
@@ -43,6 +43,11 @@ pub struct PartState {
 }
 
 impl PartState {
+    /// Whether the size and the time show that the file is unchanged.
+    pub fn has_timestamp_of(&self, file: &ListedFile) -> bool {
+        file.modified_us.is_some() && (self.size, self.modified_us) == (file.size, file.modified_us)
+    }
+
     /// Whether the same file would now have a better text.
     pub fn is_outdated(&self) -> bool {
         self.parser < PARSER_VERSION
@@ -118,14 +123,19 @@ impl StoredFiles {
             let path = with_slashes(place(state).strip_prefix(&listing.root).ok()?.to_str()?);
             listing.files.contains_key(&path).then_some(path)
         };
-        let (mut own, mut foreign) = (BTreeMap::new(), BTreeMap::new());
+        let mut own = BTreeMap::new();
+        let mut foreign = BTreeMap::new();
         for (name, mut file) in files {
             let is_own = file.state().is_some_and(|state| own_folders.contains(&state.folder));
             let inner_path = file.state().filter(|_| !is_own).and_then(listed_path);
             if let Some(path) = &inner_path {
                 file.0.values_mut().for_each(|state| state.path.clone_from(path));
             }
-            if is_own || inner_path.is_some() { &mut own } else { &mut foreign }.insert(name, file);
+            if is_own || inner_path.is_some() {
+                own.insert(name, file);
+            } else {
+                foreign.insert(name, file);
+            }
         }
         let states =
             own.iter().filter_map(|(name, file): (&String, &StoredFile)| Some((file.state()?, name.clone())));

@@ -28,7 +28,8 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     for item in items.clone().filter(|item| item.get("media-type") == Some("text/css")) {
         styles.read(&archive.text(&name_of(item)).unwrap_or_default());
     }
-    let (mut chapters, mut warnings) = (Vec::new(), Vec::new());
+    let mut chapters = Vec::new();
+    let mut warnings = Vec::new();
     for reference in package.descendants().filter(|node| node.name() == "itemref") {
         let item = items
             .clone()

@@ -55,8 +55,8 @@ pub fn parse(bytes: Vec<u8>) -> anyhow::Result<Document> {
     for (page, number) in pdf.pages().iter().zip(1..) {
         let (mut content, graphics) = interpreter.read_page(page);
         let letters = content.count(char::is_alphanumeric);
-        let lacks_meaning =
-            content.count(|character| character == UNKNOWN) > letters.max(STAMP_LETTERS_MAX * letters.min(1));
+        let unknown = content.count(|character| character == UNKNOWN);
+        let lacks_meaning = unknown > letters && (letters == 0 || unknown > STAMP_LETTERS_MAX);
         let has_layer = content.glyphs.iter().any(|glyph| glyph.is_invisible);
         add_form_values(page, &mut content);
         let area = page.intersected_crop_box();

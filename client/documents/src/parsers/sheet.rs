@@ -211,7 +211,8 @@ impl CellFormats<'_> {
 
 /// Replaces notations such as `_x000D_`.
 fn unescape(text: &str) -> String {
-    let (mut plain, mut rest) = (String::new(), text);
+    let mut plain = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once("_x") {
         let digits = after.get(..5).and_then(|code| code.strip_suffix('_'));
         let character = digits.and_then(|digits| char::from_u32(u32::from_str_radix(digits, 16).ok()?));
