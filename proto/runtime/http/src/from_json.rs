@@ -304,6 +304,30 @@ impl Element<'_> {
         self.0.delimited(self.1.number, |encoder| content(Message(encoder, id.get())))
     }
 
+    fn any_scalar<E: Error>(self, token: Token) -> Result<(), E> {
+        let field = self.1;
+        match (field.kind, token) {
+            (Kind::Message(_), _) => self.message(token, |message| message.scalar(token)),
+            (Kind::Text, Token::Text(text)) => {
+                self.0.delimited(field.number, |encoder| encoder.bytes(text.as_bytes()))
+            }
+            (Kind::Bytes, Token::Text(text)) => {
+                self.0.delimited(field.number, |encoder| encoder.base64(text)).map(drop)
+            }
+            (kind, _) => {
+                let bits = self.bits(token).ok_or_else(|| self.mismatch(token))?;
+                if !field.is_packed() {
+                    self.0.tag(field.number, kind.wire_type())?;
+                }
+                match kind.wire_type() {
+                    WireType::ThirtyTwoBit => self.0.bytes(&(bits as u32).to_le_bytes()),
+                    WireType::SixtyFourBit => self.0.bytes(&bits.to_le_bytes()),
+                    _ => self.0.varint(bits),
+                }
+            }
+        }
+    }
+
     /// Returns the bits of a value without a length.
     fn bits(&self, token: Token) -> Option<u64> {
         match (self.1.kind, token) {
@@ -337,27 +361,12 @@ impl Consumer for Element<'_> {
         }
     }
 
+    /// Inlined, so that the components of a vector skip the other cases.
+    #[inline(always)]
     fn scalar<E: Error>(self, token: Token) -> Result<(), E> {
-        let field = self.1;
-        match (field.kind, token) {
-            (Kind::Message(_), _) => self.message(token, |message| message.scalar(token)),
-            (Kind::Text, Token::Text(text)) => {
-                self.0.delimited(field.number, |encoder| encoder.bytes(text.as_bytes()))
-            }
-            (Kind::Bytes, Token::Text(text)) => {
-                self.0.delimited(field.number, |encoder| encoder.base64(text)).map(drop)
-            }
-            (kind, _) => {
-                let bits = self.bits(token).ok_or_else(|| self.mismatch(token))?;
-                if !field.is_packed() {
-                    self.0.tag(field.number, kind.wire_type())?;
-                }
-                match kind.wire_type() {
-                    WireType::ThirtyTwoBit => self.0.bytes(&(bits as u32).to_le_bytes()),
-                    WireType::SixtyFourBit => self.0.bytes(&bits.to_le_bytes()),
-                    _ => self.0.varint(bits),
-                }
-            }
+        match token.to_f32().filter(|_| self.1.kind == Kind::Float && self.1.is_packed()) {
+            Some(component) => self.0.bytes(&component.to_le_bytes()),
+            None => self.any_scalar(token),
         }
     }
 

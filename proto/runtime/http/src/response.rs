@@ -125,6 +125,7 @@ impl Write for ResponseText {
         self.write_all(bytes).map(|()| bytes.len())
     }
 
+    #[inline(always)]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.append(bytes).map_err(|error| io::Error::other(Status::from(error)))
     }

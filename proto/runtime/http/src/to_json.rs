@@ -9,7 +9,7 @@ use flotilla_meter as meter;
 use flotilla_port::json_error;
 use flotilla_proto::v1;
 use prost::Message as _;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{WireType, decode_varint};
 use serde::Serialize;
 use tonic::Status;
 
@@ -46,12 +46,38 @@ struct WireValue<'a> {
     bytes: &'a [u8],
 }
 
+/// Most tags and lengths have one byte.
+#[inline(always)]
+fn varint(input: &mut &[u8]) -> Option<u64> {
+    match input.split_first()? {
+        (&byte @ ..0x80, rest) => {
+            *input = rest;
+            Some(byte.into())
+        }
+        _ => decode_varint(input).ok(),
+    }
+}
+
+/// Returns the number, the wire type and the value of the next field of a message.
+#[inline(always)]
+fn next_field<'a>(input: &mut &'a [u8]) -> Option<(u32, WireType, WireValue<'a>)> {
+    let tag = varint(input)?;
+    let wire_type = match tag & 7 {
+        0 => WireType::Varint,
+        1 => WireType::SixtyFourBit,
+        2 => WireType::LengthDelimited,
+        _ => WireType::ThirtyTwoBit,
+    };
+    Some(((tag >> 3) as u32, wire_type, WireValue::read(input, wire_type)?))
+}
+
 impl<'a> WireValue<'a> {
+    #[inline(always)]
     fn read(input: &mut &'a [u8], wire_type: WireType) -> Option<WireValue<'a>> {
         let bits = match wire_type {
             WireType::ThirtyTwoBit => u32::from_le_bytes(*input.split_off(..4)?.first_chunk()?).into(),
             WireType::SixtyFourBit => u64::from_le_bytes(*input.split_off(..8)?.first_chunk()?),
-            _ => decode_varint(input).ok()?,
+            _ => varint(input)?,
         };
         let bytes =
             if wire_type == WireType::LengthDelimited { input.split_off(..bits as usize)? } else { &[] };
@@ -76,11 +102,7 @@ impl<'a> Iterator for FieldValues<'a> {
 
     fn next(&mut self) -> Option<WireValue<'a>> {
         while self.packed.is_empty() {
-            if self.unread.is_empty() {
-                return None;
-            }
-            let (number, wire_type) = decode_key(&mut self.unread).ok()?;
-            let value = WireValue::read(&mut self.unread, wire_type)?;
+            let (number, wire_type, value) = next_field(&mut self.unread)?;
             if number == self.field.number {
                 if wire_type == self.field.kind.wire_type() {
                     return Some(value);
@@ -137,9 +159,11 @@ impl<W: Write> JsonWriter<W> {
             Notation::Unwrapped => self.field(message, &fields[0]),
             Notation::Vector => self.vector(message, fields),
             Notation::Union => {
-                let number = decode_key(&mut &*message).map_or(0, |(number, _)| number);
+                meter::charge(10 + message.len() / 16);
+                let (number, _, value) =
+                    next_field(&mut &*message).unwrap_or((0, WireType::Varint, WireValue::default()));
                 match fields.iter().find(|field| field.number == number && field.name != "null") {
-                    Some(field) => self.field(message, field),
+                    Some(field) => self.element(value, field.kind),
                     None => self.out.write_all(b"null"),
                 }
             }
@@ -156,8 +180,10 @@ impl<W: Write> JsonWriter<W> {
             _ => true,
         });
         self.sequence(b"{}", present, |writer, field| {
-            writer.plain(&field.name)?;
-            writer.out.write_all(b":")?;
+            // The names in a `.proto` file need no escapes.
+            writer.out.write_all(b"\"")?;
+            writer.out.write_all(field.name.as_bytes())?;
+            writer.out.write_all(b"\":")?;
             writer.field(message, field)
         })
     }
@@ -215,7 +241,7 @@ impl<W: Write> JsonWriter<W> {
             Kind::Uint32 | Kind::Uint64 | Kind::Fixed64 => self.plain(bits),
             Kind::Float => self.float(f32::from_bits(bits as u32)),
             Kind::Double => self.float(f64::from_bits(bits)),
-            Kind::Text => self.plain(str::from_utf8(bytes).map_err(io::Error::other)?),
+            Kind::Text => self.text(bytes),
             Kind::Bytes => self.base64(bytes),
             Kind::Message(id) => self.message(bytes, id.get()),
             Kind::Enum(index) => {
@@ -226,6 +252,17 @@ impl<W: Write> JsonWriter<W> {
                 }
             }
         }
+    }
+
+    fn text(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // One pass without branches is faster than a check of the UTF-8 and a search for escapes.
+        let is_plain = |byte: &u8| matches!(byte, b' '..0x80) & (*byte != b'"') & (*byte != b'\\');
+        if !bytes.iter().fold(true, |all, byte| all & is_plain(byte)) {
+            return self.plain(str::from_utf8(bytes).map_err(io::Error::other)?);
+        }
+        self.out.write_all(b"\"")?;
+        self.out.write_all(bytes)?;
+        self.out.write_all(b"\"")
     }
 
     fn float(&mut self, number: impl Serialize + Into<f64> + Copy) -> io::Result<()> {

@@ -138,7 +138,7 @@ impl ReservedBuffer {
     ///
     /// # Errors
     /// As [`Reservation::grow`].
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         let len = self.bytes.len() + bytes.len();
         if len > self.prepared_len {

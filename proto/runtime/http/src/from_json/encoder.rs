@@ -50,14 +50,19 @@ impl Encoder {
         self.buffer.as_ref().len()
     }
 
+    #[inline(always)]
     pub fn bytes<E: Error>(&mut self, bytes: &[u8]) -> Result<(), E> {
         if bytes.len() > self.buffer.room() {
-            let reason = format!(
-                "message: has more than {MESSAGE_BYTES_MAX} bytes in binary form, which is the limit"
-            );
-            return Err(self.refuse(Status::out_of_range(reason)));
+            return Err(self.refuse_length());
         }
         self.buffer.append(bytes).map_err(|error| self.refuse(error.into()))
+    }
+
+    #[cold]
+    fn refuse_length<E: Error>(&mut self) -> E {
+        let reason =
+            format!("message: has more than {MESSAGE_BYTES_MAX} bytes in binary form, which is the limit");
+        self.refuse(Status::out_of_range(reason))
     }
 
     pub fn varint<E: Error>(&mut self, number: u64) -> Result<(), E> {
