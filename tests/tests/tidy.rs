@@ -232,7 +232,8 @@ fn unsafe_code_is_confined() {
         "proto/runtime/platform/",
         // `GlobalAlloc` is an unsafe trait. The implementation only counts and forwards.
         "proto/meter/src/allocator.rs",
-        // Declares one function of the allocator.
+        // Each declares one function of the allocator.
+        "deploy/flotilla/src/allocator.rs",
         "deploy/flotilla/src/memory_monitor.rs",
         // The simulator replaces functions of the C library.
         "tests/sim/src/system_calls.rs",

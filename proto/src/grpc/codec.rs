@@ -6,9 +6,14 @@
 use bytes::{Buf as _, Bytes};
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::charged_input::ChargedInput;
+
+/// The first size of a buffer. It holds the message of a get.
+const FIRST_BYTES: usize = 512;
+/// The size at which a stream sends its buffered messages; the default of tonic.
+const YIELD_BYTES: usize = 32 << 10;
 
 /// An outgoing message of any type.
 pub(super) struct BoxedMessage(Box<dyn Encode>);
@@ -63,6 +68,10 @@ impl<M> Decoder for SizedCodec<M> {
         // This shares the buffer instead of copying it.
         (self.0)(input.copy_to_bytes(input.remaining())).map(Some)
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(FIRST_BYTES, YIELD_BYTES)
+    }
 }
 
 pub(super) struct SizedEncoder;
@@ -74,6 +83,10 @@ impl Encoder for SizedEncoder {
     fn encode(&mut self, message: BoxedMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         message.0.write(out);
         Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(FIRST_BYTES, YIELD_BYTES)
     }
 }
 
@@ -103,7 +116,7 @@ mod tests {
             assert_eq!(v1::GetRequest::decode(&sent[5..]).unwrap(), message);
             let needed = sent.len();
             let taken = sent.try_into_mut().unwrap().capacity();
-            assert!(taken <= needed.max(8 << 10), "allocated {taken} bytes for {needed}");
+            assert!(taken <= needed.max(FIRST_BYTES), "allocated {taken} bytes for {needed}");
         }
     }
 }
