@@ -57,7 +57,7 @@ const DEADLINE_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the remaining time of a call.
 fn time_left<T>(request: &Request<T>) -> Duration {
-    call_timeout::of(request.metadata()).unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX)
+    call_timeout::of_request(request).unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX)
 }
 
 /// Runs `work` with a timeout.

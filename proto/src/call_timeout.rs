@@ -31,6 +31,22 @@ pub fn request<M>(message: M, timeout: Duration) -> Request<M> {
     Request::from_parts(MetadataMap::from_headers(headers), Extensions::default(), message)
 }
 
+/// The timeout of a call that never becomes an HTTP request.
+#[derive(Clone, Copy)]
+struct LocalTimeout(Duration);
+
+/// Like [`request`], for a direct call of a service in this process. Only [`of_request`] reads its timeout.
+pub fn local_request<M>(message: M, timeout: Duration) -> Request<M> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(LocalTimeout(timeout));
+    request
+}
+
+/// Like [`of`], also for a [`local_request`].
+pub fn of_request<M>(request: &Request<M>) -> Option<Duration> {
+    request.extensions().get().map(|LocalTimeout(timeout)| *timeout).or_else(|| of(request.metadata()))
+}
+
 /// Formats a timeout in microseconds, or in milliseconds if it is long.
 fn format(timeout: Duration) -> String {
     match timeout.as_micros() {
@@ -75,7 +91,8 @@ mod tests {
     #[test]
     fn request_contains_its_timeout() {
         for timeout in [0, 1_500, 99_999_999].map(Duration::from_micros) {
-            assert_eq!(of(request((), timeout).metadata()), Some(timeout));
+            assert_eq!(of_request(&request((), timeout)), Some(timeout));
+            assert_eq!(of_request(&local_request((), timeout)), Some(timeout));
         }
         let long = Duration::from_secs(36_000);
         assert_eq!(of(request((), long + Duration::from_micros(7)).metadata()), Some(long));

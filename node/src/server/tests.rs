@@ -85,7 +85,7 @@ impl TestNode {
     }
 
     async fn count(&self, target: shard::Target, timeout: Duration) -> Result<shard::CountResponse, Status> {
-        let mut request = Request::new(shard::CountRequest { target: Some(target), filter: None });
+        let mut request = Request::new(shard::CountRequest { target: Some(target), ..Default::default() });
         request.set_timeout(timeout);
         Ok(self.shard.clone().count(request).await?.into_inner())
     }
@@ -404,7 +404,7 @@ async fn replica_with_newer_placement_rejects_the_call() {
         epoch: placement.epoch.0,
         fresh: None,
     };
-    let count = || Request::new(shard::CountRequest { target: Some(target.clone()), filter: None });
+    let count = || Request::new(shard::CountRequest { target: Some(target.clone()), ..Default::default() });
     assert_eq!(node.shard().count(count()).await.unwrap().into_inner().count, 0);
     let replica = node.registry.replica(partition, placement.epoch, TIMEOUT).await.unwrap().unwrap();
     placement.epoch.0 += 1;

@@ -19,6 +19,7 @@ use flotilla_proto::convert::{
     check_search_effort, filter_from_wire, key_from_wire, scan_order_from_wire, term_query_from_wire,
     value_from_wire, vector_from_wire,
 };
+use flotilla_proto::shared_filter::SharedFilter;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
 use flotilla_storage::vectors;
@@ -80,11 +81,12 @@ pub(super) async fn search_with_cache_key(
     memory: &mut Reservation,
 ) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
     let spec = replica.spec();
-    let encoded_bytes = request.encoded_len();
+    let encoded_bytes =
+        request.encoded_len() + request.shared_filter.as_ref().map_or(0, SharedFilter::message_bytes);
     let search = request.search.as_mut().ok_or_else(|| Violation::new("search", "is missing"))?;
-    let filter = compiled(search.filter.take(), &spec, memory).await?;
+    let filter = compiled(search.filter.take(), request.shared_filter.take(), &spec, memory).await?;
     let statistics = if request.counts_terms || request.unweighted.is_some() {
-        Statistics::Local(compiled(search.statistics_filter.take(), &spec, memory).await?)
+        Statistics::Local(compiled(search.statistics_filter.take(), None, &spec, memory).await?)
     } else {
         Statistics::Given
     };
@@ -109,17 +111,23 @@ pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> 
     keys.collect()
 }
 
-/// Compiles a filter on a suitable thread. Each partition has its own copy, which `memory` must outlive.
+/// Compiles the filter of a request, in either form, on a suitable thread. Each partition has its own copy,
+/// which `memory` must outlive.
 pub(super) async fn compiled(
-    filter: Option<v1::Filter>,
+    message: Option<v1::Filter>,
+    shared: Option<SharedFilter>,
     spec: &CollectionSpec,
     memory: &mut Reservation,
 ) -> Result<Option<CompiledFilter>, ApiError> {
-    let Some(filter) = filter else { return Ok(None) };
-    let encoded_bytes = filter.encoded_len();
+    let size =
+        message.as_ref().map(v1::Filter::encoded_len).or(shared.as_ref().map(SharedFilter::message_bytes));
+    let Some(encoded_bytes) = size else { return Ok(None) };
     memory.grow(encoded_bytes * FILTER_BYTE_MEMORY)?;
     schedule::prepare(encoded_bytes * FILTER_BYTE_WORK).await;
-    let filter = filter_from_wire(filter)?;
+    let filter = match shared {
+        Some(SharedFilter(filter)) => filter,
+        None => Arc::new(filter_from_wire(message.unwrap_or_default())?),
+    };
     // Short patterns and texts can take long too.
     let compiled = match schedule::try_inline(|| CompiledFilter::new(&filter, spec)) {
         Some(compiled) => compiled?,

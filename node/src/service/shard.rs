@@ -407,6 +407,7 @@ impl shard_server::Shard for ShardService {
         let mut request = request.into_inner();
         let target = request.target.take();
         let filter = request.filter.take();
+        let shared_filter = request.shared_filter.take();
         let limit = request.limit;
         let view = request.view;
         let keep = request.keep;
@@ -422,7 +423,7 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
             let mut memory = Reservation::empty();
-            let filter = compiled(filter, &spec, &mut memory).await?;
+            let filter = compiled(filter, shared_filter, &spec, &mut memory).await?;
             let start = start_from_wire(request, &spec)?;
             let scan = ScanQuery { filter, start, limit: limit as usize, parts, keep_view: keep };
             replica.scan(scan, ReadTerms { at: view, fresh, ownership: &ownership }).await
@@ -440,14 +441,14 @@ impl shard_server::Shard for ShardService {
 
     async fn count(&self, request: Request<shard::CountRequest>) -> RpcResult<shard::CountResponse> {
         let timeout = time_left(&request);
-        let shard::CountRequest { target, filter } = request.into_inner();
+        let shard::CountRequest { target, filter, shared_filter } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer(target.as_ref());
         let (count, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
             let mut memory = Reservation::empty();
-            let filter = compiled(filter, &replica.spec(), &mut memory).await?;
+            let filter = compiled(filter, shared_filter, &replica.spec(), &mut memory).await?;
             replica.count(filter, read_terms).await
         })
         .await?;
@@ -480,7 +481,8 @@ impl shard_server::Shard for ShardService {
         request: Request<shard::AggregateRequest>,
     ) -> RpcResult<shard::AggregateResponse> {
         let timeout = time_left(&request);
-        let shard::AggregateRequest { target, filter, aggregations, view } = request.into_inner();
+        let shard::AggregateRequest { target, filter, shared_filter, aggregations, view } =
+            request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer(target.as_ref());
         let (counted, log_index) = with_timeout(timeout, async {
@@ -489,7 +491,7 @@ impl shard_server::Shard for ShardService {
             let aggregations = aggregations_from_wire(aggregations, &spec)?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let mut memory = Reservation::empty();
-            let filter = compiled(filter, &spec, &mut memory).await?;
+            let filter = compiled(filter, shared_filter, &spec, &mut memory).await?;
             replica.aggregate(aggregations, filter, read_terms).await
         })
         .await?;

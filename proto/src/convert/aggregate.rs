@@ -17,6 +17,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType, check_max, check_range};
 use super::enums::WireEnum as _;
 use super::group_selection::with_group_selection;
 use super::record::{value_from_wire, value_to_wire};
+use super::shared_filter::SharedFilter;
 use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms};
 use crate::v1::aggregation_result as result;
 use crate::{shard, v1};
@@ -50,8 +51,8 @@ impl CheckedAggregations {
     }
 
     /// Returns the request to a partition, without its target. `view` is 0 for the newest one.
-    pub fn node_request(&self, filter: Option<v1::Filter>, view: u64) -> shard::AggregateRequest {
-        shard::AggregateRequest { filter, view, ..self.node_request.clone() }
+    pub fn node_request(&self, shared_filter: Option<SharedFilter>, view: u64) -> shard::AggregateRequest {
+        shard::AggregateRequest { shared_filter, view, ..self.node_request.clone() }
     }
 }
 

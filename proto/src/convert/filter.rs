@@ -1,12 +1,10 @@
 //! Filters.
 
-use std::sync::Arc;
-
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::filter::{Bounds, Filter, KeySlice, ValueSelector, ValueType, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
-use flotilla_model::record::{Key, Value};
+use flotilla_model::record::Value;
 use flotilla_model::schema::check_max;
 
 use super::enums::WireEnum as _;
@@ -224,25 +222,6 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::Keys(keys) => Kind::Keys(wire::Keys { keys: keys.iter().map(key_to_wire).collect() }),
     };
     v1::Filter { kind: Some(kind) }
-}
-
-/// Returns the message for the records that match all filters, and that have one of the keys, if there is a
-/// list. Returns `None` for all records.
-pub fn restricted_filter_to_wire(filters: &[Arc<Filter>], keys: Option<&[Key]>) -> Option<v1::Filter> {
-    let mut parts: Vec<v1::Filter> = filters.iter().map(|filter| filter_to_wire(filter)).collect();
-    if let Some(keys) = keys {
-        let lists = keys.chunks(FILTER_VALUES_MAX).map(|keys| filter_to_wire(&Filter::Keys(keys.to_vec())));
-        parts.push(joined(lists.collect(), Kind::Any));
-    }
-    (!parts.is_empty()).then(|| joined(parts, Kind::All))
-}
-
-/// Returns the only filter, or else a combination of them.
-fn joined(filters: Vec<v1::Filter>, combine: fn(wire::List) -> Kind) -> v1::Filter {
-    match <[v1::Filter; 1]>::try_from(filters) {
-        Ok([filter]) => filter,
-        Err(filters) => v1::Filter { kind: Some(combine(wire::List { filters })) },
-    }
 }
 
 fn list_to_wire(parts: &[Filter]) -> wire::List {

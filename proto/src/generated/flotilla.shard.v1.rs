@@ -682,6 +682,8 @@ pub struct SearchRequest {
     /// the node may omit hits that are probably not among the best of the collection
     #[prost(bool, tag = "11")]
     pub is_share: bool,
+    #[prost(message, optional, tag = "12")]
+    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1089,6 +1091,8 @@ pub struct ScanRequest {
     /// with order_by: further fields of the order
     #[prost(message, repeated, tag = "15")]
     pub then_by: ::prost::alloc::vec::Vec<super::super::v1::SortField>,
+    #[prost(message, optional, tag = "16")]
+    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanResponse {
@@ -1141,6 +1145,8 @@ pub struct CountRequest {
     pub target: ::core::option::Option<Target>,
     #[prost(message, optional, tag = "2")]
     pub filter: ::core::option::Option<super::super::v1::Filter>,
+    #[prost(message, optional, tag = "3")]
+    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountResponse {
@@ -1163,6 +1169,8 @@ pub struct AggregateRequest {
     /// log index of the view to read; 0: the current state
     #[prost(uint64, tag = "4")]
     pub view: u64,
+    #[prost(message, optional, tag = "5")]
+    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AggregateResponse {

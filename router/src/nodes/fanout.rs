@@ -385,7 +385,7 @@ impl Fanout {
         let timeout = call.deadline.next_hop_timeout();
         let is_read = !matches!(call.replicas, ReplicaSelector::Leader);
         let _in_flight = (is_read && call.placement.map().nodes.len() > 1).then(|| self.load.start(node));
-        // Each attempt of a read has its own copy of the filter and of the vectors.
+        // Each attempt of a read has its own copy of the keys and of the vectors.
         let growth = is_read.then(MemoryGrowth::start);
         let mut attempt = send(client, CallContext { target: call.target(), node, timeout });
         let memory = growth.map(MemoryGrowth::reserve).transpose()?.unwrap_or_default();

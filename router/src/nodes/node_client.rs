@@ -14,10 +14,12 @@ use bytes::Bytes;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_port::schedule;
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::shard::encoded_read::Method;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;
+use flotilla_proto::shared_filter::EncodeFilters;
 use flotilla_proto::{call_timeout, shard};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -26,6 +28,7 @@ use tonic::{Request, Response, Status};
 
 use crate::nodes::call_queue::{CALL_BYTES_MAX, CallQueue};
 use crate::nodes::node_channel::NodeChannel;
+use crate::nodes::task::MemoryGrowth;
 
 /// A read of more records or hits probably has a response that is too large for a shared stream.
 const BATCHED_RECORDS_MAX: usize = 256;
@@ -98,7 +101,7 @@ impl NodeClient {
         match self {
             NodeClient::Remote(..) => self.write(call, write).await,
             NodeClient::Local(service) => {
-                let mut request = call_timeout::request(write, call.timeout);
+                let mut request = call_timeout::local_request(write, call.timeout);
                 if let Some(records) = decoded {
                     request.extensions_mut().insert(records.clone());
                 }
@@ -137,13 +140,19 @@ type SingleCall<M, R> =
 
 /// Sends a message over the shared stream if it has a `batched` method and a partition, or else with
 /// `single`.
-async fn call_remote<M: Message, R: Message + Default>(
+async fn call_remote<M: Message + EncodeFilters, R: Message + Default>(
     channel: NodeChannel,
-    message: M,
+    mut message: M,
     mut timeout: Duration,
     batched: Option<(Method, u64)>,
     single: SingleCall<M, R>,
 ) -> Result<Response<R>, Status> {
+    let growth = MemoryGrowth::start();
+    message.encode_filters();
+    let memory = growth.reserve()?;
+    if memory.bytes() > 0 {
+        schedule::prepare(memory.bytes()).await;
+    }
     if let Some((method, partition)) = batched
         && let Some(queue) = read_queue(&channel, &message)
     {
@@ -192,7 +201,7 @@ macro_rules! calls {
                                 });)?
                                 response
                             }
-                            NodeClient::Local(service) => service.$verb(call_timeout::request(message, call.timeout)).await,
+                            NodeClient::Local(service) => service.$verb(call_timeout::local_request(message, call.timeout)).await,
                         }
                     }
                 }

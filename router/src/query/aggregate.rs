@@ -3,10 +3,10 @@
 
 use flotilla_meter as meter;
 use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
-use flotilla_model::filter::Filter;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{CheckedAggregations, aggregate_response_to_wire, filter_to_wire};
+use flotilla_proto::convert::{CheckedAggregations, aggregate_response_to_wire};
+use flotilla_proto::shared_filter::SharedFilter;
 use flotilla_proto::{shard, v1};
 use tonic::Status;
 
@@ -17,12 +17,12 @@ use crate::request::read_context::ReadContext;
 /// Computes the aggregations. Returns `None` if the placement is stale.
 pub(crate) async fn aggregate(
     context: ReadContext<'_>,
-    filter: Option<&Filter>,
+    filter: Option<SharedFilter>,
     aggregations: &CheckedAggregations,
 ) -> Result<Option<v1::AggregateResponse>, Status> {
     let log_index = |response: &shard::AggregateResponse| response.log_index;
     let calls = context.call_all("aggregate", log_index, |shard, call| {
-        shard.aggregate(call, aggregations.node_request(filter.map(filter_to_wire), 0))
+        shard.aggregate(call, aggregations.node_request(filter.clone(), 0))
     });
     let Some((responses, mut coverage)) = unless_stale(calls.await)? else { return Ok(None) };
     let response = merge(&aggregations.list, responses, &mut coverage.warnings).await?;

@@ -190,7 +190,10 @@ pub async fn count(
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         let log_index = |response: &shard::CountResponse| response.log_index;
         let calls = context.call_all("count", log_index, |shard, call| {
-            shard.count(call, shard::CountRequest { target: None, filter: request.node_filter() })
+            shard.count(
+                call,
+                shard::CountRequest { shared_filter: request.node_filter(), ..Default::default() },
+            )
         });
         let Some((responses, coverage)) = unless_stale(calls.await)? else { continue };
         let count = responses.iter().map(|response| response.count).sum();

@@ -8,8 +8,7 @@ use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
 use flotilla_model::restriction::Restriction;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::filter_to_wire;
-use flotilla_proto::v1;
+use flotilla_proto::shared_filter::SharedFilter;
 use tonic::Status;
 
 use crate::nodes::placement::PinnedPlacement;
@@ -82,9 +81,9 @@ impl<T> RecordRequest<T> {
             .map_err(invalid)
     }
 
-    /// Encodes the filter for a call to a node.
-    pub(crate) fn node_filter(&self) -> Option<v1::Filter> {
-        self.filter.as_deref().map(filter_to_wire)
+    /// Returns the filter for a call to a node.
+    pub(crate) fn node_filter(&self) -> Option<SharedFilter> {
+        self.filter.clone().map(SharedFilter)
     }
 
     /// Limits the request to the permitted records and fields.

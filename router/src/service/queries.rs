@@ -114,7 +114,9 @@ pub(super) async fn aggregate(
         }
         loop {
             let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
-            if let Some(mut response) = query::aggregate::aggregate(context, filter, &aggregations).await? {
+            if let Some(mut response) =
+                query::aggregate::aggregate(context, request.node_filter(), &aggregations).await?
+            {
                 let fields = request.action.add_fields(RequestFields::of_filter(filter), &placement.spec);
                 context.add_warnings(&mut response.coverage, fields).await;
                 return Ok(response);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::hits::{hit_records, wire};
+use self::hits::{as_sent, hit_records, wire};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::group::GroupBy;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
@@ -50,7 +50,7 @@ pub(crate) enum Fault {
 pub(crate) struct ReceivedCall {
     pub operation: &'static str,
     pub epoch: u64,
-    pub timeout: Option<String>,
+    pub timeout: Option<Duration>,
     pub view: u64,
     pub partition: u64,
     pub fresh: Option<shard::Freshness>,
@@ -247,7 +247,7 @@ impl FakeNode {
         view: u64,
     ) -> Result<(CollectionPlacement, PartitionId), Status> {
         let target = target.cloned().unwrap();
-        let timeout = request.metadata().get("grpc-timeout").map(|t| t.to_str().unwrap().to_owned());
+        let timeout = flotilla_proto::call_timeout::of_request(request);
         let partition = target.partition;
         let epoch = target.epoch;
         let fresh = target.fresh;
@@ -396,7 +396,7 @@ impl Shard for FakeNode {
         let view = r.get_ref().view;
         let (placement, partition) = self.receive("search", &r, r.get_ref().target.as_ref(), view).await?;
         let terms = hits::term_query(self, &placement, partition, r.get_ref())?;
-        let shard::SearchRequest { search, without, groups: wanted_groups, .. } = r.into_inner();
+        let shard::SearchRequest { search, without, groups: wanted_groups, .. } = as_sent(r);
         let search = search.unwrap();
         assert_eq!(search.recommend, None);
         let (records, log_index) = self.matching(&placement, partition, search.filter.clone())?;
@@ -451,7 +451,7 @@ impl Shard for FakeNode {
     async fn scan(&self, r: Request<shard::ScanRequest>) -> Result<Response<shard::ScanResponse>, Status> {
         let view = r.get_ref().view;
         let (placement, partition) = self.receive("scan", &r, r.get_ref().target.as_ref(), view).await?;
-        let message = r.into_inner();
+        let message = as_sent(r);
         let (mut records, log_index) = self.matching(&placement, partition, message.filter.clone())?;
         if !message.key_prefix.is_empty() {
             records.retain(|record| record.key.has_prefix(&message.key_prefix));
@@ -485,7 +485,7 @@ impl Shard for FakeNode {
 
     async fn count(&self, r: Request<shard::CountRequest>) -> Result<Response<shard::CountResponse>, Status> {
         let (placement, partition) = self.receive("count", &r, r.get_ref().target.as_ref(), 0).await?;
-        let (records, log_index) = self.matching(&placement, partition, r.into_inner().filter)?;
+        let (records, log_index) = self.matching(&placement, partition, as_sent(r).filter)?;
         Ok(Response::new(shard::CountResponse { count: records.len() as u64, log_index }))
     }
 
@@ -516,7 +516,7 @@ impl Shard for FakeNode {
         r: Request<shard::AggregateRequest>,
     ) -> Result<Response<shard::AggregateResponse>, Status> {
         let (placement, partition) = self.receive("aggregate", &r, r.get_ref().target.as_ref(), 0).await?;
-        let message = r.into_inner();
+        let message = as_sent(r);
         let (records, log_index) = self.matching(&placement, partition, message.filter)?;
         let payloads: Vec<_> = records.iter().map(|record| &record.payload).collect();
         let aggregations = aggregations_from_wire(message.aggregations, &placement.spec).map_err(invalid)?;

@@ -189,8 +189,7 @@ async fn deadline_is_passed_to_nodes() {
     tokio::time::timeout(crate::tests::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
     for call in harness.fake.seen("count") {
         let timeout = call.timeout.unwrap();
-        let micros: u64 = timeout.strip_suffix('u').unwrap_or_else(|| panic!("{timeout}")).parse().unwrap();
-        assert!(micros < 290_000, "{timeout} leaves no margin");
+        assert!(timeout < Duration::from_millis(290), "{timeout:?} leaves no margin");
     }
 }
 

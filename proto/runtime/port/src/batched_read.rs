@@ -75,7 +75,7 @@ async fn call_method(
 }
 
 fn decode<M: Message + Default>(request: Bytes, timeout: Duration) -> Result<Request<M>, Status> {
-    Ok(call_timeout::request(flotilla_proto::decode_message(request)?, timeout))
+    Ok(call_timeout::local_request(flotilla_proto::decode_message(request)?, timeout))
 }
 
 fn encode(response: Response<impl Message>) -> Result<Option<Bytes>, Status> {

@@ -15,9 +15,8 @@ use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
-use flotilla_proto::convert::{
-    filter_to_wire, key_from_wire, restricted_filter_to_wire, term_query_to_wire, vector_to_wire,
-};
+use flotilla_proto::convert::{filter_to_wire, key_from_wire, term_query_to_wire, vector_to_wire};
+use flotilla_proto::shared_filter::SharedFilter;
 use flotilla_proto::{shard, v1};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -37,7 +36,7 @@ const HITS_PER_CALL_MAX: usize = 2 * LIMIT_MAX as usize;
 /// The records that a search or a scan considers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordScope {
-    /// Conditions that all hold. They can be large, so only the requests to the nodes contain copies.
+    /// Conditions that all hold. They can be large, so they are shared.
     pub(super) filters: Vec<Arc<Filter>>,
     /// Only these records, by partition. `None`: all records.
     keys: Option<Arc<BTreeMap<usize, Vec<Key>>>>,
@@ -72,9 +71,9 @@ impl RecordScope {
     }
 
     /// Returns the filter for a partition.
-    pub(super) fn filter_for(&self, partition: usize) -> Option<v1::Filter> {
+    pub(super) fn filter_for(&self, partition: usize) -> Option<SharedFilter> {
         let keys = self.keys.as_ref().map(|keys| keys.get(&partition).map_or(&[][..], Vec::as_slice));
-        restricted_filter_to_wire(&self.filters, keys)
+        SharedFilter::of_all(&self.filters, keys)
     }
 }
 
@@ -197,8 +196,7 @@ impl NodeSearch {
 
     /// Returns the request to a partition, without target and view.
     fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
-        let mut search =
-            v1::SearchRequest { filter: self.scope.filter_for(partition), explain, ..self.search.clone() };
+        let mut search = v1::SearchRequest { explain, ..self.search.clone() };
         if self.counts_locally {
             search.statistics_filter = self.statistics_filter.as_deref().map(filter_to_wire);
         }
@@ -208,6 +206,7 @@ impl NodeSearch {
             unweighted: search.vector.take_if(|_| self.counts_locally),
             sum_squares: search.vector.take_if(|_| self.sums_squares),
             search: Some(search),
+            shared_filter: self.scope.filter_for(partition),
             without: self.without.clone(),
             groups: self.groups.clone(),
             ..Default::default()

@@ -32,8 +32,9 @@ pub(super) async fn first_records(
             (0..runs.len()).filter(|partition| runs[*partition].records.is_empty() && runs[*partition].more);
         let requests: Vec<_> = called.map(|partition| (partition, partition)).collect();
         let responses = execution.views.call("scan", &requests, |partition, view, shard, call| {
-            let filter = scope.filter_for(*partition);
-            let request = shard::ScanRequest { filter, limit: limit as u32, view, ..scan_to_wire(order) };
+            let shared_filter = scope.filter_for(*partition);
+            let request =
+                shard::ScanRequest { shared_filter, limit: limit as u32, view, ..scan_to_wire(order) };
             shard.scan(call, starting_after(request, last))
         });
         let responses = responses.await?;

@@ -203,7 +203,7 @@ impl ScanState {
             keys::convert_read(router, &mut self.request, deadline).await?;
             let Scan { content, order, key_prefix, .. } = &self.request.action;
             self.message = shard::ScanRequest {
-                filter: self.request.node_filter(),
+                shared_filter: self.request.node_filter(),
                 with_payload: content.with_payload,
                 with_vectors: content.with_vectors,
                 fields: content.fields.clone(),

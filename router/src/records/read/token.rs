@@ -165,8 +165,8 @@ fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
 
 /// Hashes the parameters that all pages of a scan share.
 fn fingerprint(scan: &ScanRequest) -> u64 {
-    let ScanRequest { filter, order_by, descending, order_from, then_by, key_prefix, .. } = scan;
-    let filter = filter.as_ref().map_or(0, |filter| fnv(&filter.encode_to_vec()));
+    let ScanRequest { shared_filter, order_by, descending, order_from, then_by, key_prefix, .. } = scan;
+    let filter = shared_filter.as_ref().map_or(0, |filter| fnv(&filter.to_wire().encode_to_vec()));
     let ordered = match order_by.as_str() {
         "" if !*descending => filter,
         field => {
@@ -197,6 +197,7 @@ fn fnv(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_proto::shared_filter::SharedFilter;
     use proptest::prelude::*;
 
     use super::*;
@@ -205,8 +206,8 @@ mod tests {
         ScanPosition { last: last.to_vec(), ..ScanPosition::default() }
     }
 
-    fn identity(filter: Option<&v1::Filter>) -> ScanRequest {
-        ScanRequest { filter: filter.cloned(), ..Default::default() }
+    fn identity(filter: Option<&SharedFilter>) -> ScanRequest {
+        ScanRequest { shared_filter: filter.cloned(), ..Default::default() }
     }
 
     #[test]
@@ -234,8 +235,8 @@ mod tests {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const ID: CollectionId = CollectionId::from_u128(7);
 
-    fn exists(field: &str) -> v1::Filter {
-        flotilla_proto::convert::filter_to_wire(&flotilla_model::filter::Filter::Exists(field.into()))
+    fn exists(field: &str) -> SharedFilter {
+        SharedFilter(flotilla_model::filter::Filter::Exists(field.into()).into())
     }
 
     proptest! {

@@ -245,3 +245,10 @@ pub(super) fn hit_records(
     let hits = hits.iter().skip(search.offset as usize).take(HIT_RECORDS_MAX);
     hits.map(|hit| wire(record_of(hit), *with_payload, *with_vectors, fields)).collect()
 }
+
+/// Returns the message that a node in another process would receive.
+pub(super) fn as_sent<M: flotilla_proto::shared_filter::EncodeFilters>(request: tonic::Request<M>) -> M {
+    let mut message = request.into_inner();
+    message.encode_filters();
+    message
+}
