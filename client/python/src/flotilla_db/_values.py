@@ -219,6 +219,9 @@ def vector_rows(column: Any, field: str) -> list[Any]:
 def fits_float32(array: NDArray[Any]) -> bool:
     if array.dtype.kind not in "fiub":
         return False
+    # For the vector of a search, this is faster than two reductions.
+    if array.dtype == numpy.float32 and array.ndim == 1:
+        return bool(numpy.count_nonzero(numpy.isfinite(array)) == array.size)
     # NaN fails both comparisons.
     return not array.size or bool(array.max() <= _FLOAT32_MAX and array.min() >= -_FLOAT32_MAX)
 
@@ -229,6 +232,8 @@ def to_base64(array: NDArray[Any]) -> msgspec.Raw:
 
 def has_mask(array: Any) -> bool:
     """Whether the array, or an array in a list, has masked values. `numpy.asarray` would unmask them."""
+    if array.__class__ is numpy.ndarray and not array.dtype.hasobject:
+        return False
     has_objects = getattr(getattr(array, "dtype", None), "kind", "") == "O" and is_column(array)
     parts: list[Any] = [array]
     if has_objects or issubclass(array.__class__, Sequence):
