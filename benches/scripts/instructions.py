@@ -152,7 +152,9 @@ def measure(binary, workloads):
     counts = []
     with tempfile.TemporaryDirectory() as folder:
         fill(binary, folder)
-        with Server(["valgrind", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={folder}/counts", binary], folder) as server:
+        # Without fair scheduling, a thread that spins for another one can keep the server from starting.
+        callgrind = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--compress-strings=no", f"--callgrind-out-file={folder}/counts"]
+        with Server([*callgrind, binary], folder) as server:
             for dump, (_, calls, work) in enumerate(workloads, 1):
                 server.connect()
                 for n in range(calls, calls + calls // 5):

@@ -153,7 +153,7 @@ def size_of(verb, response):
         return response.count
     if verb == "Aggregate":
         return len(response.results["a"].buckets.buckets)
-    return len(response.items if verb == "Scan" else response.hits)
+    return len(response.records if verb == "Scan" else response.hits)
 
 
 def measure(server, pb, params, peer=None, peer_cpu=None):

@@ -4,9 +4,9 @@
 //! 2011; SPANN, Chen et al., NeurIPS 2021). The list stores a sketch of the row's difference from the
 //! centroid, with a bound for the error of its distance estimate (RaBitQ: Gao & Long, SIGMOD 2024). A search
 //! orders the lists ([`routing`]), scans the nearest ones ([`search`]), and reads only the full vectors that
-//! the bounds cannot exclude.
+//! the bounds cannot exclude. Most rows have a second sketch in another list ([`copies`]).
 //!
-//! A search without a selective filter touches about `dims / 6 + 20` bytes per row, and the vectors stay on
+//! A search without a selective filter touches about `dims / 4 + 32` bytes per row, and the vectors stay on
 //! disk. The index also contains a sketch of each row in row order ([`Codes`]). A scan of the rows that pass
 //! a selective filter reads only these.
 //!
@@ -16,6 +16,7 @@
 
 mod build;
 mod checksums;
+mod copies;
 mod format;
 mod kmeans;
 mod list_scan;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::build::Copies;
 use self::checksums::{HEADER, PageChecksums};
 use self::format::{BodyLayout, ClustersHeader, FORMAT, LINKS, List, REVISION};
 pub use self::search::{ClusterPart, PartResult};
@@ -124,7 +126,8 @@ impl Clusters {
     /// [`Cancelled`] if `progress` was cancelled before the end.
     pub fn build_coarse(input: BuildInput<'_>) -> Result<Clusters, Cancelled> {
         let rows = input.rows.len();
-        let mut index = build::build(input, build::list_count(rows).min(rows.isqrt().div_ceil(2)))?;
+        let lists = build::list_count(rows).min(rows.isqrt().div_ceil(2));
+        let mut index = build::build(input, lists, Copies::Omit)?;
         index.header.is_coarse = true;
         Ok(index)
     }
@@ -162,8 +165,8 @@ impl Clusters {
     /// Returns the approximate size of the index for rows of `words` words, in bytes per row.
     pub fn bytes_per_row(distance: Distance, words: usize) -> u64 {
         let width = space::width(distance, words) as u64;
-        // Two sketches, empty slots in the last block of each list, and the centroid of a list.
-        2 * (width / 8 + 16) + width / 16
+        // Three sketches, empty slots in the last block of each list, and the centroid of a list.
+        3 * (width / 8 + 16) + width / 16
     }
 
     /// Returns the parts of [`VectorIndex::to_bytes`], without a copy of the large ones.
@@ -378,7 +381,7 @@ impl VectorIndex for Clusters {
     type Params = ();
 
     fn build(input: BuildInput<'_>, _: &()) -> Result<Clusters, Cancelled> {
-        build::build(input, build::list_count(input.rows.len()))
+        build::build(input, build::list_count(input.rows.len()), Copies::Add)
     }
 
     fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {

@@ -106,7 +106,6 @@ fn clusters(workload: &Workload, partitions: u64) -> IndexCosts {
         if workload.vectors < (run.vectors * next.vectors).isqrt() { run } else { next }
     });
     let is_same_size = workload.vectors == run.vectors && workload.dims == run.dims;
-    let stored = |value| cluster_figure(&run, value, is_same_size);
     let searched = |value| {
         cluster_figure(&run, value / run.partitions as f64, is_same_size && partitions == run.partitions)
     };
@@ -116,12 +115,18 @@ fn clusters(workload: &Workload, partitions: u64) -> IndexCosts {
         (partition_vectors as f64 / (run.vectors / run.partitions) as f64).powf(measurements::SIZE_EXPONENT);
     let disk_bytes =
         run.disk_bytes + disk_layout(workload.dims, 4) - disk_layout(run.dims, run.component_bytes);
+    // The runs are older than the second code of each vector in the lists.
+    let with_copy = |bytes| cluster_figure(&run, bytes + workload.dims.max(128) as f64 / 8.0 + 16.0, false);
     IndexCosts {
-        memory_bytes: stored(run.memory_bytes * memory_layout(workload.dims) / memory_layout(run.dims)),
-        disk_bytes: cluster_figure(&run, disk_bytes, is_same_size && run.component_bytes == 4),
+        memory_bytes: with_copy(run.memory_bytes * memory_layout(workload.dims) / memory_layout(run.dims)),
+        disk_bytes: with_copy(disk_bytes),
         search_cpu_us: searched(run.search_cpu_us * dims_factor * size_factor),
         search_read_kib: Some(searched(run.search_read_kib * dims_factor)),
-        load_cpu_us: Some(stored(run.load_cpu_us * workload.dims as f64 / run.dims as f64)),
+        load_cpu_us: Some(cluster_figure(
+            &run,
+            run.load_cpu_us * workload.dims as f64 / run.dims as f64,
+            is_same_size,
+        )),
     }
 }
 

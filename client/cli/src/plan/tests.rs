@@ -72,10 +72,10 @@ fn only_the_sizes_of_runs_are_not_extrapolated() {
     assert_eq!(bases("--preset small"), [Basis::Measured; 3]);
     for run in measurements::CLUSTER_RUNS {
         let arguments = format!("--vectors {} --dims {} --p99-ms 1000", run.vectors, run.dims);
-        let disk = if run.component_bytes == 4 { Basis::Measured } else { Basis::Extrapolated };
-        assert_eq!(bases(&arguments), [Basis::Measured, disk, Basis::Measured]);
+        assert_eq!(bases(&arguments), [Basis::Extrapolated, Basis::Extrapolated, Basis::Measured]);
         let estimate = estimate::calculate(&workload(&arguments).unwrap(), &NODE);
-        assert_eq!(estimate.memory_measured.round(), (run.memory_bytes * run.vectors as f64).round());
+        let bytes = run.memory_bytes + (run.dims / 8 + 16) as f64;
+        assert_eq!(estimate.memory_measured.round(), (bytes * run.vectors as f64).round());
     }
     for arguments in ["--dims 768", "--m 32", "--vectors 1000000 --dims 384", "--vectors 1000000000"] {
         assert_eq!(bases(arguments), [Basis::Extrapolated; 3], "{arguments}");

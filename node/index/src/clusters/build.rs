@@ -3,9 +3,10 @@
 use parking_lot::Mutex;
 
 use super::Clusters;
+use super::copies::second_list;
 use super::format::{ClustersHeader, REVISION};
 use super::kmeans::BytePoints;
-use super::list_writer::{EncodedRow, ListWriter};
+use super::list_writer::{EncodedRow, ListWriter, Placement};
 use super::space::{Space, squared_length};
 use super::tree::{CentroidTree, SEED, request_rows};
 use crate::codes::sketch;
@@ -28,11 +29,18 @@ pub(super) fn list_count(rows: usize) -> usize {
     (rows as f64 / list_rows.max(LIST_ROWS_MIN)).ceil() as usize
 }
 
-pub(super) fn build(input: BuildInput<'_>, lists: usize) -> Result<Clusters, Cancelled> {
+/// Whether rows get [copies](super::copies).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copies {
+    Add,
+    Omit,
+}
+
+pub(super) fn build(input: BuildInput<'_>, lists: usize, copies: Copies) -> Result<Clusters, Cancelled> {
     let space = Space::fit(input.rows, input.distance, SEED);
     let all: Vec<u32> = (0..input.rows.len() as u32).collect();
     let tree = CentroidTree::train(input, &space, &all, lists)?;
-    let encoder = RowEncoder { input, space: &space, tree: &tree };
+    let encoder = RowEncoder { input, space: &space, tree: &tree, copies };
     encoder.finish(&all, encoder.list_writer(), encoder.sketch_writer())
 }
 
@@ -42,9 +50,10 @@ pub(super) struct RowEncoder<'a> {
     pub input: BuildInput<'a>,
     pub space: &'a Space,
     pub tree: &'a CentroidTree,
+    pub copies: Copies,
 }
 
-/// Receives a row, and its sketch relative to the centroid of its list.
+/// Receives a row, and two sketches: relative to the centroid of its list, and to that of its copy.
 type RowConsumer<'a> = dyn FnMut(&EncodedRow, &[u8]) -> Result<(), Cancelled> + 'a;
 
 impl RowEncoder<'_> {
@@ -52,13 +61,14 @@ impl RowEncoder<'_> {
     fn header(self) -> ClustersHeader {
         let BuildInput { rows, distance, .. } = self.input;
         let lists = self.tree.means.len();
+        let sketches = if self.copies == Copies::Add { 2 * rows.len() } else { rows.len() };
         ClustersHeader {
             distance,
             words: rows.dims() as u32,
             rows: rows.len() as u32,
             lists: lists as u32,
             // Each list has at most one block that is not full.
-            blocks: (rows.len() / SLOTS + lists) as u32,
+            blocks: (sketches / SLOTS + lists) as u32,
             has_duplicates: false,
             query_length: self.space.query_length,
             seed: SEED,
@@ -68,6 +78,7 @@ impl RowEncoder<'_> {
             changed_rows: 0,
             has_removed_rows: false,
             is_coarse: false,
+            copies: 0,
         }
     }
 
@@ -90,9 +101,9 @@ impl RowEncoder<'_> {
         mut row_codes: Option<SketchWriter>,
     ) -> Result<Clusters, Cancelled> {
         let mut finder = DuplicateFinder::new(self.input.rows);
-        self.encode_rows(missing, row_codes.as_mut(), &mut |row, sketch| {
+        self.encode_rows(missing, row_codes.as_mut(), &mut |row, sketches| {
             if finder.is_first(row.row, row.hash) {
-                writer.push(row, sketch);
+                writer.push(row, sketches);
             }
             self.input.progress.advance(1)
         })?;
@@ -100,6 +111,7 @@ impl RowEncoder<'_> {
         let row_codes = row_codes.map(SketchWriter::finish);
         let header = ClustersHeader {
             blocks: writer.block_lists.len() as u32,
+            copies: writer.copies(),
             has_duplicates: !duplicate_words.is_empty(),
             codes_len: row_codes.as_ref().map_or(0, |codes| codes.bytes().len() as u64),
             ..self.header()
@@ -139,7 +151,7 @@ impl RowEncoder<'_> {
                     if let Some(row_codes) = &mut row_codes {
                         row_codes.write(row.row as usize, &batch.row_sketches[bytes.clone()]);
                     }
-                    consume(row, &batch.sketches[bytes])?;
+                    consume(row, &batch.sketches[2 * bytes.start..2 * bytes.end])?;
                 }
             }
             input.rows.release(wave[0] as usize..wave[wave.len() - 1] as usize + 1);
@@ -154,7 +166,7 @@ impl RowEncoder<'_> {
         row_codes: Option<&SketchWriter>,
         points: &mut Vec<f32>,
     ) -> EncodedBatch {
-        let RowEncoder { input: BuildInput { rows, progress, .. }, space, tree } = self;
+        let RowEncoder { input: BuildInput { rows, progress, .. }, space, tree, copies } = self;
         let width = space.width();
         points.resize(numbers.len() * width, 0.0);
         let mut bytes = BytePoints::with_capacity(numbers.len(), width);
@@ -172,27 +184,43 @@ impl RowEncoder<'_> {
             encoded.push(EncodedRow { row, hash, term, squared_length, ..EncodedRow::default() });
         }
         let lists = tree.assign(progress.device(), &bytes, 0..numbers.len() as u32);
-        let mut sketches = vec![0; numbers.len() * sketch::len(width)];
-        let outputs = encoded.iter_mut().zip(sketches.chunks_exact_mut(sketch::len(width)));
-        for ((point, lists), (row, sketch)) in points.chunks_exact_mut(width).zip(lists).zip(outputs) {
-            let centroid = tree.means.mean(lists[0] as usize);
-            point.iter_mut().zip(centroid).for_each(|(value, centroid)| *value -= centroid);
+        let mut sketches = vec![0; 2 * numbers.len() * sketch::len(width)];
+        let outputs = encoded.iter_mut().zip(sketches.chunks_exact_mut(2 * sketch::len(width)));
+        let mut residual = vec![0.0; width];
+        for ((point, lists), (row, sketches)) in points.chunks_exact(width).zip(lists).zip(outputs) {
+            let (own_sketch, copy_sketch) = sketches.split_at_mut(sketch::len(width));
+            subtract(point, tree.means.mean(lists[0] as usize), &mut residual);
+            let second = (copies == Copies::Add).then(|| second_list(point, &residual, lists, &tree.means));
             row.lists = lists;
-            row.residual = squared_length(point);
-            // A row whose estimate would be infinite must still be found.
-            let add = Some(row.residual + row.term).filter(|add| add.is_finite()).unwrap_or(f32::NAN);
-            sketch::write(point, row.residual.sqrt(), add, sketch);
-            point.iter_mut().for_each(|value| *value = if *value > 0.0 { 1.0 } else { -1.0 });
-            row.centroid_sum = -Distance::Dot.between(point, centroid);
+            row.own = self.place(lists[0], &mut residual, row.term, own_sketch);
+            if let Some(list) = second.flatten() {
+                subtract(point, tree.means.mean(list as usize), &mut residual);
+                row.copy = Some(self.place(list, &mut residual, row.term, copy_sketch));
+            }
         }
         EncodedBatch { rows: encoded, sketches, row_sketches }
     }
+
+    /// Writes the sketch of a row in a list. Overwrites the residual.
+    fn place(self, list: u32, residual: &mut [f32], term: f32, to: &mut [u8]) -> Placement {
+        let squared = squared_length(residual);
+        // A row whose estimate would be infinite must still be found.
+        let add = Some(squared + term).filter(|add| add.is_finite()).unwrap_or(f32::NAN);
+        sketch::write(residual, squared.sqrt(), add, to);
+        residual.iter_mut().for_each(|value| *value = if *value > 0.0 { 1.0 } else { -1.0 });
+        let centroid_sum = -Distance::Dot.between(residual, self.tree.means.mean(list as usize));
+        Placement { list, residual: squared, centroid_sum }
+    }
+}
+
+fn subtract(point: &[f32], centroid: &[f32], to: &mut [f32]) {
+    to.iter_mut().zip(point.iter().zip(centroid)).for_each(|(to, (value, centroid))| *to = value - centroid);
 }
 
 /// The sketches of some rows.
 struct EncodedBatch {
     rows: Vec<EncodedRow>,
-    /// Relative to the centroids of their lists.
+    /// Two for each row: see [`RowConsumer`].
     sketches: Vec<u8>,
     /// Relative to the centre of the space; empty if the index has no row codes.
     row_sketches: Vec<u8>,

@@ -4,14 +4,15 @@
 //! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with
 //!              duplicates (0 or all); query length f32, seed u64, length of the row codes u64, a
 //!              [`Calibration`], then u32: [`REVISION`], changed rows, 1 after removed rows, 1 if it is
-//!              coarse; zeros, CRC-32 of all before
+//!              coarse, number of copies; zeros, CRC-32 of all before
 //! centre       width x f32
 //! lists        per list: first block u32, end of its blocks u32, term, stretch and squared length f32 each,
 //!              1 if it is far and else 0, u32; padded to 64 bytes
 //! links        per list: the numbers of up to 24 lists, u32 each; padded to 64 bytes
 //! routing      blocks with the sketches of the centroids
 //! centroids    per list: width x f32
-//! blocks       blocks with the sketches of the rows, list by list; their links are row numbers
+//! blocks       blocks with the sketches of the rows, list by list; their links are row numbers,
+//!              with a mark for [copies](super::copies)
 //! duplicates   see [`Duplicates`]; padded to 64 bytes
 //! row codes    see [`Codes`]; none if the distance has no codes
 //! checksums    CRC-32 of each 4,096 bytes before, without the header: see [`checksums`]
@@ -76,6 +77,8 @@ pub(super) struct ClustersHeader {
     pub changed_rows: u32,
     pub has_removed_rows: bool,
     pub is_coarse: bool,
+    /// Number of rows with a second sketch in the lists.
+    pub copies: u32,
 }
 
 /// The ranges of the sections up to the blocks, in bytes after the header.
@@ -155,6 +158,7 @@ impl ClustersHeader {
                 self.changed_rows,
                 self.has_removed_rows.into(),
                 self.is_coarse.into(),
+                self.copies,
             ]),
         ]
         .concat();
@@ -180,11 +184,17 @@ impl ClustersHeader {
             changed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 1],
             has_removed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 2] != 0,
             is_coarse: words[(CALIBRATION + calibration::BYTES) / 4 + 3] != 0,
+            copies: words[(CALIBRATION + calibration::BYTES) / 4 + 4],
         };
         check_header(header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS)?;
         let covered_len = (header.duplicates().end as u64).saturating_add(header.codes_len);
         check_len(file, covered_len.saturating_add(checksums::table_len(covered_len)))?;
         Ok(header)
+    }
+
+    /// Returns the share of the rows with a copy, 0 to 1.
+    pub fn copy_share(&self) -> f64 {
+        (f64::from(self.copies) / f64::from(self.rows.max(1))).min(1.0)
     }
 
     /// Returns the number of values of a point.

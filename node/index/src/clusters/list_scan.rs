@@ -4,12 +4,14 @@
 //! [prefixes](Prefix), and reads the rest of a block only if one of its rows may be near enough.
 
 use flotilla_meter as meter;
+use rustc_hash::FxHashSet;
 
+use super::copies::COPY;
 use super::routing::RoutedList;
 use super::space::QueryPoint;
 use super::tables::{Prefix, Tables};
 use super::{BLOCK_LINES_MAX, Clusters, IndexBody};
-use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
+use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS};
 use crate::distance::prefetch::prefetch;
 use crate::{
     Duplicates, IndexSearch, Neighbor, RowFilter, Shortlist, Stats, TopK, VectorIndex as _, VectorQuery,
@@ -31,6 +33,8 @@ const MANHATTAN_RERANK_PER_HIT: usize = 4;
 const LIVE_SAMPLE_STEP: usize = 8;
 /// Minimum number of rows that determine the end of a search. Fewer can all be early by chance.
 const BEST_ROWS_MIN: usize = 24;
+/// A search for ten hits rarely offers more rows.
+const OFFERED_ROWS_USUAL: usize = 896;
 
 /// The candidates of a search, from all its indexes.
 pub(super) struct ListCandidates {
@@ -44,6 +48,8 @@ pub(super) struct ListCandidates {
     pub best: TopK,
     /// Number of lists that the search has read before the current one.
     pub list: u32,
+    /// The rows that were offered, and whether by their copy. `None` if the search ignores copies.
+    offered: Option<FxHashSet<(u32, bool)>>,
 }
 
 /// A query that is prepared for the lists of one index.
@@ -93,6 +99,7 @@ impl ListCandidates {
             error_factor: (ERROR_FACTOR_MIN + ERROR_FACTOR_STEP * doublings).min(ERROR_FACTOR_MAX),
             best: TopK::new(0),
             list: 0,
+            offered: None,
         }
     }
 
@@ -104,6 +111,24 @@ impl ListCandidates {
     /// Also collects [`ListCandidates::best`], which ignores the maximum distance.
     pub fn with_best_rows(self) -> ListCandidates {
         ListCandidates { best: TopK::new(self.k.max(BEST_ROWS_MIN)), ..self }
+    }
+
+    /// Lets the scans also read [copies](super::copies). Must precede the first one.
+    pub fn use_copies(&mut self) {
+        self.offered = Some(FxHashSet::with_capacity_and_hasher(OFFERED_ROWS_USUAL, Default::default()));
+    }
+
+    /// Returns the bits of a link that are its row. An ignored copy keeps its mark, and so is out of range.
+    fn row_mask(&self) -> u32 {
+        if self.offered.is_some() { !COPY } else { u32::MAX }
+    }
+
+    /// Records a sketch, and returns false if the other sketch of its row was offered. A repeated one passes,
+    /// so that the re-ranking detects the damage.
+    fn is_new(&mut self, row: u32, is_copy: bool) -> bool {
+        let Some(offered) = &mut self.offered else { return true };
+        offered.insert((row, is_copy));
+        !offered.contains(&(row, !is_copy))
     }
 
     /// Returns the factor of the `error` of a sketch in this list.
@@ -179,6 +204,9 @@ impl<'a> ListScan<'a> {
         };
         let mut needed = 0;
         for (position, block) in (0..).zip(self.body.blocks(&routed.list)) {
+            if block.links[0] & candidates.row_mask() >= COPY {
+                break;
+            }
             let (body, number) = self.block_after(routed, position, next);
             body.prefetch_block(number, Prefix::PAIRS);
             if (CODE_KERNELS.sketches)(&self.tables.counts[..Prefix::PAIRS], &block, &condition) != 0 {
@@ -209,11 +237,15 @@ impl<'a> ListScan<'a> {
         let doubt = candidates.doubt(routed, tables.squared_rounding);
         let mut accepted = 0;
         let mut is_mostly_live = false;
+        let row_mask = candidates.row_mask();
         let blocks = self.body.block_range(&routed.list);
         if !matches!(prefetch, Prefetch::Screened(_)) {
             self.body.load(blocks.clone());
         }
         for (position, block) in (0..).zip(self.body.blocks_in(blocks)) {
+            if block.links[0] & row_mask >= COPY {
+                break;
+            }
             if let Prefetch::Ahead(next) = prefetch {
                 let (body, number) = self.block_after(routed, position, next);
                 body.prefetch_block(number, block.sketches.len());
@@ -221,7 +253,8 @@ impl<'a> ListScan<'a> {
             self.stats.visited += SLOTS as u64;
             meter::read(SLOTS * (self.point.values.len() / 8 + 16));
             let filter = if is_mostly_live { RowFilter::All } else { self.query.filter };
-            let (count, maybe_accepted) = self.accepted_slots(filter, &block);
+            let (count, maybe_accepted) =
+                self.accepted_slots(filter, &block.links.map(|link| link & row_mask));
             // The rest of the list needs no samples, which cost 12 % of a search.
             is_mostly_live |= matches!(filter, RowFilter::Live { .. }) && count > SLOTS / 2;
             accepted += count;
@@ -245,11 +278,12 @@ impl<'a> ListScan<'a> {
             while mask != 0 {
                 let slot = mask.trailing_zeros() as usize;
                 mask &= mask - 1;
-                if self.accepts(block.links[slot]) {
+                let row = block.links[slot] & row_mask;
+                if self.accepts(row) && candidates.is_new(self.base + row, row != block.links[slot]) {
                     let signed = condition.step * f32::from(sums[slot]) + condition.lowest;
                     let estimate = base + factor * (block.add[slot] + block.scale[slot] * signed);
                     let error = factor * doubt * block.error[slot] + rounding;
-                    candidates.shortlist.offer(self.base + block.links[slot], estimate, error);
+                    candidates.shortlist.offer(self.base + row, estimate, error);
                     candidates.best.push(Neighbor { row: candidates.list, distance: estimate });
                 }
             }
@@ -284,23 +318,23 @@ impl<'a> ListScan<'a> {
     }
 
     /// Returns about the number of accepted rows of a block, and the mask of the slots that may contain one.
-    fn accepted_slots(&self, filter: RowFilter<'_>, block: &SketchBlock<'_>) -> (usize, u32) {
+    fn accepted_slots(&self, filter: RowFilter<'_>, rows: &[u32; SLOTS]) -> (usize, u32) {
         let mask = match filter {
             RowFilter::All | RowFilter::AllExcept(_) => {
-                return (block.links.iter().filter(|row| **row != u32::MAX).count(), u32::MAX);
+                return (rows.iter().filter(|row| **row < !COPY).count(), u32::MAX);
             }
             RowFilter::Live { .. } => {
-                let sample = block.links[LIVE_SAMPLE_STEP / 2..].iter().step_by(LIVE_SAMPLE_STEP);
+                let sample = rows[LIVE_SAMPLE_STEP / 2..].iter().step_by(LIVE_SAMPLE_STEP);
                 return (sample.filter(|row| self.accepts(**row)).count() * LIVE_SAMPLE_STEP, u32::MAX);
             }
             // This case has no branch that depends on the filter.
-            RowFilter::Bits(bits) if self.duplicates.is_empty() => mask_of(block, |row| bits.contains(row)),
-            RowFilter::Bits(_) => mask_of(block, |row| self.accepts(row)),
+            RowFilter::Bits(bits) if self.duplicates.is_empty() => mask_of(rows, |row| bits.contains(row)),
+            RowFilter::Bits(_) => mask_of(rows, |row| self.accepts(row)),
         };
         (mask.count_ones() as usize, mask)
     }
 }
 
-fn mask_of(block: &SketchBlock<'_>, is_set: impl Fn(u32) -> bool) -> u32 {
-    block.links.iter().rev().fold(0, |mask, row| mask << 1 | u32::from(is_set(*row)))
+fn mask_of(rows: &[u32; SLOTS], is_set: impl Fn(u32) -> bool) -> u32 {
+    rows.iter().rev().fold(0, |mask, row| mask << 1 | u32::from(is_set(*row)))
 }

@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
+use super::copies::COPY;
 use super::format::{BodyLayout, ClustersHeader, LINKS, List};
 use super::kmeans::stretch;
 use super::space::{Space, squared_length};
@@ -38,6 +39,15 @@ pub(super) struct EncodedRow {
     pub term: f32,
     /// Squared length of the point.
     pub squared_length: f32,
+    /// Its place in the first of `lists`.
+    pub own: Placement,
+    pub copy: Option<Placement>,
+}
+
+/// A row in one list.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Placement {
+    pub list: u32,
     /// Squared distance to the centroid.
     pub residual: f32,
     /// Sum of the values of the centroid, each with the sign of the row's bit.
@@ -47,7 +57,9 @@ pub(super) struct EncodedRow {
 /// A list during the build.
 #[derive(Clone, Default)]
 struct OpenList {
-    rows: u32,
+    /// Number of used slots, and of the copies among them.
+    slots: u32,
+    copies: u32,
     open_block: u32,
     term_sum: f64,
     squared_length_sum: f64,
@@ -69,8 +81,8 @@ pub(super) struct ListWriter {
     lists: Vec<OpenList>,
     /// The list of each block.
     pub block_lists: Vec<u32>,
-    /// [`EncodedRow::centroid_sum`] by row.
-    centroid_sums: Vec<f32>,
+    /// By row: the [`Placement::centroid_sum`] of its own sketch, and that of its copy.
+    centroid_sums: Vec<[f32; 2]>,
 }
 
 impl ListWriter {
@@ -82,24 +94,35 @@ impl ListWriter {
             width: header.width(),
             lists: vec![OpenList::default(); header.lists as usize],
             block_lists: Vec::new(),
-            centroid_sums: vec![0.0; header.rows as usize],
+            centroid_sums: vec![[0.0; 2]; header.rows as usize],
         }
     }
 
-    pub fn push(&mut self, row: &EncodedRow, sketch: &[u8]) {
-        let [number, others @ ..] = row.lists;
-        for other in others.into_iter().filter(|other| *other != number) {
+    /// `sketches` contains the own sketch of the row, and then the space for that of its copy.
+    pub fn push(&mut self, row: &EncodedRow, sketches: &[u8]) {
+        let [number, second, third, ..] = row.lists;
+        for other in [second, third].into_iter().filter(|other| *other != number) {
             self.lists[other as usize].votes.push(number);
         }
         let list = &mut self.lists[number as usize];
         if row.term.is_finite() {
             list.term_sum += f64::from(row.term);
             list.squared_length_sum += f64::from(row.squared_length);
-            list.residual_sum += f64::from(row.residual);
+            list.residual_sum += f64::from(row.own.residual);
         }
-        self.centroid_sums[row.row as usize] = row.centroid_sum;
+        self.centroid_sums[row.row as usize] =
+            [row.own, row.copy.unwrap_or_default()].map(|to| to.centroid_sum);
         let slot = self.next_slot(number, row.row);
-        slot.copy_from_slice(&sketch[..slot.len()]);
+        slot.copy_from_slice(&sketches[..slot.len()]);
+        if let Some(copy) = row.copy {
+            let slot = self.next_slot(copy.list, row.row | COPY);
+            slot.copy_from_slice(&sketches[sketches.len() / 2..][..slot.len()]);
+        }
+    }
+
+    /// Returns the number of copies in all lists.
+    pub fn copies(&self) -> u32 {
+        self.lists.iter().map(|list| list.copies).sum()
     }
 
     /// Continues a list of an earlier index. `links` contains new numbers, the strongest link first.
@@ -119,12 +142,13 @@ impl ListWriter {
     /// Adds a row to a list, and returns the space for its bits and factors.
     fn next_slot(&mut self, number: u32, row: u32) -> &mut [u8] {
         let list = &mut self.lists[number as usize];
-        let slot = list.rows as usize % SLOTS;
+        let slot = list.slots as usize % SLOTS;
         if slot == 0 {
             list.open_block = self.block_lists.len() as u32;
             self.block_lists.push(number);
         }
-        list.rows += 1;
+        list.slots += 1;
+        list.copies += u32::from(row & COPY != 0);
         let slot_len = self.layout.block_len / SLOTS;
         let start =
             self.layout.blocks.start + list.open_block as usize * self.layout.block_len + slot * slot_len;
@@ -163,11 +187,11 @@ impl ListWriter {
         let mut end = 0;
         let entries = self.lists.iter().zip(centroids.chunks_exact(self.width)).map(|(list, centroid)| {
             let start = end;
-            end += list.rows.div_ceil(SLOTS as u32);
+            end += list.slots.div_ceil(SLOTS as u32);
             if let Some(former) = &list.former {
                 return List { blocks: start..end, ..*former };
             }
-            let count = f64::from(list.rows.max(1));
+            let count = f64::from((list.slots - list.copies).max(1));
             let residual = (list.residual_sum / count) as f32;
             let is_far = squared_length(centroid) > FAR_RATIO * FAR_RATIO * residual;
             let stretch = stretch(squared_length(centroid), (list.squared_length_sum / count) as f32);
@@ -199,16 +223,21 @@ impl ListWriter {
     /// Converts the sorted blocks to the format of searches.
     fn interleave(&mut self, table: &[List], input: BuildInput<'_>) -> Result<(), Cancelled> {
         let block_len = self.layout.block_len;
+        let slot_len = block_len / SLOTS;
         let mut rest = &mut self.body[self.layout.blocks.clone()];
         let mut tasks = Vec::with_capacity(table.len());
         for (entry, list) in table.iter().zip(&self.lists) {
             let blocks = rest.split_off_mut(..entry.blocks.len() * block_len).unwrap_or_default();
-            tasks.push((Mutex::new(blocks), list.rows as usize, entry.is_far));
+            tasks.push((Mutex::new(blocks), list.slots as usize, entry.is_far));
         }
-        input.map(&tasks, |(blocks, rows, is_far)| {
+        input.map(&tasks, |(blocks, count, is_far)| {
             let centroid_sums = (!is_far).then_some(&self.centroid_sums[..]);
-            for (number, block) in blocks.lock().chunks_exact_mut(block_len).enumerate() {
-                interleave_block(block, (rows - number * SLOTS).min(SLOTS), self.width, centroid_sums);
+            let mut blocks = blocks.lock();
+            let mut unsorted = blocks[..count * slot_len].to_vec();
+            let mut slots: Vec<&mut [u8]> = unsorted.chunks_exact_mut(slot_len).collect();
+            slots.sort_by_key(|slot| link_of(slot) & COPY);
+            for (block, slots) in blocks.chunks_exact_mut(block_len).zip(slots.chunks_mut(SLOTS)) {
+                interleave_block(block, slots, self.width, centroid_sums);
             }
             Ok(())
         })?;
@@ -255,28 +284,31 @@ fn change_factor(sketch: &mut [u8], width: usize, position: usize, change: impl 
     *factor = change(f32::from_le_bytes(*factor)).to_le_bytes();
 }
 
-/// Interleaves the first `count` slots of an open block.
+fn link_of(slot: &[u8]) -> u32 {
+    slot.last_chunk().map_or(NONE, |bytes| u32::from_le_bytes(*bytes))
+}
+
+/// Writes slots of open blocks into a block for searches.
 ///
 /// A sketch estimates `<q - c, r>` for the query `q`, the centroid `c` and the residual `r`. With
 /// `centroid_sums`, the part `<c, r>` becomes part of the constant of the row, so that one lookup table of
 /// `q` serves all lists.
-fn interleave_block(block: &mut [u8], count: usize, width: usize, centroid_sums: Option<&[f32]>) {
-    let slot_len = block.len() / SLOTS;
-    let mut slots = block[..count * slot_len].to_vec();
+fn interleave_block(
+    block: &mut [u8],
+    slots: &mut [&mut [u8]],
+    width: usize,
+    centroid_sums: Option<&[[f32; 2]]>,
+) {
     let mut rows = [NONE; SLOTS];
-    for (slot, row) in slots.chunks_exact_mut(slot_len).zip(&mut rows) {
-        *row = slot.last_chunk().map_or(NONE, |bytes| u32::from_le_bytes(*bytes));
+    for (slot, row) in slots.iter_mut().zip(&mut rows) {
+        *row = link_of(slot);
         if let Some(sums) = centroid_sums {
+            let sum = sums[(*row & !COPY) as usize][usize::from(*row & COPY != 0)];
             let scale = sketch::read(slot, width).factors.scale;
-            change_factor(slot, width, ADD, |add| add + 2.0 * scale * sums[*row as usize]);
+            change_factor(slot, width, ADD, |add| add + 2.0 * scale * sum);
         }
     }
-    link_sketches::write_blocks(
-        0..count as u32,
-        width,
-        |slot| &slots[slot as usize * slot_len..][..slot_len],
-        block,
-    );
+    link_sketches::write_blocks(0..slots.len() as u32, width, |slot| &*slots[slot as usize], block);
     let links_start = block.len() - size_of_val(&rows);
     block[links_start..].copy_from_slice(bytemuck::cast_slice(&rows));
 }

@@ -42,6 +42,15 @@ pub(super) struct RoutedList {
     pub squared_distance: f32,
 }
 
+impl RoutedList {
+    /// Returns the squared distance from the query to the centroid, relative to the mean of the rows. It is
+    /// about 1 for a query that could be one of them, and infinite for a list with a single vector.
+    pub fn remoteness(&self) -> f32 {
+        let spread = self.list.rows_squared_length() - self.list.squared_length;
+        if spread > 0.0 { self.squared_distance / spread } else { f32::INFINITY }
+    }
+}
+
 /// A list with a centroid that was compared exactly.
 struct ComparedList {
     number: u32,

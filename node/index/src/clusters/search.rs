@@ -12,6 +12,8 @@
 //! `m` leaves `1 / m²` of them. If good rows keep arriving, the search reads all lists. The same rule covers
 //! each limit, each filter, and queries that are unlike the rows.
 //!
+//! **Copies** of rows in [second lists](super::copies) let good rows arrive earlier, and lower the multiple.
+//!
 //! **Remote lists.** If a round must wait for another machine, it grows to the size of a whole search, and
 //! the first round of the re-ranking grows too. More reads in parallel take less time than more rounds.
 
@@ -30,6 +32,13 @@ const RECALL_MARGIN: f64 = 1.1;
 /// The nearest lists reject most of their rows if the query is far from the accepted ones. Those are then at
 /// the edges of their lists, where centroids predict less, so the search continues up to this much longer.
 const FAR_FILTER_MARGIN_MAX: f64 = 1.5;
+/// A query with this [remoteness](RoutedList::remoteness) is *foreign*: of another kind than the rows, such
+/// as a text among images. Centroids predict less for it, so its search continues longer, and copies do not
+/// help it. Up to this value, the change is gradual.
+const FOREIGN_REMOTENESS: f32 = 2.5;
+const FOREIGN_MARGIN: f64 = 1.15;
+/// If all rows have copies, a search reaches the same recall with an end that is this much earlier.
+const COPY_SAVING: f64 = 0.2;
 /// Usually at least this share of the slots of a list contains a row.
 const USED_SLOTS: f64 = 0.7;
 /// From this effort on, a search reads all lists, unless their number is higher than the effort.
@@ -91,6 +100,8 @@ struct JointSearch<'a> {
     accepted: usize,
     /// The minimum number of slots of a round with remote lists.
     remote_slots: f64,
+    /// 0 for a query that is like the rows, up to 1 for a foreign one; `None` before the first lists.
+    foreignness: Option<f64>,
 }
 
 impl Clusters {
@@ -103,7 +114,9 @@ impl Clusters {
     /// Returns the number of rows that a typical search of this index alone reads, for 10 hits.
     pub fn rows_for_effort(&self, width: usize) -> usize {
         let growth = (f64::from(self.header.lists) / LISTS_PER_EFFORT_BASE).max(1.0).sqrt();
-        (width as f64 * self.slots_per_list() as f64 * growth).ceil() as usize
+        // Copies lengthen the lists, but a search then reads fewer.
+        let own_slots = self.slots_per_list() as f64 / (1.0 + self.header.copy_share());
+        (width as f64 * own_slots * growth).ceil() as usize
     }
 
     /// Whether a search with this effort reads all lists in the order of the file.
@@ -206,7 +219,8 @@ fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> 
         let read: u64 = search.scans.iter().map(|scan| scan.stats.visited).sum();
         // Fewer accepted rows than the filter has on average indicate that the query is far from them.
         let expected = USED_SLOTS * acceptance_rate * read as f64;
-        let margin = (expected / search.accepted.max(1) as f64).clamp(1.0, FAR_FILTER_MARGIN_MAX);
+        let filter_margin = (expected / search.accepted.max(1) as f64).clamp(1.0, FAR_FILTER_MARGIN_MAX);
+        let margin = filter_margin * search.query_margin();
         // A good row in a late list moves the end further. Without enough rows, the end is infinite.
         let end = margin * search.mean_position() * effort.width as f64 / EFFORT_UNIT;
         if search.accepted as f64 >= end {
@@ -238,7 +252,16 @@ impl<'a> JointSearch<'a> {
             scans.push(scan);
         }
         assert!(rows <= u64::from(u32::MAX), "the rows of all parts have numbers of 32 bits");
-        JointSearch { parts, scans, cursors, candidates, history: Vec::new(), accepted: 0, remote_slots: 0.0 }
+        JointSearch {
+            parts,
+            scans,
+            cursors,
+            candidates,
+            history: Vec::new(),
+            accepted: 0,
+            remote_slots: 0.0,
+            foreignness: None,
+        }
     }
 
     /// Reads lists with about this number of slots. Returns false if no list is left.
@@ -249,6 +272,9 @@ impl<'a> JointSearch<'a> {
         if !is_local {
             self.candidates.expect_remote_rows();
             lists.extend(self.next_lists(self.remote_slots.max(2.0 * slots) - slots).0);
+        }
+        if self.foreignness.is_none() && !lists.is_empty() {
+            self.adapt_to_query(&lists);
         }
         // The next list is screened before the scan of this one, so that its blocks have time to arrive.
         let mut prefetch = self.screen(&lists);
@@ -264,6 +290,26 @@ impl<'a> JointSearch<'a> {
             "each of the best rows refers to a list that was read"
         );
         self.cursors.iter().any(ListCursor::has_lists)
+    }
+
+    /// Decides from the first lists whether the search reads copies.
+    fn adapt_to_query(&mut self, lists: &[(usize, RoutedList)]) {
+        let remoteness =
+            lists.iter().map(|(_, routed)| routed.remoteness()).fold(FOREIGN_REMOTENESS, f32::min);
+        self.foreignness = Some(f64::from((remoteness - 1.0) / (FOREIGN_REMOTENESS - 1.0)).max(0.0));
+        if remoteness < FOREIGN_REMOTENESS && self.parts.iter().any(|part| part.index.header.copies > 0) {
+            self.candidates.use_copies();
+        }
+    }
+
+    /// Returns the factor of the end for this kind of query.
+    fn query_margin(&self) -> f64 {
+        // Only the parts with the best rows count. They can be small and new, and have no copies.
+        let best = &self.candidates.best;
+        let parts = best.iter().map(|row| self.parts[self.history[row.row as usize].0]);
+        let share = parts.map(|part| part.index.header.copy_share()).sum::<f64>() / best.len().max(1) as f64;
+        let foreignness = self.foreignness.unwrap_or(0.0);
+        (1.0 - foreignness) * (1.0 - COPY_SAVING * share) + foreignness * FOREIGN_MARGIN
     }
 
     /// Screens the first of these lists.
@@ -290,7 +336,8 @@ impl<'a> JointSearch<'a> {
             }
             // The limit is checked before the reads, which would be wasted on an abandoned part.
             let planned = scan.stats.visited as usize + cursor.credit as usize;
-            if planned.min(self.parts[part].index.len()) > self.parts[part].sketches_max {
+            let ClusterPart { index, sketches_max, .. } = self.parts[part];
+            if planned.min(index.len() + index.header.copies as usize) > sketches_max {
                 cursor.is_abandoned = true;
                 continue;
             }

@@ -73,7 +73,10 @@ impl Fixture {
 
     /// Returns the recall of searches with the calibrated effort, and their mean statistics.
     fn recall(&self, filter: RowFilter<'_>) -> (f32, Stats) {
-        let effort = self.index.calibration().effort(TARGET, 10).unwrap();
+        self.recall_with(filter, self.index.calibration().effort(TARGET, 10).unwrap())
+    }
+
+    fn recall_with(&self, filter: RowFilter<'_>, effort: usize) -> (f32, Stats) {
         let mut stats = Stats::default();
         let mut hits = 0;
         for query in self.queries().map(|query| query.with_filter(filter)) {
@@ -172,7 +175,8 @@ fn filters_and_deletions_extend_the_search_to_further_lists() {
     let deleted_at: Vec<AtomicU64> =
         (0..ROWS as u32).map(|row| u64::from(!is_accepted(&row)).into()).collect();
     for filter in [RowFilter::Bits(&bits), RowFilter::Live { deleted_at: &deleted_at, at: 1 }] {
-        let (recall, _) = fixture.recall(filter);
+        // The calibration of so few lists ends with the first round. A collection never uses less than 79.
+        let (recall, _) = fixture.recall_with(filter, 46);
         assert!(recall >= TARGET, "{recall} with {} rows", bits.count());
     }
     for query in fixture.queries().map(|query| query.with_filter(RowFilter::Bits(&bits))).take(5) {

@@ -31,7 +31,7 @@ const TASK_POINTS: usize = 4_096;
 
 /// The list of a point, and its further choices. The list is repeated if there are too few.
 pub(super) type NearestLists = [u32; CHOICES];
-const CHOICES: usize = 3;
+const CHOICES: usize = 6;
 
 /// The centroids of the cells and of their lists.
 pub(super) struct CentroidTree {

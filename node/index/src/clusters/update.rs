@@ -3,10 +3,12 @@
 //! New rows join the existing lists, and the other rows keep their lists and sketches, so their vectors are
 //! not read. A list that has become too long, too short or mostly new is dissolved. Its rows, and the new
 //! rows that fit no list, train additional centroids. So lists split and merge locally, and follow a drift of
-//! the data, as in SPFresh (Xu et al., SOSP 2023).
+//! the data, as in SPFresh (Xu et al., SOSP 2023). The [copies](super::copies) in a dissolved list are lost
+//! until their rows are encoded again.
 
 use super::Clusters;
-use super::build::{RowEncoder, list_count};
+use super::build::{Copies, RowEncoder, list_count};
+use super::copies::COPY;
 use super::kmeans::Means;
 use super::list_writer::{ListWriter, NONE};
 use super::space::Space;
@@ -55,7 +57,7 @@ impl Clusters {
         let Some(space) = &base.space_for(input) else { return Clusters::build(input, &()) };
         let (lists, means) = base.new_lists(input, space)?;
         let tree = CentroidTree::over(means, input)?;
-        let encoder = RowEncoder { input, space, tree: &tree };
+        let encoder = RowEncoder { input, space, tree: &tree, copies: Copies::Add };
         let mut writer = encoder.list_writer();
         let mut row_codes = encoder.sketch_writer();
         base.copy_lists(&lists, &mut writer, row_codes.as_mut(), input)?;
@@ -85,7 +87,8 @@ impl BaseIndex<'_> {
         let is_same_kind = header.distance == input.distance
             && header.words as usize == input.rows.dims()
             && header.seed == SEED;
-        if !is_same_kind || self.index.is_outdated() || header.is_coarse || 2 * kept <= input.rows.len() {
+        // Coarse indexes and those of 0.2.0 have no copies, and their kept rows would get none.
+        if !is_same_kind || self.index.is_outdated() || header.copies == 0 || 2 * kept <= input.rows.len() {
             return None;
         }
         let fitted = Space::fit(input.rows, input.distance, header.seed);
@@ -103,7 +106,7 @@ impl BaseIndex<'_> {
         let mut changes: Vec<ListChange> = all.iter().map(|list| self.change_of(*list)).collect();
         let tree = CentroidTree::over(self.means(&all), input)?;
         let mut fitting = Vec::new();
-        let encoder = RowEncoder { input, space, tree: &tree };
+        let encoder = RowEncoder { input, space, tree: &tree, copies: Copies::Omit };
         encoder.encode_rows(&self.rows_outside(&all, input), None, &mut |row, bytes| {
             let change = &mut changes[row.lists[0] as usize];
             if sketch::read(bytes, space.width()).factors.scale <= change.scale_max {
@@ -131,19 +134,23 @@ impl BaseIndex<'_> {
     }
 
     /// Returns the new number of a row that keeps its sketch. Equal rows are grouped again instead, because
-    /// the first one may be removed.
+    /// the first one may be removed. Returns `None` for the link of a copy.
     fn new_row(self, row: u32) -> Option<u32> {
         let new_row = self.new_rows.get(row as usize).copied().filter(|row| *row != NONE)?;
         (!self.index.header.has_duplicates || self.index.duplicates().rows(row).nth(1).is_none())
             .then_some(new_row)
     }
 
-    /// Returns the rows of the input that have no sketch in these lists, ascending.
+    /// Returns the rows of the input that have no own sketch in these lists, ascending.
     fn rows_outside(self, lists: &[u32], input: BuildInput<'_>) -> Vec<u32> {
+        let inside = self.rows_inside(lists, input);
+        (0..input.rows.len() as u32).filter(|row| !inside.contains(*row)).collect()
+    }
+
+    fn rows_inside(self, lists: &[u32], input: BuildInput<'_>) -> Bitset {
         let body = self.index.body();
         let rows = lists.iter().flat_map(|list| body.blocks(&body.list(*list))).flat_map(|block| block.links);
-        let inside = Bitset::with_rows(input.rows.len(), rows.filter_map(|row| self.new_row(*row)));
-        (0..input.rows.len() as u32).filter(|row| !inside.contains(*row)).collect()
+        Bitset::with_rows(input.rows.len(), rows.filter_map(|row| self.new_row(*row)))
     }
 
     fn change_of(self, list: u32) -> ListChange {
@@ -174,6 +181,7 @@ impl BaseIndex<'_> {
         input: BuildInput<'_>,
     ) -> Result<(), Cancelled> {
         let body = self.index.body();
+        let kept = self.rows_inside(lists, input);
         for (number, old) in (0..).zip(lists) {
             let list = body.list(*old);
             let links =
@@ -182,8 +190,13 @@ impl BaseIndex<'_> {
             let mut copied = 0;
             for block in body.blocks(&list) {
                 for (slot, &row) in block.links.iter().enumerate() {
-                    let Some(new_row) = self.new_row(row) else { continue };
-                    writer.keep_row(number, new_row, &block, slot);
+                    // A row that is encoded again gets a new copy.
+                    let new_row = self.new_row(row & !COPY).filter(|row| kept.contains(*row));
+                    let Some(new_row) = new_row else { continue };
+                    writer.keep_row(number, new_row | row & COPY, &block, slot);
+                    if row & COPY != 0 {
+                        continue;
+                    }
                     if let Some((to, from)) = row_codes.as_deref_mut().zip(self.index.row_codes()) {
                         to.write(
                             new_row as usize,

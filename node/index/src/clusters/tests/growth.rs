@@ -1,5 +1,6 @@
 //! Searches of several indexes, queries of another kind, and updates.
 
+use super::super::copies::COPY;
 use super::*;
 
 const TOPIC_DIMS: usize = 8;
@@ -75,6 +76,41 @@ fn one_effort_serves_each_limit_query_and_number_of_indexes() {
     assert!(one[0].1 < one[3].1 / 2 && eight[0].1 < 5 * one[0].1, "{one:?} {eight:?}");
 }
 
+/// Checks the invariants of [`copies`].
+fn check_copies(index: &Clusters) {
+    let body = index.body();
+    let mut own = Bitset::new(index.len());
+    let mut copied = Bitset::new(index.len());
+    for list in (0..index.header.lists).map(|number| body.list(number)) {
+        let links: Vec<u32> = body.blocks(&list).flat_map(|block| *block.links).collect();
+        assert!(links.is_sorted_by_key(|link| (link & COPY, *link == u32::MAX)), "{links:?}");
+        for link in links.into_iter().filter(|link| *link != u32::MAX) {
+            let rows = if link & COPY == 0 { &mut own } else { &mut copied };
+            assert!(rows.insert(link & !COPY), "{link} occurs twice, or is out of range");
+        }
+    }
+    assert_eq!(copied.count(), index.header.copies as usize);
+    assert!(copied.iter().all(|row| own.contains(row)) && copied.count() > index.len() / 3);
+}
+
+#[test]
+fn copies_save_sketches_and_a_reader_can_ignore_them() {
+    let data = topics(1, 32_000, 0..10);
+    let queries = topics(2, 200, 0..10);
+    let progress = Progress::new();
+    let input = BuildInput::new(rows(&data), Distance::Euclidean, &progress);
+    let plain = build::build(input, build::list_count(32_000), Copies::Omit).unwrap();
+    let mut indexes = [build(&data)];
+    check_copies(&indexes[0]);
+    let with_copies = measure(&indexes, &data, &queries, 10);
+    // An older version does not read this part of the header.
+    indexes[0].header.copies = 0;
+    let ignored = measure(&indexes, &data, &queries, 10);
+    let without = measure(&[plain], &data, &queries, 10);
+    assert!(with_copies.0 >= without.0 - 0.005 && with_copies.1 < without.1, "{with_copies:?} {without:?}");
+    assert!(ignored.0 >= without.0 - 0.005, "{ignored:?} {without:?}");
+}
+
 #[test]
 fn updates_follow_a_replacement_of_all_topics() {
     const STEP: usize = 2_000;
@@ -101,6 +137,7 @@ fn update_keeps_most_lists_and_contains_each_row_once() {
         (0..base.header.lists).any(|old| base.body().centroid(old) == updated.body().centroid(*list))
     };
     assert!((0..updated.header.lists).filter(is_old).count() * 10 >= base.header.lists as usize * 8);
+    check_copies(&updated);
 
     let index = AnyIndex::Clusters(updated);
     let stats = &mut Stats::default();
@@ -122,8 +159,10 @@ fn damaged_or_outdated_base_is_not_copied() {
     assert!(update(&base, 0, &data).to_bytes() != fresh);
     let mut damaged = base.to_bytes();
     damaged[HEADER + base.layout.blocks.end - 100] ^= 1;
-    base.header.revision = 0;
-    for bytes in [damaged, base.to_bytes()] {
+    let copies = std::mem::take(&mut base.header.copies);
+    let without_copies = base.to_bytes();
+    base.header = ClustersHeader { revision: 0, copies, ..base.header };
+    for bytes in [damaged, without_copies, base.to_bytes()] {
         assert!(update(&Clusters::open(bytes.into()).unwrap(), 0, &data).to_bytes() == fresh);
     }
 }
