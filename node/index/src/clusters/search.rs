@@ -336,8 +336,8 @@ impl<'a> JointSearch<'a> {
             }
             // The limit is checked before the reads, which would be wasted on an abandoned part.
             let planned = scan.stats.visited as usize + cursor.credit as usize;
-            let ClusterPart { index, sketches_max, .. } = self.parts[part];
-            if planned.min(index.len() + index.header.copies as usize) > sketches_max {
+            // If the rows are within the limit, all lists with their copies cost less than a late change.
+            if planned.min(self.parts[part].index.len()) > self.parts[part].sketches_max {
                 cursor.is_abandoned = true;
                 continue;
             }
