@@ -232,8 +232,7 @@ fn unsafe_code_is_confined() {
         "proto/runtime/platform/",
         // `GlobalAlloc` is an unsafe trait. The implementation only counts and forwards.
         "proto/meter/src/allocator.rs",
-        // Each declares one function of the allocator.
-        "deploy/flotilla/src/allocator.rs",
+        // Declares one function of the allocator.
         "deploy/flotilla/src/memory_monitor.rs",
         // The simulator replaces functions of the C library.
         "tests/sim/src/system_calls.rs",

@@ -1,17 +1,16 @@
 //! The binary `flotilla`: parses the command line, runs the command, prints errors.
 
-mod allocator;
-
 use std::process::ExitCode;
 
 use flotilla::cli::Cli;
 use flotilla::process;
 use flotilla_meter::CountingAllocator;
+use mimalloc::MiMalloc;
 
-use self::allocator::Allocator;
-
+/// Requests often free memory on another thread than the one that allocated it. The system allocator is slow
+/// at this.
 #[global_allocator]
-static ALLOCATOR: CountingAllocator<Allocator> = CountingAllocator(Allocator);
+static ALLOCATOR: CountingAllocator<MiMalloc> = CountingAllocator(MiMalloc);
 
 fn main() -> ExitCode {
     flotilla_platform::process::run_main(run)
