@@ -367,7 +367,8 @@ impl ObjectCache {
             let run = object.read_before(blocks.start, self.read_ahead_blocks_max(object));
             let ahead = if run >= SEQUENTIAL_BLOCKS_MIN { run } else { 0 };
             self.request(object, blocks.start..end.min(blocks.end + ahead));
-            if HAS_NEW_REQUESTS.take() {
+            // An earlier computation on this thread may have ended without a wait.
+            if HAS_NEW_REQUESTS.take() && meter::usage().objects.requests > 0 {
                 meter::count_object_reads(ObjectReads { round_trips: 1, ..ObjectReads::default() });
             }
             self.wait(object, &blocks)?;
