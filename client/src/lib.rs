@@ -75,7 +75,7 @@ pub use error::{Error, ErrorKind};
 pub use filter::Filter;
 pub use flotilla_model::fulltext::{Analyzer, Language, NativeRules};
 pub use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-pub use flotilla_model::patch::{Patch, PayloadEdit};
+pub use flotilla_model::patch::{Patch, PayloadEdit, ValueUpdates};
 pub use flotilla_model::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
 pub use flotilla_model::record::{Key, Payload, Record, Value};
 pub use flotilla_model::schema::{

@@ -136,6 +136,7 @@ impl Client {
     /// # use flotilla_client::{Client, Patch};
     /// # async fn example(client: Client) -> Result<(), flotilla_client::Error> {
     /// let patch = Patch::new("vm-1").set("power.state", "on").unset("power.since");
+    /// let patch = patch.increment("boots", 1).add("tags", ["running"]);
     /// println!("{} changed", client.patch("vms", vec![patch]).await?.patched);
     /// # Ok(())
     /// # }

@@ -1,7 +1,7 @@
 //! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of
 //! the log.
 //!
-//! Each replica has six [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
+//! Each replica has seven [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
 //! rows are frozen, and limits the size of memory and log regardless of other work. **Indexing** limits the
 //! vectors that searches must scan while segments are merged. **Merging** also checks stored data at a low
 //! rate, by reading one sealed segment at a time completely. Each job uses one of the node's [`WorkPermits`]
@@ -17,6 +17,8 @@
 //!
 //! **Bulk loads.** While writes arrive and searches do not, the store builds indexes rarely: see
 //! [`WorkConditions`].
+//!
+//! **Folding** keeps the patches in memory few ([`folding`]).
 //!
 //! **Reclaiming** removes deleted data from the segments and the log ([`reclaim`]). Another task deletes
 //! expired records ([`expiry`]).
@@ -36,6 +38,7 @@
 pub mod build_rate;
 pub(crate) mod expiry;
 mod file_check;
+mod folding;
 mod offloading;
 mod permits;
 mod reclaim;
@@ -66,6 +69,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
+use self::folding::FoldState;
 use self::offloading::OffloadingState;
 pub use self::permits::WorkPermits;
 use self::reclaim::ReclaimState;
@@ -114,6 +118,7 @@ enum Track {
     Sealing,
     Indexing,
     Merging,
+    Folding,
     Reclaiming,
     Sharing,
     Offloading,
@@ -121,7 +126,7 @@ enum Track {
 
 impl Track {
     fn frees_memory(self) -> bool {
-        matches!(self, Track::Sealing | Track::Sharing)
+        matches!(self, Track::Sealing | Track::Folding | Track::Sharing)
     }
 }
 
@@ -141,6 +146,7 @@ struct WorkerState {
     index_wake: Notify,
     /// Notified when segments may need to be merged.
     merge_wake: Notify,
+    folding: FoldState,
     /// Notified to interrupt the deletion of expired records.
     expiry_wake: Notify,
     permits: WorkPermits,
@@ -198,6 +204,7 @@ impl Worker {
             wake,
             index_wake: Notify::new(),
             merge_wake: Notify::new(),
+            folding: FoldState::default(),
             expiry_wake: Notify::new(),
             permits,
             indexing,
@@ -223,6 +230,7 @@ impl Worker {
             Track::Sealing,
             Track::Indexing,
             Track::Merging,
+            Track::Folding,
             Track::Reclaiming,
             Track::Sharing,
             Track::Offloading,
@@ -286,7 +294,7 @@ impl WorkerState {
     fn wake_all(&self) {
         [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
             .into_iter()
-            .chain([&self.sharing.signals.wake, &self.offloading.signals.wake])
+            .chain([&self.folding.wake, &self.sharing.signals.wake, &self.offloading.signals.wake])
             .for_each(Notify::notify_one);
     }
 
@@ -300,6 +308,7 @@ impl WorkerState {
             Track::Sealing => &self.wake,
             Track::Indexing => &self.index_wake,
             Track::Merging => &self.merge_wake,
+            Track::Folding => &self.folding.wake,
             Track::Reclaiming => &self.reclaim.wake,
             Track::Sharing => &self.sharing.signals.wake,
             Track::Offloading => &self.offloading.signals.wake,
@@ -310,6 +319,7 @@ impl WorkerState {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.indexing.cancel();
         self.merging.cancel();
+        self.folding.progress.cancel();
         self.reclaim.progress.cancel();
         self.sharing.progress.cancel();
         self.offloading.progress.cancel();
@@ -329,6 +339,7 @@ impl WorkerState {
                 Track::Sealing => self.seal().await,
                 Track::Indexing => self.index().await,
                 Track::Merging => self.merge().await,
+                Track::Folding => self.fold().await,
                 Track::Reclaiming => self.reclaim().await,
                 Track::Sharing => Box::pin(self.share()).await,
                 Track::Offloading => return Box::pin(self.run_offloading()).await,
@@ -339,6 +350,7 @@ impl WorkerState {
                     Track::Sealing => self.wait_for_frozen_rows().await,
                     Track::Indexing => self.wait_for_unindexed_rows().await,
                     Track::Merging => self.wait_for_merge_or_verify().await,
+                    Track::Folding => self.wait_for_fold().await,
                     Track::Reclaiming => self.wait_for_reclaim().await,
                     Track::Sharing | Track::Offloading => self.wait_for_sharing().await,
                 },
@@ -446,23 +458,6 @@ impl WorkerState {
         }
     }
 
-    /// Checks the next sealed segment, if the interval has passed.
-    async fn verify_if_due(self: &Arc<WorkerState>) -> Result<(), Fault> {
-        let every = self.options.verify_every;
-        if every.is_zero() || self.verified.lock().at.elapsed() < every {
-            return Ok(());
-        }
-        let check = self.step(Track::Merging, |state| {
-            let last = state.verified.lock().segment;
-            let next = state
-                .check_segment_after(last, Some(file_check::PERIODIC_CHECK_BYTES))?
-                .map(|check| check.number);
-            *state.verified.lock() = VerifyProgress { segment: next.unwrap_or(0), at: clock::now() };
-            Ok(next.is_some())
-        });
-        check.await.map(drop)
-    }
-
     /// Waits until enough memory is available for this kind of work, or the worker stops.
     async fn wait_for_memory(&self, track: Track) {
         if track.frees_memory() {
@@ -542,6 +537,7 @@ impl WorkerState {
         self.done.send_modify(|count| *count += 1);
         self.index_wake.notify_one();
         self.merge_wake.notify_one();
+        self.folding.wake.notify_one();
         self.sharing.signals.wake.notify_one();
         self.offloading.signals.wake.notify_one();
     }
@@ -560,7 +556,7 @@ impl WorkerState {
             Track::Sealing => vec![sealing],
             Track::Indexing => vec![building],
             Track::Merging | Track::Reclaiming => vec![merging, building],
-            Track::Sharing => vec![comparing],
+            Track::Folding | Track::Sharing => vec![comparing],
             Track::Offloading => vec![offloading],
         };
         let mut permits = Vec::with_capacity(queues.len());
@@ -570,7 +566,7 @@ impl WorkerState {
             permits.push(self.unless_stopped(queue.acquire_for(tenant)).await.ok_or(Fault::Cancelled)?);
         }
         match track {
-            Track::Sealing | Track::Sharing | Track::Offloading => {}
+            Track::Sealing | Track::Folding | Track::Sharing | Track::Offloading => {}
             Track::Indexing => self.indexing.reset(),
             Track::Merging => self.merging.reset(),
             Track::Reclaiming => self.reclaim.progress.reset(),

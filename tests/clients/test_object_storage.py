@@ -220,6 +220,25 @@ def test_small_segments_arrive_together(store):
         assert hits.plan["plans"][0]["segments"] == 2 and hits.cost["objects"]["round_trips"] == 1
 
 
+def test_patches_transfer_no_vectors(store):
+    with store.server(FLOTILLA_STORAGE_CACHE_BYTES="0") as client:
+        docs = client.create_collection("docs", 512, fields={"n": "integer"}, partitions=1)
+        vectors = RANDOM.standard_normal((ROWS, 512), dtype=np.float32)
+        docs.upsert({"key": np.arange(ROWS), "n": np.zeros(ROWS, int), "vector": vectors})
+        wait_until(lambda: store.metric("partition_object_bytes") > vectors.nbytes, "the files are in the store")
+    shutil.rmtree(store.folder / "server" / "data" / "cache")
+    with store.server() as client:
+        docs = client["docs"]
+        store.proxy.reset()
+        docs.patch([flotilla_db.Patch(n, increment={"n": n}) for n in range(ROWS)])
+        docs.patch_matching("n < 100", set={"small": True})
+        wait_until(lambda: list((store.folder / "server").rglob("fields.*/SEGMENT")), "the patches are folded")
+        assert docs.count("n >= 1000") == ROWS - 1_000 and docs.count("small = true") == 100
+        transfers = [request for request in store.proxy.forwarded if request.name.startswith("partitions/")]
+        assert not [request for request in transfers if request.method in ("GET", "PUT", "POST")]
+        assert docs.search(vectors[7], limit=1)[0].payload == {"n": 7, "small": True}
+
+
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
     with store.server() as client:
         # The next start replays these patches.
@@ -232,8 +251,10 @@ def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
         docs = client.with_options(timeout=10)["docs"]
         docs.upsert([{"key": 1, "n": -1}], vectors=VECTORS[:1])
         docs.delete([2])
-        assert docs.count("n < 3") == 2 and docs.get([9])[0].payload["odd"] == 3
-        assert docs.get([2_995])[0].payload["odd"] == 4 and docs.get([10])[0].payload["text"] == TEXTS[10]
+        assert docs.count("n < 3") == 2 and docs.get([9], fields=["odd"])[0].payload == {"odd": 3}
+        # The other fields of a patched record are still in the store.
+        assert docs.get([2_995], fields=["odd"])[0].payload == {"odd": 4}
+        assert docs.get([10], fields=["large"])[0].payload == {"large": "x" * 40_000}
         for call in [lambda: docs.get([5]), lambda: docs.patch(flotilla_db.Patch(5, set={"n": 0}))]:
             with pytest.raises(flotilla_db.FlotillaError, match="object store"):
                 call()

@@ -89,6 +89,24 @@ cases:
         returns: {patched: 1, conflicts: [{key: 99, index: 1}]}
       - {<<: *patch_matching, returns: {patched: 2}}
       - {call: records/count, with: {collection: $vms, filter: 'zone = "east" and cpu >= 8'}, returns: 1}
+    counters and lists:
+      - call: records/patch
+        with:
+          collection: $vms
+          patches:
+            patches:
+              - {key: 1, increment: {cpu: 2, load.day: 0.5}, add: {tags: [a, b, a]}}
+              - {key: 1, increment: {cpu: -1}, add: {tags: [b, c]}, remove: {tags: [a]}}
+              - {key: 2, increment: {cpu: 1, zone: 1}}
+              - {key: 3, increment: {cpu: 18446744073709551615}}
+        returns:
+          patched: 2
+          conflicts:
+            - {key: 2, reason: {contains: "zone: an increment requires a number"}}
+            - {key: 3, reason: {contains: "cpu: 4 + 18446744073709551615 overflows"}}
+      - call: records/get
+        with: {collection: $vms, keys: [1, 2, 3], with_payload: true}
+        returns: [{payload: {cpu: 9, load: {day: 0.5}, tags: [b, c]}}, {payload: {cpu: 2}}, {payload: {cpu: 4}}]
     replace:
       - {<<: *replace, returns: {written: 3, inserted: 2, removed: 1}}
       - {<<: *scan, returns: [{key: 2}, {key: 3}, {key: 7}, {key: 8}]}
@@ -338,6 +356,13 @@ cases:
         faults: *lost
         attempts: [a, a]
         returns: {deleted: 1}
+    increment with a lost response is applied once:
+      - call: records/patch
+        with: {collection: $vms, patches: {patches: [{key: 1, increment: {cpu: 1}}]}}
+        faults: *lost
+        attempts: [a, a]
+        returns: {patched: 1}
+      - {call: records/get, with: {collection: $vms, keys: [1], with_payload: true}, returns: [{payload: {cpu: 9}}]}
     next write has a new request id:
       - {<<: *insert, returns: {inserted: 1}}
       - {<<: *insert, returns: {inserted: 0, conflicts: [{key: 4}]}}

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan};
+use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan, ValueUpdates};
 use flotilla_model::limits::PROJECTION_MAX;
-use flotilla_model::record::Value;
+use flotilla_model::record::{Payload, Value};
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
@@ -20,11 +20,12 @@ const FILTER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Arguments of `flotilla patch`.
 #[derive(Args, Debug)]
 #[command(
-    group(ArgGroup::new("change").required(true).multiple(true).args(["set", "unset"])),
+    group(ArgGroup::new("change").required(true).multiple(true).args(["set", "unset", "increment", "add", "remove"])),
     after_help = "Examples:
   flotilla patch vms --key vm-1 --set 'state=\"on\"' --set cpu=8 --unset power.since
   flotilla patch vms --key vm-1 --key vm-2 --set 'tags=[\"pci\"]'
   flotilla patch vms --key vm-1 --if-version 41 --set cpu=8
+  flotilla patch vms --key vm-1 --increment boots=1 --add 'tags=[\"on\"]' --remove 'tags=[\"off\"]'
   flotilla patch vms --filter 'owner = \"platform\" and cpu >= 16' --set size.class='\"large\"'
 
 Paths are dotted and may lead through maps; missing maps are created. Values are JSON, so text needs double quotes. With
@@ -43,6 +44,15 @@ pub struct PatchArgs {
     /// Remove a field and everything below it; repeatable
     #[arg(long, value_name = "PATH", value_parser = field_arg::parse)]
     unset: Vec<String>,
+    /// Add a number to a field, in which a missing value counts as 0; repeatable
+    #[arg(long, value_name = "PATH=NUMBER", value_parser = assignment, conflicts_with = "filter")]
+    increment: Vec<(String, Value)>,
+    /// Append the elements that a list lacks; repeatable
+    #[arg(long, value_name = "PATH=LIST", value_parser = assignment, conflicts_with = "filter")]
+    add: Vec<(String, Value)>,
+    /// Remove all equal elements from a list; repeatable
+    #[arg(long, value_name = "PATH=LIST", value_parser = assignment, conflicts_with = "filter")]
+    remove: Vec<(String, Value)>,
     /// Change only records with this version
     #[arg(long, value_name = "N", requires = "key")]
     if_version: Option<u64>,
@@ -68,18 +78,18 @@ fn assignment(argument: &str) -> Result<(String, Value), String> {
     Ok((path, json::value_from(value)))
 }
 
-impl PatchArgs {
-    /// Builds the edit from --set and --unset.
-    fn edit(&self) -> anyhow::Result<PayloadEdit> {
-        let mut edit = PayloadEdit { unset: self.unset.clone(), ..PayloadEdit::default() };
-        for (path, value) in &self.set {
-            if edit.set.insert(path.clone(), value.clone()).is_some() {
-                bail!("--set contains `{path}` twice");
-            }
+/// Returns the values of an option by their paths.
+fn by_path(option: &str, assignments: &[(String, Value)]) -> anyhow::Result<Payload> {
+    let mut values = Payload::new();
+    for (path, value) in assignments {
+        if values.insert(path.clone(), value.clone()).is_some() {
+            bail!("--{option} contains `{path}` twice");
         }
-        Ok(edit)
     }
+    Ok(values)
+}
 
+impl PatchArgs {
     /// Prints a warning for each field of --unset that neither the schema nor any record has. If the check
     /// fails, prints nothing.
     async fn check_unset(&self, client: &Client) {
@@ -94,7 +104,12 @@ impl PatchArgs {
 
     /// Patches the records and prints the result.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let edit = self.edit()?;
+        let edit = PayloadEdit { set: by_path("set", &self.set)?, unset: self.unset.clone() };
+        let updates = ValueUpdates {
+            increment: by_path("increment", &self.increment)?,
+            add: by_path("add", &self.add)?,
+            remove: by_path("remove", &self.remove)?,
+        };
         let client = self.records.connect(&self.target).await?;
         let collection = self.records.collection.get();
         self.check_unset(&client).await;
@@ -108,6 +123,7 @@ impl PatchArgs {
             None => {
                 let patches = self.records.keys().map(|key| Patch {
                     edit: edit.clone(),
+                    updates: updates.clone(),
                     if_version: self.if_version,
                     ..Patch::new(key)
                 });

@@ -42,9 +42,15 @@ export interface StoredRecord<P> extends Omit<v1.Record, "payload" | "vectors"> 
 /** New values by field name or dotted path. */
 export type Changes<P> = Partial<P> & { [path: `${string}.${string}`]: unknown };
 
-export interface Patch<P> extends Omit<v1.Patch, "set"> {
+export interface Patch<P> extends Omit<v1.Patch, "set" | "increment" | "add" | "remove"> {
   key: v1.KeyInput;
   set?: Changes<P>;
+  /** Numbers to add to the stored ones, by dotted path. A missing value counts as 0. */
+  increment?: { [path: string]: number | bigint };
+  /** Elements to append to lists, unless these contain them. Creates missing lists. */
+  add?: { [path: string]: readonly unknown[] };
+  /** Elements to remove from lists, before `add`. */
+  remove?: { [path: string]: readonly unknown[] };
 }
 
 export interface PatchMatching<P> extends Omit<v1.PatchMatching, "filter" | "set">, CallOptions {

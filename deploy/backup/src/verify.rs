@@ -95,6 +95,10 @@ async fn check_digest(
         let page = ChangePage::decode(&page)?;
         records += page.written.len() as u64;
         page.written.iter().for_each(|row| digest.add(row));
+        for patch in &page.patched {
+            let [old, new] = patch.apply(&local.view)?;
+            digest.replace_payload(&old, &new);
+        }
     }
     let schema = stored.collection.schema.as_ref();
     let content = v1::PartitionContent { records, digests: digest.to_wire(), ..Default::default() };

@@ -13,13 +13,15 @@
 use bytes::Bytes;
 
 /// The newest set of commands that this version can apply. Replicas report it to their leaders.
-pub const COMMAND_SET: u32 = 15;
+pub const COMMAND_SET: u32 = 16;
 /// The first command set that nodes lock.
 const LOCKED_COMMAND_SET_MIN: u32 = 9;
 /// The first command set in which the history has steps of several writes, the server's work, and aliases.
 pub const STEPS_COMMAND_SET: u32 = 14;
 /// The first command set with learners that follow the load, and with copy sets.
 pub const LEARNERS_COMMAND_SET: u32 = 15;
+/// The first command set in which rows are patched in place, and in which patches change counters and lists.
+pub const PATCHES_COMMAND_SET: u32 = 16;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;

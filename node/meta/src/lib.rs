@@ -49,7 +49,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
-pub use self::command_sets::{COMMAND_SET, LEARNERS_COMMAND_SET, STEPS_COMMAND_SET};
+pub use self::command_sets::{COMMAND_SET, LEARNERS_COMMAND_SET, PATCHES_COMMAND_SET, STEPS_COMMAND_SET};
 use self::command_sets::{FORWARDED_PREFIX, without_prefix};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RateLeases};

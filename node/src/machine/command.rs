@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId};
-use flotilla_model::patch::PayloadEdit;
-use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::patch::{PayloadEdit, ValueUpdates};
+use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::{FieldType, VectorSlot};
+use flotilla_storage::InPlace;
 use flotilla_storage::row::{StoredRow, StoredVector};
 use flotilla_storage::store::SegmentList;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,9 @@ pub struct Command {
     /// For the history. The log stores it separately, at the end of the entry.
     #[serde(skip)]
     pub stamp: Option<Stamp>,
+    /// Lets the command patch rows in place. The log stores it separately too.
+    #[serde(skip)]
+    pub in_place: Option<InPlace>,
 }
 
 /// The operation of a command.
@@ -199,6 +203,34 @@ impl Operation {
         encoded.filter_map(|key| Key::from_bytes(key)).chain(stepped.iter().cloned())
     }
 
+    /// Whether the operation can change a vector or a text of a stored record, and keep its other vectors.
+    pub fn may_copy_vectors(&self, in_place: &InPlace) -> bool {
+        let Operation::Patch(target, PayloadRules { derived, updates, .. }) = self else { return false };
+        let mut texts = in_place.clone();
+        texts.add_texts(derived.fields.values().flatten());
+        let affects_text = |path: &String| texts.affects_text(path);
+        let (patches, change) = match target {
+            PatchTarget::Matching(patch, _) => return patch.edit.paths().any(affects_text),
+            PatchTarget::Keys(patches, options, _) => (patches, &options.change),
+        };
+        let changes_text = match change {
+            None => false,
+            Some(PayloadChange::Replace(_)) => !texts.text_roots.is_empty(),
+            Some(PayloadChange::Merge { path: None, entries }) => entries.keys().any(affects_text),
+            Some(PayloadChange::Merge { path: Some(path), .. }) => texts.affects_text(path.first_field()),
+            Some(PayloadChange::Remove(paths)) => {
+                paths.iter().any(|path| texts.affects_text(path.first_field()))
+            }
+        };
+        changes_text
+            || updates.values().flat_map(ValueUpdates::paths).any(affects_text)
+            || patches.iter().any(|patch| {
+                !patch.vectors.is_empty()
+                    || !patch.unset_vectors.is_empty()
+                    || patch.edit.paths().any(affects_text)
+            })
+    }
+
     /// Whether the work of the operation depends on the contents of stored records.
     pub fn needs_evaluation(&self) -> bool {
         match self {
@@ -248,6 +280,9 @@ pub struct PayloadRules {
     /// The log stores them separately, after the command.
     #[serde(skip)]
     pub derived: DerivedVectors,
+    /// The changes of counters and lists, by the position of their patch. Stored separately too.
+    #[serde(skip)]
+    pub updates: BTreeMap<usize, ValueUpdates>,
 }
 
 /// A change of a record, in its stored form.
@@ -319,6 +354,7 @@ impl Command {
             vectors: Vec::new(),
             rejection_bytes_max: None,
             stamp: None,
+            in_place: None,
         }
     }
 }

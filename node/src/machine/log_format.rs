@@ -15,6 +15,7 @@
 //! | 9 to 13 | the newest layout, as in version 0.2.0 | the version of the cluster |
 //! | 14 | stamps for steps of several writes, and for the work of the server | the times of aliases |
 //! | 15 | | learners on shard nodes, and copy sets |
+//! | 16 | version 8 of an entry: patches in place, counters and lists | |
 
 mod long_words;
 
@@ -40,6 +41,8 @@ use super::request_id::RequestId;
 /// The first version. Versions 5 and 6 have the same layout, but [`long_words`] count in all their filters.
 const VERSION: u8 = 4;
 const NEWEST_VERSION: u8 = 7;
+/// The same layout with more parts after the command. Only entries that need them have this version.
+const PATCHES_VERSION: u8 = 8;
 
 type ConditionalRows = Vec<(WriteCondition, StoredRow)>;
 
@@ -132,6 +135,13 @@ impl Command {
     /// Encodes the command in the newest layout.
     pub fn encode(&self) -> Result<Bytes, postcard::Error> {
         let derived = if let Operation::Patch(_, rules) = &self.body { Some(&rules.derived) } else { None };
+        let updates = if let Operation::Patch(_, rules) = &self.body { Some(&rules.updates) } else { None };
+        if self.in_place.is_some() || updates.is_some_and(|updates| !updates.is_empty()) {
+            return encode_entry(
+                &(PATCHES_VERSION, self, derived.zip(updates), &self.stamp, &self.in_place),
+                None,
+            );
+        }
         match &self.stamp {
             Some(stamp) => match derived {
                 Some(derived) => encode_entry(&(NEWEST_VERSION, self, derived, stamp), None),
@@ -144,7 +154,7 @@ impl Command {
     /// Decodes an entry of this or any older version. All replicas reject an entry that they cannot decode.
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
-            Some((&version @ VERSION..=NEWEST_VERSION, entry)) => {
+            Some((&version @ VERSION..=PATCHES_VERSION, entry)) => {
                 decode_entry(version, entry).map_err(|error| Rejection::Unreadable(error.to_string()))
             }
             Some((version, _)) => Err(Rejection::Unreadable(format!("unknown command version {version}"))),
@@ -178,21 +188,28 @@ pub(super) fn is_unbounded(entry: &[u8]) -> bool {
 
 /// Whether an entry has an evaluation, so that it may read stored records. Reads only its first bytes.
 pub(super) fn is_evaluated(entry: &[u8]) -> bool {
-    entry.starts_with(&[NEWEST_VERSION, 1])
+    matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 1, ..])
 }
 
 /// Whether an entry [is unbounded](is_unbounded), or its evaluation marks it as long.
 pub(super) fn is_deferrable(entry: &[u8]) -> bool {
-    entry.starts_with(&[NEWEST_VERSION, 1, 1]) || is_unbounded(entry)
+    matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 1, 1, ..]) || is_unbounded(entry)
 }
 
 /// Estimates the work to decode an entry and to store its rows. Reads only its first bytes.
 pub(super) fn linear_work(entry: &[u8]) -> usize {
     // Rows are only copied, but the filters and edits of evaluated commands consist of many small values.
-    entry.len() * if entry.starts_with(&[NEWEST_VERSION, 0]) { 1 } else { 16 }
+    entry.len() * if matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 0, ..]) { 1 } else { 16 }
 }
 
 fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
+    if version == PATCHES_VERSION {
+        let (mut command, parts, stamp, in_place): (Command, Option<_>, _, _) = postcard::from_bytes(entry)?;
+        if let (Operation::Patch(_, rules), Some(parts)) = (&mut command.body, parts) {
+            (rules.derived, rules.updates) = parts;
+        }
+        return Ok(Command { stamp, in_place, ..command });
+    }
     let (mut command, mut rest) = if version == NEWEST_VERSION {
         postcard::take_from_bytes::<Command>(entry)?
     } else {

@@ -33,7 +33,7 @@ use flotilla_model::record::Key;
 use flotilla_model::tenant::split_qualified_name;
 use flotilla_raft::machine::{INLINE_WORK_MAX, Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
-use flotilla_storage::{Fault, OwnershipDiff, Quarantine, WriteCount};
+use flotilla_storage::{Fault, InPlace, OwnershipDiff, Quarantine, WriteCount};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
@@ -111,7 +111,9 @@ pub struct PartitionMachine {
     must_freeze: bool,
     /// The announced work of the current command, if it runs on a thread of the runtime.
     inline_work: Option<usize>,
-    /// A cache of the highest write index of each sealed segment.
+    /// The rules of the current command for patches in place.
+    in_place: Option<InPlace>,
+    /// A cache of the highest origin of each sealed segment.
     last_writes: BTreeMap<u64, LogIndex>,
 }
 
@@ -180,6 +182,7 @@ impl PartitionMachine {
             signals,
             must_freeze: false,
             inline_work: None,
+            in_place: None,
             last_writes: BTreeMap::new(),
         })
     }
@@ -220,14 +223,20 @@ impl PartitionMachine {
         let is_long = self.replaces.has_staged() || self.may_wait_for_objects(entry);
         self.announce(if is_long { usize::MAX } else { log_format::linear_work(entry) })?;
         let mut command = Command::decode(entry)?;
-        self.announce(command.body.rows().len() * KEY_WORK)?;
+        // A new row can be compared with a much larger stored one.
+        let compares_rows = command.in_place.is_some() && !command.body.rows().is_empty();
+        let compared_bytes = if compares_rows { self.store.typical_payload_bytes() } else { 0 };
+        self.announce(command.body.rows().len() * (KEY_WORK + compared_bytes))?;
         if command.collection != self.collection {
             return Err(Rejection::OtherIncarnation.into());
         }
-        match command.stamp.take() {
+        self.in_place = command.in_place.take();
+        let result = match command.stamp.take() {
             Some(stamp) => self.apply_stamped(index, command, &stamp),
             None => self.apply_command(index, command),
-        }
+        };
+        self.in_place = None;
+        result
     }
 
     fn apply_command(&mut self, index: LogIndex, command: Command) -> ApplyResult {
@@ -235,9 +244,13 @@ impl PartitionMachine {
             self.store.declare_vectors(index, &command.vectors);
         }
         if let Some(Evaluation { verdicts, .. }) = &command.evaluation {
-            let lacks_row =
-                |key: &Key| verdicts.get(&key.to_bytes()).is_none_or(|verdict| verdict.row.is_none());
-            self.store.view().request(command.body.read_keys().filter(lacks_row), true, true);
+            let in_place = self.in_place.as_ref();
+            let lacks_row = |key: &Key| {
+                verdicts.get(&key.to_bytes()).is_none_or(|verdict| verdict.row.is_none())
+                    && in_place.is_none_or(|in_place| !in_place.rows.contains_key(&key.to_bytes()))
+            };
+            let has_vectors = in_place.is_none_or(|in_place| !in_place.omits_values);
+            self.store.view().request(command.body.read_keys().filter(lacks_row), true, has_vectors);
         }
         let entry =
             LogEntry { index, request: command.request, rejection_bytes_max: command.rejection_bytes_max };

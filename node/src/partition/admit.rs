@@ -47,16 +47,18 @@ pub(super) fn admit(
         WriteOperation::Patch(patches, options, ComputedVectors { text_hashes, is_fill }) => {
             check_max("patches", "patches", BATCH_MAX, patches.len())?;
             options.check(spec, patches.len())?;
-            let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
-            let patches: Vec<PatchRow> = patches.collect::<Result<_, _>>()?;
-            ownership.check(patches.iter().map(|patch| patch.key.as_slice()))?;
+            let rows = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
+            let rows: Vec<PatchRow> = rows.collect::<Result<_, _>>()?;
+            ownership.check(rows.iter().map(|patch| patch.key.as_slice()))?;
             let text_hashes = text_hashes.into_iter().filter_map(|((position, name), hash)| {
                 Some(((position, u16::try_from(spec.vector_ordinal(&name)?).ok()?), hash))
             });
             let mut rules = rules(spec);
             rules.derived.text_hashes = text_hashes.collect();
+            let updates = patches.into_iter().map(|patch| patch.updates).enumerate();
+            rules.updates = updates.filter(|(_, updates)| !updates.is_empty()).collect();
             let author = if is_fill { Author::Server } else { Author::User };
-            Operation::Patch(PatchTarget::Keys(patches, options, author), rules)
+            Operation::Patch(PatchTarget::Keys(rows, options, author), rules)
         }
         WriteOperation::PatchMatching(filter, edit) => {
             edit.check("matching")?;
@@ -134,7 +136,7 @@ fn rules(spec: &CollectionSpec) -> PayloadRules {
         fields: spec.fields.clone(),
         lenient_fields: spec.lenient_fields.clone(),
         strict: spec.strict,
-        derived: Default::default(),
+        ..PayloadRules::default()
     }
 }
 

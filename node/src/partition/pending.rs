@@ -48,8 +48,8 @@ pub(super) struct FillStates(Mutex<BTreeMap<String, Arc<Mutex<FillState>>>>);
 
 #[derive(Default)]
 struct FillState {
-    /// The rows that are known to have no text, by sealed segment.
-    blank_rows: BTreeMap<u64, Bitset>,
+    /// The rows that are known to have no text, by sealed segment. Patches after the log index can add one.
+    blank_rows: BTreeMap<u64, (Bitset, LogIndex)>,
     /// The count of the latest lookup.
     pending: u64,
     /// The serial of a view, and its count for searches.
@@ -58,6 +58,8 @@ struct FillState {
 }
 
 struct PendingLookup {
+    /// The log index of the view.
+    at: LogIndex,
     embedding: Embedding,
     lacks_vector: CompiledFilter,
     state: Arc<Mutex<FillState>>,
@@ -83,7 +85,13 @@ impl PendingLookup {
         let mut rows = Bitset::clone(&without_vector);
         self.found.embedded += u64::from(segment.live()).saturating_sub(rows.count() as u64);
         let cached = segment.identity().and_then(|id| self.state.lock().blank_rows.get(&id).cloned());
-        let mut blank = cached.unwrap_or_else(|| Bitset::new(rows.len()));
+        let (mut blank, mut patched_until) = cached.unwrap_or_else(|| (Bitset::new(rows.len()), 0));
+        // Most segments have no row without the vector.
+        let patched = if rows.count() == 0 { Vec::new() } else { segment.patched_after(patched_until) };
+        for row in patched {
+            blank.remove(row);
+            patched_until = patched_until.max(segment.write_index(row));
+        }
         rows.and_not(&blank);
         self.found.pending += rows.count() as u64;
         for row in rows.iter() {
@@ -104,8 +112,10 @@ impl PendingLookup {
                 self.blank_rows += usize::from(segment.identity().is_some());
             }
         }
-        if let Some(id) = segment.identity().filter(|_| blank.count() > 0) {
-            self.state.lock().blank_rows.insert(id, blank);
+        // A lookup with a newer view may have seen a text in a row that is blank in this one.
+        let is_worth_keeping = patched_until <= self.at && (blank.count() > 0 || patched_until > 0);
+        if let Some(id) = segment.identity().filter(|_| is_worth_keeping) {
+            self.state.lock().blank_rows.insert(id, (blank, patched_until));
         }
         Ok(())
     }
@@ -136,6 +146,7 @@ impl Replica {
         let view = self.store.view();
         let read = ReadView { ownership_filter: self.ownership.ownership_filter(&view, &ownership)?, view };
         let lookup = PendingLookup {
+            at: read.view.at,
             embedding: embedding.clone(),
             lacks_vector: CompiledFilter::Not(Box::new(CompiledFilter::HasVector(column.to_owned()))),
             state: self.fill_state(column),

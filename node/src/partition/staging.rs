@@ -66,7 +66,12 @@ pub enum StagingStep {
     /// Writes pieces of files.
     Write(Vec<v1::FilePiece>),
     /// Applies a page of changes.
-    Apply(v1::StagedChanges),
+    Apply {
+        /// The page and its number.
+        changes: v1::StagedChanges,
+        /// Whether all nodes open a folder with patched rows.
+        may_patch: bool,
+    },
     /// Applies a page of kept keys.
     KeptKeys(v1::StagedChanges),
     /// Makes the data durable, and returns its digest.
@@ -213,9 +218,9 @@ impl Staging {
                     pieces.iter().try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data))
                 })?;
             }
-            StagingStep::Apply(changes) => {
+            StagingStep::Apply { changes, may_patch } => {
                 if let Some(folder) = &mut staged.folder {
-                    folder.apply(changes.sequence, ChangePage::decode(&changes.page)?)?;
+                    folder.apply(changes.sequence, ChangePage::decode(&changes.page)?, may_patch)?;
                 }
             }
             StagingStep::KeptKeys(kept) => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
+use flotilla_meta::PATCHES_COMMAND_SET;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
@@ -14,6 +15,7 @@ use flotilla_model::record::Key;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::content_hash::reused_id_error;
 use flotilla_raft::ProposalPause;
+use flotilla_storage::InPlace;
 use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
@@ -207,14 +209,37 @@ impl Replica {
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
         let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
-        let command =
-            Command { vectors, rejection_bytes_max, stamp, ..Command::new(self.collection, request, body) };
+        let in_place = self.in_place_rules(&body)?;
+        let command = Command {
+            vectors,
+            rejection_bytes_max,
+            stamp,
+            in_place,
+            ..Command::new(self.collection, request, body)
+        };
         if command.body.needs_evaluation() {
             return Box::pin(self.propose_evaluated(command)).await;
         }
         let entry = command.encode();
         drop(command);
         self.propose_entry(entry, rows, None).await
+    }
+
+    /// Returns the rules by which the operation patches rows in place; `None` if it writes whole rows.
+    fn in_place_rules(&self, body: &Operation) -> Result<Option<InPlace>, ApiError> {
+        if !self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET) {
+            if matches!(body, Operation::Patch(_, rules) if !rules.updates.is_empty()) {
+                let reason =
+                    "increment, add and remove require that all nodes are upgraded; retry afterwards";
+                return Err(ApiError::Unavailable(reason.to_owned()));
+            }
+            return Ok(None);
+        }
+        let uses_rows = body.needs_evaluation() || matches!(body, Operation::Upsert(_));
+        Ok((uses_rows && self.store.is_worth_patching()).then(|| {
+            let in_place = InPlace::new(&self.store.spec(), !self.store.uses_objects());
+            InPlace { omits_values: !body.may_copy_vectors(&in_place), ..in_place }
+        }))
     }
 
     /// Proposes an encoded command with this number of rows. `pause` is that of the caller, if it has one.

@@ -14,7 +14,7 @@ use flotilla_storage::store::SegmentCheck;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Worker, WorkerState};
+use super::{Track, VerifyProgress, Worker, WorkerState};
 
 /// Maximum number of repairs that a replica remembers for the next deep verification.
 const REPAIRS_MAX: usize = 32;
@@ -90,6 +90,21 @@ impl Worker {
 }
 
 impl WorkerState {
+    /// Checks the next sealed segment, if the interval has passed.
+    pub(super) async fn verify_if_due(self: &Arc<WorkerState>) -> Result<(), Fault> {
+        let every = self.options.verify_every;
+        if every.is_zero() || self.verified.lock().at.elapsed() < every {
+            return Ok(());
+        }
+        let check = self.step(Track::Merging, |state| {
+            let last = state.verified.lock().segment;
+            let next = state.check_segment_after(last, Some(PERIODIC_CHECK_BYTES))?.map(|check| check.number);
+            *state.verified.lock() = VerifyProgress { segment: next.unwrap_or(0), at: clock::now() };
+            Ok(next.is_some())
+        });
+        check.await.map(drop)
+    }
+
     /// Removes the indexes in which searches have found damage. Blocks.
     pub(super) fn drop_damaged_indexes(&self) -> Result<(), Fault> {
         self.store.drop_damaged_indexes()?.iter().for_each(|fault| self.file_checks.record(fault));

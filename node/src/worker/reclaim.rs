@@ -367,6 +367,7 @@ impl WorkerState {
             vectors: self.store.spec().vector_slots.clone(),
             rejection_bytes_max: None,
             stamp: None,
+            in_place: None,
         };
         let Ok(command) = command.encode() else { return };
         // The next pass retries.

@@ -16,7 +16,7 @@ mod staged_folder;
 mod tests;
 
 pub use export::{Export, OwnedRows, PendingDigest};
-pub use page::{ChangePage, KeptKeys, PAGE_BYTES};
+pub use page::{ChangePage, KeptKeys, PAGE_BYTES, RecordPatch};
 pub use staged_folder::StagedFolder;
 
 pub use crate::content_digest::ContentDigest;

@@ -131,7 +131,30 @@ pub(super) fn stored_vectors<'a>(
     vectors.collect()
 }
 
+/// Returns a [placeholder](StoredVector::kept) for each vector of a row.
+pub(super) fn kept_vectors<'a>(
+    columns: impl Iterator<Item = Option<VectorColumn<'a>>>,
+    row: u32,
+) -> Vec<StoredVector> {
+    let present =
+        (0..).zip(columns).filter(|(_, column)| column.is_some_and(|column| column.slot(row).is_some()));
+    present.map(|(ordinal, _)| StoredVector::kept(ordinal)).collect()
+}
+
 impl<'a> VectorColumn<'a> {
+    /// Whether the row has exactly this vector. Most other vectors of a file fail on their checksum, before
+    /// any value is read.
+    pub fn has_vector(&self, row: u32, vector: &StoredVector) -> bool {
+        let Some(slot) = self.slot(row) else { return false };
+        let (words, spans) = vectors::split_spans(&self.shape.spec, &vector.values);
+        self.norm(slot).to_bits() == vector.norm.to_bits()
+            && self
+                .checksums
+                .is_none_or(|sums| sums.get(slot as usize) == Some(&slot_checksum(words, vector.norm)))
+            && self.spans_of(slot) == spans
+            && bytemuck::cast_slice::<f32, u32>(self.words(slot)) == bytemuck::cast_slice::<f32, u32>(words)
+    }
+
     /// Returns the slot of a row; `None` if the row lacks the vector.
     pub fn slot(&self, row: u32) -> Option<u32> {
         match self.slot_rows {

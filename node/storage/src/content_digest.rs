@@ -35,6 +35,12 @@ impl ContentDigest {
         self.combine(hashes(row), u128::wrapping_sub);
     }
 
+    /// Replaces the payload of a record that was added. Ignores the vectors.
+    pub fn replace_payload(&mut self, old: &StoredRow, new: &StoredRow) {
+        self.combine(hashes(old).take(1), u128::wrapping_sub);
+        self.combine(hashes(new).take(1), u128::wrapping_add);
+    }
+
     /// Adds all records of `other`.
     pub fn merge(&mut self, other: &ContentDigest) {
         self.combine(other.0.iter().copied().enumerate(), u128::wrapping_add);

@@ -44,11 +44,13 @@ pub(super) type CopiedVectors = Vec<(u32, Arc<[f32]>)>;
 pub struct FilterMatches {
     rows: Arc<Bitset>,
     cached: Option<Arc<CachedFilter>>,
+    /// Whether patches may have added rows to the cached ones.
+    is_patched: bool,
 }
 
 impl From<Bitset> for FilterMatches {
     fn from(rows: Bitset) -> FilterMatches {
-        FilterMatches { rows: Arc::new(rows), cached: None }
+        FilterMatches { rows: Arc::new(rows), cached: None, is_patched: false }
     }
 }
 
@@ -71,14 +73,27 @@ impl FilterMatches {
                 Arc::new(rows)
             }
         };
-        FilterMatches { rows, cached: Some(cached) }
+        FilterMatches { rows, cached: Some(cached), is_patched: false }
     }
 
     /// Returns only the rows that are also in `visible`.
     pub fn within(self, visible: &Bitset) -> FilterMatches {
         let mut rows = (*self.rows).clone();
         rows.and(visible);
-        FilterMatches { rows: Arc::new(rows), cached: self.cached }
+        FilterMatches { rows: Arc::new(rows), ..self }
+    }
+
+    /// Returns the result of the same filter after patches.
+    pub(super) fn with_rows(self, rows: Bitset) -> FilterMatches {
+        FilterMatches { rows: Arc::new(rows), cached: self.cached, is_patched: true }
+    }
+
+    /// Returns the rows that patches have added, if any. The packed codes lack them.
+    pub(super) fn added_rows(&self) -> Option<Bitset> {
+        let cached = self.cached.as_ref().filter(|_| self.is_patched)?;
+        let mut added = (*self.rows).clone();
+        added.and_not(&cached.rows);
+        (added.count() > 0).then_some(added)
     }
 
     /// Whether the filter was used before. Its codes are then packed, if there is enough memory.
@@ -95,8 +110,8 @@ impl FilterMatches {
         })
     }
 
-    /// Returns the packed codes of one vector, for at least these rows. Returns `None` if the filter is not
-    /// repeated or the codes do not fit. `pack` packs the codes of a set of rows.
+    /// Returns the packed codes of one vector, for at least these rows without the added ones. Returns `None`
+    /// if the filter is not repeated or the codes do not fit. `pack` packs the codes of a set of rows.
     pub(super) fn packed(
         &self,
         ordinal: usize,
@@ -116,7 +131,7 @@ impl FilterMatches {
     /// rows, and each of `values` would need a read call.
     pub(super) fn copied_vectors(&self, ordinal: usize, values: Rows<'_>) -> Option<&CopiedVectors> {
         let file = values.file()?;
-        let cached = self.cached.as_ref().filter(|_| self.is_repeated())?;
+        let cached = self.cached.as_ref().filter(|_| self.is_repeated() && self.added_rows().is_none())?;
         let slot = cached.copied.get(ordinal)?;
         if let Some(copied) = slot.get() {
             return Some(&copied.value);
@@ -262,7 +277,7 @@ impl FilterCache {
 
 /// Estimates the memory of a copy of the filter. Returns the maximum for filters with lists of keys, which
 /// are long, rarely repeated, and quickly evaluated.
-fn cached_bytes(filter: &CompiledFilter) -> usize {
+pub(super) fn cached_bytes(filter: &CompiledFilter) -> usize {
     let content = match filter {
         CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
             parts.iter().map(cached_bytes).fold(0, usize::saturating_add)

@@ -10,7 +10,8 @@
 //! that wrote it. An upsert of an existing key appends a new row and marks the old one deleted **at** that
 //! log index; a delete only marks. A view at log index `at` sees a row if `version <= at` and it is not
 //! deleted at or before `at` (`deleted_at == 0 || deleted_at > at`). Readers therefore see all of a command
-//! or nothing of it, and readers and the writer never block each other.
+//! or nothing of it, and readers and the writer never block each other. A write that keeps the vectors and
+//! the texts of a row can patch it in place instead: see `patches`.
 //!
 //! **Invariants.** Only one task applies commands (the state machine). Each key has at most one live row at
 //! each log index. A sealed folder never changes; it is removed only after a manifest without it is durable.
@@ -26,7 +27,9 @@ mod compression;
 mod content_digest;
 pub mod digest;
 mod evaluate;
+mod field_changes;
 mod filter_cache;
+mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod growing;
@@ -36,6 +39,7 @@ mod manifest;
 mod masked;
 mod ownership;
 mod past;
+mod patches;
 mod payload_filter;
 pub mod payload_index;
 pub mod payload_reader;
@@ -75,10 +79,11 @@ use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
 use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
+use sealed::SealedFiles;
 pub use sealed::{FileRange, IndexSize, SegmentName, SegmentRead, SumKey};
 pub use sparse::{SparseIndex, SparseStats};
 pub use store::{
-    ForkedFolder, HistorySize, Options, PastState, RestoredState, Store, StoreStatus, WriteCount,
+    ForkedFolder, HistorySize, InPlace, Options, PastState, RestoredState, Store, StoreStatus, WriteCount,
 };
 pub use view::{View, with_requests};
 
@@ -197,9 +202,18 @@ pub trait SegmentView: Send + Sync {
     fn key(&self, row: u32) -> Result<Key, Fault>;
     /// Returns the version of the row's record, which only the writes of users change.
     fn version(&self, row: u32) -> u64;
-    /// Returns the log index of the command that added the row, also for the server's own writes. Together
-    /// with the key, it identifies the content of the row.
+    /// Returns the log index of the command that added or last patched the row, also for the server's own
+    /// writes. Together with the key, it identifies the content of the row.
     fn write_index(&self, row: u32) -> LogIndex;
+    /// Returns the log index of the command that added the row. Together with the key, it identifies the
+    /// vectors of the row.
+    fn origin_index(&self, row: u32) -> LogIndex {
+        self.write_index(row)
+    }
+    /// Returns the patched rows with a write index above `at`, ascending. Some of them can be deleted.
+    fn patched_after(&self, _at: LogIndex) -> Vec<u32> {
+        Vec::new()
+    }
     /// Returns when the row's record expires, in milliseconds since 1970; `None` if it never does.
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault>;
     /// Returns the live row of `key`.
@@ -224,6 +238,10 @@ pub trait SegmentView: Send + Sync {
     }
     /// Returns the row in its stored form, without its version. It is bit-identical in every kind of segment.
     fn stored(&self, row: u32) -> Result<StoredRow, Fault>;
+    /// Like [`SegmentView::stored`], but reads no vector: each one is [kept](row::StoredVector::kept).
+    fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
+        self.stored(row).map(StoredRow::without_values)
+    }
     /// Returns the row's vector of this name as the user wrote it (up to rounding if it was normalized);
     /// `None` if the row has none.
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault>;
@@ -298,7 +316,7 @@ pub trait SegmentView: Send + Sync {
     /// grows.
     fn identity(&self) -> Option<u64>;
     /// Returns the files for a backup; `None` while the rows are only in memory.
-    fn sealed_files(&self) -> Option<backup::SealedFiles> {
+    fn sealed_files(&self) -> Option<SealedFiles> {
         None
     }
     /// Whether searches by this vector can use an index instead of a scan.

@@ -8,7 +8,7 @@
 //! **Inline rows.** A replica that closes stores a few growing rows in this file, and they stay in the
 //! growing segment. A sealed segment would need 17 files, however small it is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use flotilla_model::ids::LogIndex;
@@ -16,7 +16,7 @@ use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
 use super::Fault;
-use super::sealed::{GraphEntry, SealedSegment};
+use super::sealed::{GraphEntry, PatchEntry, SealedSegment};
 use super::stamped_file::FileFormat;
 use crate::growing::InlineRows;
 use crate::io_context::IoContext;
@@ -25,9 +25,11 @@ use crate::past::HistoryEntry;
 pub(super) const MANIFEST: &str = "MANIFEST";
 
 /// The format version also applies to the state machine's state in the file.
-pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 6 };
+pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 7 };
+/// A manifest without patches keeps the format of version 0.2.0.
+const FORMAT_WITHOUT_PATCHES: FileFormat = FileFormat { version: 6, ..FORMAT };
 /// The oldest readable version. Each later one appends a part to the body: the [`SegmentOrigin`] of each
-/// segment, the inline rows, and the history if there is one.
+/// segment, the inline rows, and the history if there is one. Version 7 has the patches before the history.
 const VERSION_MIN: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +48,9 @@ pub(super) struct Manifest {
     pub rows: InlineRows,
     #[serde(skip)]
     pub history: Option<HistoryEntry>,
+    /// By the number of a present or a past segment.
+    #[serde(skip)]
+    pub patches: BTreeMap<u64, PatchEntry>,
 }
 
 /// A sealed segment in the manifest.
@@ -88,22 +93,30 @@ impl Manifest {
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
-        let body = match &self.history {
-            Some(history) => postcard::to_allocvec(&(self, origins, &self.rows, history)),
-            None => postcard::to_allocvec(&(self, origins, &self.rows)),
-        };
+        let mut format = FORMAT_WITHOUT_PATCHES;
+        let mut body = postcard::to_allocvec(&(self, origins, &self.rows));
+        if !self.patches.is_empty() {
+            format = FORMAT;
+            body = body.and_then(|body| postcard::to_extend(&self.patches, body));
+        }
+        if let Some(history) = &self.history {
+            body = body.and_then(|body| postcard::to_io(history, body));
+        }
         let body = body.map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
-        FORMAT.encode(Path::new(MANIFEST), &body)
+        format.encode(Path::new(MANIFEST), &body)
     }
 
-    fn decode(body: &[u8]) -> Result<Manifest, postcard::Error> {
+    fn decode(version: u32, body: &[u8]) -> Result<Manifest, postcard::Error> {
         let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(body)?;
         if !rest.is_empty() {
             let (origins, rest) = postcard::take_from_bytes::<Vec<SegmentOrigin>>(rest)?;
             manifest.segments.iter_mut().zip(origins).for_each(|(segment, origin)| segment.origin = origin);
             if !rest.is_empty() {
-                let history;
+                let mut history;
                 (manifest.rows, history) = postcard::take_from_bytes(rest)?;
+                if version > FORMAT_WITHOUT_PATCHES.version {
+                    (manifest.patches, history) = postcard::take_from_bytes(history)?;
+                }
                 manifest.history =
                     (!history.is_empty()).then(|| postcard::from_bytes(history)).transpose()?;
             }
@@ -113,8 +126,8 @@ impl Manifest {
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
-        let body = FORMAT.read_since(&dir.join(MANIFEST), VERSION_MIN)?;
-        let manifest = Manifest::decode(&body).map_err(|error| damaged(dir, error.to_string()))?;
+        let (version, body) = FORMAT.read_with_version(&dir.join(MANIFEST), VERSION_MIN)?;
+        let manifest = Manifest::decode(version, &body).map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
     }

@@ -3,17 +3,17 @@
 use std::ops::Deref;
 use std::sync::OnceLock;
 
-use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
+use flotilla_index::{Bitset, Neighbor, Stats};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
-use flotilla_model::record::{Key, Payload, Vector};
+use flotilla_model::record::{Key, Payload};
 
+use crate::forward::forward_row_access;
 use crate::payload_reader::FieldCallback;
-use crate::sealed::SealedFiles;
 use crate::{
-    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
-    SparseIndex, SparseStats, StoredRow, SumKey, TextField, WordIndexPart,
+    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentView, SparseStats,
+    StoredRow, SumKey, TextField, WordIndexPart,
 };
 
 /// A scan sorts up to this number of shown rows, instead of passing over the keys of all rows.
@@ -37,21 +37,7 @@ impl<S> MaskedSegment<S> {
 }
 
 impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<S> {
-    fn sealed_files(&self) -> Option<SealedFiles> {
-        self.segment.sealed_files()
-    }
-
-    fn request(&self, row: u32, has_payload: bool, has_vectors: bool) {
-        self.segment.request(row, has_payload, has_vectors);
-    }
-
-    fn request_if_small(&self) {
-        self.segment.request_if_small();
-    }
-
-    fn rows(&self) -> u32 {
-        self.segment.rows()
-    }
+    forward_row_access!();
 
     fn live(&self) -> u32 {
         self.live
@@ -59,10 +45,6 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
 
     fn is_live(&self, row: u32) -> bool {
         self.shown.contains(row)
-    }
-
-    fn key(&self, row: u32) -> Result<Key, Fault> {
-        self.segment.key(row)
     }
 
     fn version(&self, row: u32) -> LogIndex {
@@ -94,18 +76,6 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
         self.segment.fields(row, wanted, each)
     }
 
-    fn prefetch(&self, row: u32, part: PrefetchPart) {
-        self.segment.prefetch(row, part);
-    }
-
-    fn payload_fault(&self, row: u32) -> Fault {
-        self.segment.payload_fault(row)
-    }
-
-    fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
-        self.segment.vector(name, row)
-    }
-
     fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
         self.segment.column(field)
     }
@@ -135,20 +105,16 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
         self.segment.stored(row)
     }
 
+    fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
+        self.segment.stored_without_values(row)
+    }
+
+    fn patched_after(&self, at: LogIndex) -> Vec<u32> {
+        self.segment.patched_after(at)
+    }
+
     fn identity(&self) -> Option<u64> {
         None
-    }
-
-    fn is_indexed(&self, vector: &str) -> bool {
-        self.segment.is_indexed(vector)
-    }
-
-    fn calibration(&self, vector: &str) -> Option<Calibration> {
-        self.segment.calibration(vector)
-    }
-
-    fn clusters(&self, vector: &str) -> Option<&Clusters> {
-        self.segment.clusters(vector)
     }
 
     fn accepted_vectors<'a>(
@@ -157,26 +123,6 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
         rows: Option<&'a FilterMatches>,
     ) -> Option<AcceptedVectors<'a>> {
         self.segment.accepted_vectors(vector, rows.or(Some(&self.shown)))
-    }
-
-    fn packs_all_codes(&self, vector: &str) -> bool {
-        self.segment.packs_all_codes(vector)
-    }
-
-    fn packs_codes(&self, vector: &str, rows: &FilterMatches) -> bool {
-        self.segment.packs_codes(vector, rows)
-    }
-
-    fn has_codes(&self, vector: &str) -> bool {
-        self.segment.has_codes(vector)
-    }
-
-    fn passages_per_row(&self, vector: &str) -> usize {
-        self.segment.passages_per_row(vector)
-    }
-
-    fn creates_codes(&self, vector: &str) -> bool {
-        self.segment.creates_codes(vector)
     }
 
     fn has_words(&self, field: &TextField) -> bool {
@@ -189,10 +135,6 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
 
     fn deleted_sum(&self, _: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
         sum_of(self.not_shown.get_or_init(|| self.dead_rows()))
-    }
-
-    fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
-        self.segment.sparse_index(vector)
     }
 
     fn add_sparse_stats(

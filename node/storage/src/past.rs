@@ -33,7 +33,7 @@ pub(super) struct PastEntry {
     graphs: Vec<GraphEntry>,
     committed_at: LogIndex,
     pub is_packed: bool,
-    /// The log index of the first deletion in its files, also of a row that the history does not need.
+    /// The log index of the first deletion or patch in its files, even if the history does not need it.
     pub first_mark: LogIndex,
     /// The log index of the last deletion. Later states do not need the segment.
     pub last_mark: LogIndex,
@@ -85,6 +85,7 @@ impl PastSegment {
         let body =
             postcard::to_allocvec(&deletions).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         fs::write_atomic(&path, &FORMAT.encode(&path, &body)?).at_path(&path)?;
+        let first_overwrite = segment.patches().first_overwrite();
         let entry = PastEntry {
             number: segment.number(),
             graphs: segment.graphs(),
@@ -94,7 +95,8 @@ impl PastSegment {
                 .deleted_rows_at(LogIndex::MAX)
                 .map(|row| segment.mark_of(row))
                 .min()
-                .unwrap_or(0),
+                .unwrap_or(0)
+                .min(first_overwrite),
             last_mark: deletions.iter().map(|(_, mark)| *mark).max().unwrap_or(0),
             retired_ms,
         };
@@ -122,7 +124,9 @@ impl PastSegment {
     pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
         fs::create_dir_all(target).at_path(target)?;
         fs::hard_link(&self.segment.dir().join(DELETIONS), &target.join(DELETIONS)).at_path(target)?;
-        self.segment.link_into(target)
+        self.segment.link_into(target)?;
+        let saved = self.segment.patches().saved.clone();
+        saved.link_into(target)
     }
 
     /// Size of its files on the disk, in bytes. Present segments can link some of them.

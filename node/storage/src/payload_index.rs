@@ -26,6 +26,7 @@ mod block_checksums;
 mod columns;
 mod directory;
 mod fields;
+mod groups;
 mod interim_words;
 mod leaf;
 mod numbers;
@@ -59,7 +60,8 @@ use self::columns::Columns;
 pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use self::directory::TantivyFolder;
 use self::fields::IndexLayout;
-use self::interim_words::InterimWords;
+pub(super) use self::groups::{FieldGroup, Payloads};
+pub(super) use self::interim_words::InterimWords;
 use self::leaf::FieldIndexes;
 use self::payload_file::PayloadFile;
 pub(super) use self::payload_file::ROWS as PAYLOADS_FILE;
@@ -68,7 +70,6 @@ pub use self::word_index::{PatternReader, TextField, TextLengths, WordIndex, Wor
 pub(super) use self::write::merge_complete;
 pub use self::write::write;
 use super::evaluate::{self, FilterIndex, PartialMatch};
-use super::payload_filter::{self, PayloadFilter};
 use super::row::decode_payload;
 use super::{Fault, TermCounts};
 
@@ -172,46 +173,6 @@ impl PayloadIndex {
         column.map_err(|error| self.fault(error))
     }
 
-    /// Whether indexes can decide every row, except unindexed ones.
-    pub fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
-        meter::charge(30);
-        match filter {
-            // One part without an index would require reading all rows that pass the other parts, even to
-            // return a small page.
-            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
-                parts.iter().all(|part| self.evaluates_cheaply(part))
-            }
-            CompiledFilter::Not(_) | CompiledFilter::Slice(_) | CompiledFilter::Structure(_) => false,
-            CompiledFilter::Leaf(leaf) => self.leaves.evaluates_cheaply(leaf),
-            CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
-        }
-    }
-
-    /// Estimates the cost of evaluating the filter, in index values read; an upper bound.
-    pub fn cost(&self, filter: &CompiledFilter) -> u64 {
-        meter::charge(30);
-        match filter {
-            // The cost of finding the rows of the cheapest part, and of looking up each of them in the
-            // others.
-            CompiledFilter::All(parts) => {
-                let mut costs: Vec<u64> = parts.iter().map(|part| self.cost(part)).collect();
-                costs.sort_unstable();
-                let Some((lowest, others)) = costs.split_first() else { return u64::from(self.rows) };
-                let is_few = evaluate::is_few(*lowest, self.rows as usize);
-                let lookups = others.iter().map(|cost| if is_few { *lowest } else { *cost });
-                lookups.fold(*lowest, u64::saturating_add)
-            }
-            CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
-                parts.iter().map(|part| self.cost(part)).fold(0, u64::saturating_add)
-            }
-            CompiledFilter::Not(part) => self.cost(part).saturating_add(u64::from(self.rows)),
-            CompiledFilter::Leaf(leaf) => FilterIndex::cost(self, leaf).unwrap_or(u64::MAX),
-            CompiledFilter::Keys(keys) => keys.len() as u64,
-            CompiledFilter::Slice(_) | CompiledFilter::Structure(_) => u64::MAX,
-            CompiledFilter::HasVector(_) => u64::from(self.rows),
-        }
-    }
-
     /// See [`FieldIndexes::term_counts`].
     pub fn term_counts(&self, field: &str, terms_max: usize) -> Result<Option<TermCounts>, Fault> {
         self.leaves.term_counts(field, terms_max).map_err(|error| fault(&self.dir, error))
@@ -267,27 +228,8 @@ impl PayloadIndex {
         row_of: &dyn Fn(&Key) -> Result<Option<u32>, Fault>,
     ) -> Result<Bitset, Fault> {
         let key_of = &|row| Ok(Key::Number(u64::from(row)));
-        self.matching_rows(
-            filter,
-            evaluate::RowLookup { rows: self.rows, row_of, key_of, rows_with_vector: &|_| None },
-        )
-    }
-
-    /// Like [`PayloadIndex::matching`], for rows with vectors.
-    pub(super) fn matching_rows(
-        &self,
-        filter: &CompiledFilter,
-        lookup: evaluate::RowLookup<'_>,
-    ) -> Result<Bitset, Fault> {
-        let node = evaluate::FilterNode::of(filter, lookup)?;
-        let partial = node.known(self)?;
-        let stored_filter = PayloadFilter::of(filter);
-        partial.resolve_undecided(|row| {
-            let mut payload = Payload::new();
-            let wanted = Some(stored_filter.fields());
-            self.file.fields(row, wanted, &mut payload_filter::decode_into(&mut payload))?;
-            Ok(node.matches(row, &payload))
-        })
+        let lookup = evaluate::RowLookup { rows: self.rows, row_of, key_of, rows_with_vector: &|_| None };
+        Payloads { stored: self, groups: &[] }.matching_rows(filter, lookup)
     }
 
     /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else

@@ -165,7 +165,8 @@ pub fn read_varint(input: &mut &[u8]) -> Result<u64, InvalidPayload> {
     Err(InvalidPayload)
 }
 
-fn take_bytes<'a>(input: &mut &'a [u8], len: u64) -> Result<&'a [u8], InvalidPayload> {
+/// Returns the next `len` bytes, and advances `input` past them.
+pub(crate) fn take_bytes<'a>(input: &mut &'a [u8], len: u64) -> Result<&'a [u8], InvalidPayload> {
     let len = usize::try_from(len).map_err(|_| InvalidPayload)?;
     let (taken, rest) = input.split_at_checked(len).ok_or(InvalidPayload)?;
     *input = rest;

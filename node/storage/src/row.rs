@@ -83,7 +83,28 @@ pub struct StoredVector {
     pub values: Vec<f32>,
 }
 
+/// The bits of the norm of a kept vector: a NaN, which no real vector has.
+const KEPT_NORM: u32 = u32::MAX;
+
+impl StoredVector {
+    /// Returns a placeholder without values. It stands for the vector that the stored record has.
+    pub fn kept(ordinal: u16) -> StoredVector {
+        StoredVector { ordinal, norm: f32::from_bits(KEPT_NORM), values: Vec::new() }
+    }
+
+    /// See [`StoredVector::kept`].
+    pub fn is_kept(&self) -> bool {
+        self.norm.to_bits() == KEPT_NORM
+    }
+}
+
 impl StoredRow {
+    /// Replaces each vector by a [placeholder](StoredVector::kept).
+    pub fn without_values(mut self) -> StoredRow {
+        self.vectors.iter_mut().for_each(|vector| *vector = StoredVector::kept(vector.ordinal));
+        self
+    }
+
     /// Converts a record that fits the collection. Fails if the collection lacks one of its vectors.
     pub fn from_domain(record: &Record, spec: &CollectionSpec) -> Result<StoredRow, Violation> {
         let vectors = stored_vectors(&record.vectors, spec)?;

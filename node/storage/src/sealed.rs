@@ -6,6 +6,7 @@
 //!   keys  bloom           keys by row and in key order; Bloom filter of the keys
 //!   versions              write index of each row, u64
 //!   record_versions       version of each row, u64; only if any differs from the write index
+//!   origins               origin of each row, u64; only if any was patched before the segment was written
 //!   expiries              expiry time of each row, u64, milliseconds since 1970 or 0; only if any row
 //!                         expires
 //!   vectors.<o>.<type>    values of the vector with ordinal <o>, slot by slot; <type> is f32, f16, i8 or bit
@@ -20,6 +21,7 @@
 //!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the
 //!                         segment is sealed
 //!   digest                content digest of all rows; added before files move to the object store
+//!   patches.<n>  fields.<n>/  later changes of rows, which the manifest lists: see [`crate::patches`]
 //! ```
 //!
 //! **Graphs are built later.** A segment is durable and searchable (by scanning) before it has graphs. A
@@ -33,7 +35,7 @@
 //!
 //! **Object storage.** A stub can replace a large file: see [`remote`].
 //!
-//! Only the deletion marks change, and they are stored in memory.
+//! No file changes. The deletion marks are stored in memory.
 
 mod bloom;
 mod column;
@@ -46,6 +48,7 @@ mod draft;
 mod draft_options;
 mod expiry_times;
 mod file;
+mod folded;
 mod graphs;
 mod header;
 mod index_pages;
@@ -53,9 +56,11 @@ mod index_size;
 mod keys;
 mod links;
 mod parts;
+mod patches;
 mod remote;
 mod row_matcher;
 mod row_numbers;
+mod source;
 mod stored_digest;
 mod versions;
 mod view;
@@ -74,7 +79,7 @@ use damage::CheckProgress;
 pub(super) use damage::SegmentDamage;
 use deletion_log::DeletionLog;
 pub use deletion_log::SumKey;
-pub(super) use draft::{Draft, Source};
+pub(super) use draft::Draft;
 pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
@@ -82,6 +87,7 @@ use flotilla_env::segment_file::SparseNumbers;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
+pub(super) use folded::{Folded, GroupFolder};
 pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
@@ -91,12 +97,13 @@ use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
+pub(super) use patches::{PatchEntry, SavedPatches, SegmentPatches};
 use remote::Stubs;
 pub(super) use row_matcher::RowMatcher;
 use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
+pub(super) use source::Source;
 use versions::RowVersions;
-use view::SealedView;
 
 use super::column::VectorColumn;
 use super::content_digest::ContentDigest;
@@ -161,6 +168,7 @@ pub(super) struct SealedSegment {
     graphs: Vec<Option<(GraphEntry, AnyIndex)>>,
     deleted_at: Arc<SparseNumbers>,
     dead: Arc<DeadRows>,
+    patches: Arc<Mutex<SegmentPatches>>,
     /// Also identifies the folder: all copies share it, even those with other `files`.
     stubs: Arc<Stubs>,
     remote_bytes: OnceLock<u64>,
@@ -252,7 +260,7 @@ impl SealedSegment {
     /// Returns the same segment without graphs.
     pub fn without_graphs(&self) -> SealedSegment {
         let copy = SealedSegment::new(self.files.clone(), self.deleted_at.clone(), self.dead.clone());
-        SealedSegment { stubs: self.stubs.clone(), ..copy }
+        SealedSegment { patches: self.patches.clone(), stubs: self.stubs.clone(), ..copy }
     }
 
     fn new(files: Arc<Files>, deleted_at: Arc<SparseNumbers>, dead: Arc<DeadRows>) -> SealedSegment {
@@ -266,6 +274,7 @@ impl SealedSegment {
             graphs,
             deleted_at,
             dead,
+            patches: Arc::default(),
             stubs: Arc::default(),
             remote_bytes: OnceLock::new(),
             filters,
@@ -319,7 +328,9 @@ impl SealedSegment {
 
     /// Whether one of these fields has no index in the segment, or only an outdated one.
     pub fn lacks_index_of(&self, fields: &BTreeMap<String, FieldType>) -> bool {
-        self.has_outdated_words() || fields.iter().any(|(path, kind)| self.fields().get(path) != Some(kind))
+        self.has_outdated_words()
+            || fields.iter().any(|(path, kind)| self.fields().get(path) != Some(kind))
+            || self.folded().is_some_and(|folded| folded.lacks_index(fields))
     }
 
     /// The declared fields that the payload index contains.
@@ -472,30 +483,19 @@ impl SealedSegment {
         &self.files.versions
     }
 
-    /// Returns when the row expires; `None` if it never does.
-    pub fn expires_at_ms(&self, row: u32) -> Option<u64> {
-        Some(self.files.expiring.as_ref()?.times.get(row)).filter(|expires_at_ms| *expires_at_ms != 0)
-    }
-
-    /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.
-    pub fn next_expiry(&self) -> Option<u64> {
-        self.files.expiring.as_ref()?.next_expiry()
-    }
-
-    /// Returns the live rows that expire at or before `until`.
-    pub fn expired_rows(&self, until: u64) -> Vec<u32> {
-        let Some(expiring) = &self.files.expiring else { return Vec::new() };
-        expiring.expired_rows(until, |row| self.is_unmarked(row))
-    }
-
     /// Whether the row exists and is live after all commands so far.
     pub fn is_unmarked(&self, row: u32) -> bool {
         self.deleted_at.get(row as usize).is_some_and(|mark| mark.load(Ordering::Relaxed) == 0)
     }
 
-    /// Returns the row's payload in its stored form.
+    /// Returns the row's payload in its stored form, without its patches.
     pub fn stored_payload(&self, row: u32) -> Result<Bytes, Fault> {
         self.files.payloads.payload_bytes(row)
+    }
+
+    /// Size of those payloads after compression, in bytes.
+    pub fn payload_bytes(&self) -> usize {
+        self.files.payloads.file.total_bytes()
     }
 
     /// Returns the values of the vector with this ordinal.
@@ -517,9 +517,9 @@ impl SealedSegment {
         members_max.div_ceil((self.rows() as usize).max(1)).max(1)
     }
 
-    /// Size of the files, in bytes, including those in the object store.
+    /// Size of the files, in bytes, including those in the object store, but not the history of patches.
     pub fn disk_bytes(&self) -> u64 {
-        self.entries().map(|entry| entry.len).sum()
+        self.entries().map(|entry| entry.len).sum::<u64>() + self.patches.lock().saved.bytes()
     }
 
     /// Number of bytes that searches may access: mapped keys, vectors and graphs, and the deletion marks.
@@ -563,20 +563,16 @@ impl SealedSegment {
     /// index, in bytes.
     pub fn cached_bytes(&self) -> u64 {
         let codes: usize = self.codes.iter().map(LazyCodes::bytes).sum();
-        (self.filters.bytes() + self.dead.log.cached_bytes() + self.files.payloads.cached_bytes() + codes)
-            as u64
+        let filters = self.filters.bytes() + self.folded().map_or(0, |folded| folded.filters.bytes());
+        (filters + self.dead.log.cached_bytes() + self.files.payloads.cached_bytes() + codes) as u64
     }
 
     /// Drops the cached filter results, sums and words.
     pub fn drop_caches(&self) {
         self.filters.clear();
+        self.folded().inspect(|folded| folded.filters.clear());
         self.dead.log.drop_sums();
         self.files.payloads.drop_caches();
-    }
-
-    /// Binds the segment to a view at `at` that sees `live` rows.
-    pub fn bind(self: Arc<Self>, at: LogIndex, live: u32) -> SealedView {
-        SealedView::new(self, at, live)
     }
 
     /// Whether nothing else uses the folder any more.

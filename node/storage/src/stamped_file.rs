@@ -46,6 +46,11 @@ impl FileFormat {
 
     /// Returns the body of the file at `path`. Accepts the versions from `version_min` on.
     pub fn read_since(&self, path: &Path, version_min: u32) -> Result<Vec<u8>, Fault> {
+        self.read_with_version(path, version_min).map(|(_, body)| body)
+    }
+
+    /// Like [`FileFormat::read_since`], and also returns the version of the file.
+    pub fn read_with_version(&self, path: &Path, version_min: u32) -> Result<(u32, Vec<u8>), Fault> {
         let file = fs::open(path).at_path(path)?;
         let len = file.len().at_path(path)?;
         if len < HEADER_BYTES as u64 || len > BODY_MAX + HEADER_BYTES as u64 {
@@ -69,7 +74,7 @@ impl FileFormat {
         if !(version_min..=self.version).contains(&found) {
             return Err(Fault::other_format(path, found, self.version));
         }
-        Ok(bytes.split_off(HEADER_BYTES))
+        Ok((found, bytes.split_off(HEADER_BYTES)))
     }
 }
 

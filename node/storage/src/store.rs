@@ -6,15 +6,16 @@
 //!   works in memory and marks rows of sealed segments as deleted. It writes files only for [`Store::stage`];
 //! * **readers** take a [`View`], which costs one atomic load;
 //! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`],
-//!   [`Store::merge_at_rest`], [`Store::reclaim`], [`Store::adopt`]; each may run on its own thread) writes
-//!   folders, then commits a manifest, then swaps segments.
+//!   [`Store::merge_at_rest`], [`Store::reclaim`], [`Store::adopt`], [`Store::fold_patches`]; each may run
+//!   on its own thread) writes folders, then commits a manifest, then swaps segments.
 //!
 //! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is
 //! written), then `state` (held briefly, never while a file is written). The segments of the manifest change
 //! only under `commit`.
 //!
 //! **Swaps keep deletions.** Rows may be deleted while a new segment copies them. After the manifest is
-//! committed, the swap copies the deletion marks again, under `state`, which prevents new marks.
+//! committed, the swap copies the deletion marks again, and the newest patches, under `state`, which prevents
+//! new ones.
 //!
 //! **Folders are removed last.** A folder that is no longer in the manifest is removed when no view uses it
 //! any more, or at the next start.
@@ -22,7 +23,9 @@
 mod adoption;
 mod apply;
 mod background;
+mod folding;
 mod history;
+mod in_place;
 mod indexing;
 mod offloading;
 mod past_views;
@@ -30,8 +33,10 @@ mod reclaim;
 mod repair;
 mod rest;
 mod restore;
+mod saved_patches;
 mod segment_list;
 mod staged;
+mod status;
 mod usage;
 
 #[cfg(test)]
@@ -52,6 +57,7 @@ use smart_default::SmartDefault;
 pub use self::adoption::{Adoption, AdoptionError, SegmentList};
 pub use self::apply::WriteCount;
 pub use self::history::HistorySize;
+pub use self::in_place::InPlace;
 pub use self::indexing::{RemoteConditions, WorkConditions, Workload};
 pub use self::offloading::{StoredFile, Upload};
 pub use self::past_views::{ForkedFolder, PastState};
@@ -60,11 +66,12 @@ pub use self::repair::SegmentCheck;
 pub use self::rest::{RestBudget, RestOutcome};
 pub use self::segment_list::SegmentSummary;
 use self::staged::StagedSegment;
+pub use self::status::StoreStatus;
 use super::growing::{GrowingSegment, InlineRows};
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::MANIFEST;
 use super::past::{PastSegment, VectorDrop};
-use super::sealed::{PART_BYTES_MIN, SealedSegment, SegmentName};
+use super::sealed::{GroupFolder, PART_BYTES_MIN, SealedSegment, SegmentName};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
 use super::{Compression, Digest, Fault, OwnershipDiff};
@@ -139,50 +146,12 @@ pub struct RestoredState {
 /// Why writers should wait for the background.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteStall {
-    /// The queue of frozen states is full, and so is the growing segment.
+    /// The queue of frozen states and the growing segment are full, or too many patches wait for a fold.
     Sealing,
     /// The load of a table waits for one long seal. The queue has room, so this only delays a write.
     LargeSeal,
     /// This many vectors wait for a graph, more than [`Options::backlog_max`].
     Indexing(u64),
-}
-
-/// Size and indexing progress of a store.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct StoreStatus {
-    /// Number of live records.
-    pub records: u64,
-    /// Number of segments of any kind.
-    pub segments: u64,
-    /// Number of rows that are only in memory: growing and frozen.
-    pub growing_rows: u64,
-    /// Vectors that need a graph but are not in one: in growing, frozen and sealed segments.
-    pub unindexed_vectors: u64,
-    /// The part of them for which the background will build graphs; excludes the growing segment and segments
-    /// that are too small for an index.
-    pub waiting_vectors: u64,
-    /// Size of the sealed segments' files and of the rows in the manifest, in bytes, without `remote_bytes`.
-    pub disk_bytes: u64,
-    /// Size of the data that is only in the object store and its cache, in bytes.
-    pub remote_bytes: u64,
-    /// The part of `disk_bytes` that [`Store::stage`] has written, and that is not visible.
-    pub staged_bytes: u64,
-    /// Size of the full vectors with clusters. Searches read few of them, and merges do
-    /// not copy them.
-    pub clustered_bytes: u64,
-    /// Size of the sealed vectors, codes and indexes that searches read from memory, in bytes.
-    pub warm_bytes: u64,
-    /// Size of the sealed vectors that stay on disk, in bytes.
-    pub cold_bytes: u64,
-    /// Approximate size of the live records, in files and in memory, in bytes.
-    pub stored_bytes: u64,
-    /// Memory used, in bytes, including mapped files.
-    pub memory_bytes: u64,
-    /// Records in sealed segments that lack the index of a declared field, or have only an outdated one.
-    pub stale_records: u64,
-    /// Indexed share of the vectors in segments that are large enough for an index, or the share of the
-    /// records that are not stale if that is lower: 0 to 1. It is 1 only if all indexes are complete.
-    pub index_progress: f32,
 }
 
 /// Storage of one partition.
@@ -191,6 +160,8 @@ pub struct Store {
     options: Options,
     published: ArcSwap<ViewState>,
     sealing: Mutex<()>,
+    /// Held during a fold, before all other locks.
+    folding: Mutex<()>,
     /// Held while the folders of retired segments are removed.
     removing: Mutex<()>,
     commit: Mutex<DurableMachine>,
@@ -225,6 +196,16 @@ impl DurableMachine {
     }
 }
 
+/// The place of a row. Valid only while the lock of the state is held.
+#[derive(Clone, Copy)]
+enum RowLocation {
+    Growing(u32),
+    /// Position in the queue of frozen states, and row.
+    Frozen(usize, u32),
+    /// Position in the list of sealed segments, and row.
+    Sealed(usize, u32),
+}
+
 /// State shared by the writer and segment swaps.
 struct State {
     spec: Arc<CollectionSpec>,
@@ -240,6 +221,9 @@ struct State {
     frozen: VecDeque<FrozenState>,
     growing: GrowingSegment,
     growing_number: u64,
+    /// The number and the memory of the patches since the last freeze.
+    new_patches: usize,
+    new_patch_bytes: usize,
     next_number: u64,
     /// Log index of the last command.
     last_applied: LogIndex,
@@ -256,6 +240,8 @@ struct State {
     /// Numbers of the segments that the background is working on.
     busy: BTreeSet<u64>,
     retired: Vec<RetiredSegment>,
+    /// The folders that later folds have replaced.
+    retired_groups: Vec<Arc<GroupFolder>>,
     /// The last segments that [`Store::reclaim`] has rewritten. During an erasure, they must not return.
     reclaimed: VecDeque<SegmentName>,
     /// Whether the last seal failed for lack of disk space.
@@ -333,6 +319,10 @@ impl Store {
     pub fn write_stall(&self) -> Option<WriteStall> {
         let state = self.state.lock();
         let is_overfull = state.frozen.len() > apply::FROZEN_MAX;
+        if state.patch_bytes() / folding::STALL_SEALS > self.options.seal_bytes.max(folding::STALL_BYTES_MIN)
+        {
+            return Some(WriteStall::Sealing);
+        }
         if is_overfull || state.is_full() && state.must_stall_writers(&self.options) {
             return Some(WriteStall::Sealing);
         }
@@ -378,56 +368,6 @@ impl Store {
         state.sealed.iter().filter_map(|sealed| sealed.index_size(ordinal?)).collect()
     }
 
-    /// Returns the size and indexing progress.
-    pub fn status(&self) -> StoreStatus {
-        let state = self.state.lock();
-        let rows_min = self.options.graph_rows_min();
-        let mut status = StoreStatus {
-            segments: (state.sealed.len() + state.in_memory().filter(|rows| rows.rows() > 0).count()) as u64,
-            ..StoreStatus::default()
-        };
-        let has_graphs = state.has_graphs();
-        let mut indexable = 0;
-        let mut unindexed = 0;
-        for rows in state.in_memory() {
-            if has_graphs && rows.rows() >= rows_min {
-                indexable += u64::from(rows.rows());
-                unindexed += u64::from(rows.rows());
-            }
-            status.records += u64::from(rows.live());
-            status.growing_rows += u64::from(rows.rows());
-            status.unindexed_vectors += if has_graphs { u64::from(rows.rows()) } else { 0 };
-            status.stored_bytes += rows.live_bytes() as u64;
-            status.memory_bytes += rows.bytes() as u64;
-        }
-        status.staged_bytes = state.staged_bytes();
-        status.disk_bytes = status.staged_bytes + state.inline_bytes;
-        status.waiting_vectors = state.graph_backlog(rows_min);
-        let scale = state.index_scale(&self.options);
-        for sealed in &state.sealed {
-            let (segment_unindexed, segment_indexable) = sealed.unindexed(rows_min);
-            indexable += segment_indexable;
-            unindexed += segment_unindexed;
-            status.unindexed_vectors += segment_unindexed;
-            status.records += u64::from(sealed.live());
-            if sealed.lacks_index_of(&state.spec.fields) {
-                status.stale_records += u64::from(sealed.live());
-            }
-            let remote_bytes = sealed.remote_bytes();
-            status.remote_bytes += remote_bytes;
-            status.disk_bytes += sealed.disk_bytes() - remote_bytes;
-            status.stored_bytes += background::live_bytes(sealed);
-            status.warm_bytes += sealed.vector_bytes() - sealed.cold_bytes();
-            status.cold_bytes += sealed.cold_bytes();
-            status.clustered_bytes += sealed.clustered_bytes(scale);
-            status.memory_bytes += sealed.memory_bytes().saturating_sub(sealed.clustered_bytes(scale));
-        }
-        debug_assert!(unindexed <= indexable, "only vectors that need an index can lack one");
-        status.index_progress =
-            indexed_share(unindexed, indexable).min(indexed_share(status.stale_records, status.records));
-        status
-    }
-
     /// Verifies the checksums of all files of all sealed segments. Reads every byte.
     pub fn verify(&self) -> Result<(), Fault> {
         let sealed = self.state.lock().sealed.clone();
@@ -457,7 +397,10 @@ impl Store {
         drop(state);
         past.iter().try_for_each(|past| past.link_into(&segment_dir(target, past.entry.number)))?;
         for (segment, _) in listed {
-            segment.link_into(&segment_dir(target, segment.number()))?;
+            let dir = segment_dir(target, segment.number());
+            segment.link_into(&dir)?;
+            let saved = segment.patches().saved.clone();
+            saved.link_into(&dir)?;
         }
         fs::hard_link(&self.dir.join(MANIFEST), &target.join(MANIFEST)).at_path(target)?;
         fs::sync_dir(target).at_path(target)?;
@@ -495,11 +438,13 @@ impl State {
         } else {
             options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN)
         };
-        self.growing.rows() >= rows_min || self.has_staged_changes
+        self.growing.rows() as usize + self.new_patches >= rows_min as usize || self.has_staged_changes
     }
 
     fn needs_seal(&self, options: &Options) -> bool {
-        self.has_reached(self.seal_rows(options), options) || self.has_staged_changes
+        self.has_reached(self.seal_rows(options), options)
+            || self.has_staged_changes
+            || self.needs_early_fold(options)
     }
 
     /// Whether the growing segment is so large that writers must wait until it can be frozen. Without
@@ -511,7 +456,9 @@ impl State {
     }
 
     fn has_reached(&self, rows: usize, options: &Options) -> bool {
-        self.growing.rows() as usize >= rows || self.growing.bytes() >= options.seal_bytes
+        self.growing.rows() as usize >= rows
+            || self.new_patches >= rows
+            || self.growing.bytes() + self.new_patch_bytes >= options.seal_bytes
     }
 
     fn has_graphs(&self) -> bool {
@@ -539,13 +486,13 @@ impl State {
     fn published(&self, at: LogIndex) -> ViewState {
         let sealed = self.sealed.iter().map(|segment| ViewSegment {
             number: segment.number(),
-            segment: Arc::new(Arc::clone(segment).bind(at, segment.live())),
+            segment: Arc::clone(segment).bind(at, segment.live()),
         });
         let frozen = self.frozen.iter().map(|frozen| (frozen.number, &frozen.rows));
         let in_memory = frozen.chain([(self.growing_number, &self.growing)]);
         let in_memory = in_memory.filter(|(_, rows)| rows.rows() > 0).map(|(number, rows)| ViewSegment {
             number,
-            segment: Arc::new(rows.chunks().bind(at, rows.live(), Arc::clone(&self.shapes))),
+            segment: rows.chunks().bind(at, rows.live(), Arc::clone(&self.shapes)),
         });
         let presence = Arc::clone(&self.presence);
         let segments = sealed.chain(in_memory).collect();
@@ -557,15 +504,6 @@ impl State {
         self.next_number += 1;
         self.next_number - 1
     }
-}
-
-/// Returns the indexed share. Never rounds up to 1.
-fn indexed_share(unindexed: u64, indexable: u64) -> f32 {
-    if unindexed == 0 {
-        return 1.0;
-    }
-    let share = 1.0 - unindexed as f64 / indexable.max(1) as f64;
-    (share as f32).clamp(0.0, 1.0 - f32::EPSILON)
 }
 
 pub(super) fn segment_dir(dir: &Path, number: u64) -> PathBuf {

@@ -20,8 +20,9 @@ const REQUESTED_ROWS_MAX: usize = 64;
 /// Returns the same rows, and [requests](SegmentView::request) up to 64 of them ahead.
 pub fn with_requests<'a>(
     rows: impl Iterator<Item = (&'a dyn SegmentView, u32)>,
+    has_vectors: bool,
 ) -> impl Iterator<Item = (&'a dyn SegmentView, u32)> {
-    let mut rows = rows.fuse().inspect(|(segment, row)| segment.request(*row, true, true));
+    let mut rows = rows.fuse().inspect(move |(segment, row)| segment.request(*row, true, has_vectors));
     let mut requested = VecDeque::new();
     std::iter::from_fn(move || {
         requested.extend(rows.by_ref().take(REQUESTED_ROWS_MAX - requested.len()));
@@ -153,10 +154,33 @@ impl View {
         Ok(StoredRow { version: segment.version(row), ..self.stored(segment, row)? })
     }
 
-    /// Returns a [copy](View::copy) of the record with this encoded key; `None` if it does not exist.
-    pub fn copy_of(&self, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+    /// Returns the segment and the row of the record with this encoded key; `None` if it does not exist.
+    pub fn locate(&self, key: &[u8]) -> Result<Option<(&dyn SegmentView, u32)>, Fault> {
         let found = Key::from_bytes(key).map(|key| self.find(&key)).transpose()?.flatten();
-        found.and_then(|(ordinal, row)| Some(self.copy(self.segment(ordinal)?, row))).transpose()
+        Ok(found.and_then(|(ordinal, row)| Some((self.segment(ordinal)?, row))))
+    }
+
+    /// Returns a [copy](View::copy) of that record.
+    pub fn copy_of(&self, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+        self.locate(key)?.map(|(segment, row)| self.copy(segment, row)).transpose()
+    }
+
+    /// Like [`View::copy`], but reads no vector: each one is [kept](crate::row::StoredVector::kept).
+    pub fn copy_without_values(&self, segment: &dyn SegmentView, row: u32) -> Result<StoredRow, Fault> {
+        let mut copy = StoredRow { version: segment.version(row), ..segment.stored_without_values(row)? };
+        remove_dropped(&self.published.shapes, &mut copy);
+        Ok(copy)
+    }
+
+    /// Returns a view in which the sealed segments have no patches, and all their rows are live.
+    pub(super) fn stored_files(&self) -> View {
+        let mut state = self.published.with_replaced(&[], Vec::new());
+        for part in &mut state.segments {
+            if let Some(files) = part.segment.sealed_files() {
+                part.segment = Arc::new(files.0.bind_stored(0, part.segment.rows()));
+            }
+        }
+        View::of(Arc::new(state))
     }
 
     /// Returns a segment by its position, or `None` if `ordinal` is not less than [`View::len`].

@@ -10,11 +10,14 @@
 //! The router and the node check the edit itself ([`PayloadEdit::check`]). The state machine checks the
 //! resulting record when it applies the edit ([`crate::schema::CollectionSpec::check_payload`]).
 
+mod updates;
+
 use std::collections::BTreeMap;
 
 use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
+pub use self::updates::ValueUpdates;
 use crate::Violation;
 use crate::checks::check_value;
 use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX, VECTORS_MAX};
@@ -47,15 +50,27 @@ impl PayloadEdit {
         self.set.is_empty() && self.unset.is_empty()
     }
 
+    /// Iterates over the dotted paths that the edit sets or removes.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        self.set.keys().chain(&self.unset)
+    }
+
     /// Rejects an edit that cannot apply to any record. `location` is its path in the request, for example
     /// `patches[3]`.
     pub fn check(&self, location: &str) -> Result<(), Violation> {
-        check_max(location, "paths", PATCH_PATHS_MAX, self.set.len() + self.unset.len())?;
+        self.check_with(location, &ValueUpdates::default())
+    }
+
+    /// Like [`PayloadEdit::check`], for the edit of a patch with these updates.
+    fn check_with(&self, location: &str, updates: &ValueUpdates) -> Result<(), Violation> {
+        let count = self.set.len() + self.unset.len() + updates.paths().count();
+        check_max(location, "paths", PATCH_PATHS_MAX, count)?;
         self.set.keys().try_for_each(|path| check_path(&format!("{location}.set"), path))?;
         self.unset.iter().try_for_each(|path| check_path(&format!("{location}.unset"), path))?;
-        meter::charge(500 * (self.set.len() + self.unset.len()));
-        let mut paths: Vec<Vec<&str>> =
-            self.set.keys().chain(&self.unset).map(|path| path.split('.').collect()).collect();
+        updates.check(location)?;
+        meter::charge(500 * count);
+        let paths = self.paths().chain(updates.paths());
+        let mut paths: Vec<Vec<&str>> = paths.map(|path| path.split('.').collect()).collect();
         paths.sort_unstable();
         // In this order, a path that lies within another one directly follows it.
         if let Some(pair) = paths.windows(2).find(|pair| pair[1].starts_with(&pair[0])) {
@@ -168,6 +183,8 @@ pub struct Patch {
     pub key: Key,
     /// Changes of its payload.
     pub edit: PayloadEdit,
+    /// Changes of its counters and lists.
+    pub updates: ValueUpdates,
     /// New vectors, by name.
     pub vectors: BTreeMap<String, Vector>,
     /// Vectors to remove, by name.
@@ -182,6 +199,7 @@ impl Patch {
         Patch {
             key: key.into(),
             edit: PayloadEdit::default(),
+            updates: ValueUpdates::default(),
             vectors: BTreeMap::new(),
             unset_vectors: Vec::new(),
             if_version: None,
@@ -198,6 +216,30 @@ impl Patch {
     pub fn unset(mut self, path: &str) -> Patch {
         self.edit.unset.push(path.to_owned());
         self
+    }
+
+    /// Adds `amount` to the number at a dotted path. A missing value counts as 0.
+    pub fn increment(mut self, path: &str, amount: impl Into<Value>) -> Patch {
+        self.updates.increment.insert(path.to_owned(), amount.into());
+        self
+    }
+
+    /// Appends the elements that the list at a dotted path lacks. Creates a missing list.
+    pub fn add(mut self, path: &str, elements: impl IntoIterator<Item: Into<Value>>) -> Patch {
+        self.updates.add.insert(path.to_owned(), Value::List(elements.into_iter().map(Into::into).collect()));
+        self
+    }
+
+    /// Removes all equal elements from the list at a dotted path.
+    pub fn remove(mut self, path: &str, elements: impl IntoIterator<Item: Into<Value>>) -> Patch {
+        let elements = elements.into_iter().map(Into::into).collect();
+        self.updates.remove.insert(path.to_owned(), Value::List(elements));
+        self
+    }
+
+    /// Iterates over the dotted paths that the patch can change.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        self.edit.paths().chain(self.updates.paths())
     }
 
     /// Replaces the vector `name`.
@@ -221,8 +263,9 @@ impl Patch {
     /// Rejects a patch that cannot apply to any record of the collection.
     pub fn check(&self, location: &str, spec: &CollectionSpec) -> Result<(), Violation> {
         self.check_parts(location, spec)?;
-        if self.edit.is_empty() && self.vectors.is_empty() && self.unset_vectors.is_empty() {
-            return Err(Violation::new(location, "changes nothing: set, unset or vectors is required"));
+        if self.paths().next().is_none() && self.vectors.is_empty() && self.unset_vectors.is_empty() {
+            let reason = "changes nothing: set, unset, increment, add, remove or vectors is required";
+            return Err(Violation::new(location, reason));
         }
         Ok(())
     }
@@ -240,7 +283,7 @@ impl Patch {
 
     fn check_parts(&self, location: &str, spec: &CollectionSpec) -> Result<(), Violation> {
         check_key(&format!("{location}.key"), &self.key)?;
-        self.edit.check(location)?;
+        self.edit.check_with(location, &self.updates)?;
         check_max(&format!("{location}.unset_vectors"), "names", VECTORS_MAX, self.unset_vectors.len())?;
         for name in &self.unset_vectors {
             let reason = match (spec.vectors.contains_key(name), self.vectors.contains_key(name)) {

@@ -78,6 +78,11 @@ impl Projection {
         self.fields.len()
     }
 
+    /// Returns the names of the top-level fields on the selected paths, sorted.
+    pub fn names(&self) -> &[String] {
+        &self.fields
+    }
+
     /// Returns whether any value of the top-level field `name` is selected.
     pub fn selects(&self, name: &str) -> bool {
         match self.fields.len() {

@@ -1,9 +1,11 @@
 //! Patches.
 
+use std::collections::BTreeMap;
+
 use flotilla_model::Violation;
 use flotilla_model::json_path::JsonPath;
 use flotilla_model::limits::REMOVED_PATHS_MAX;
-use flotilla_model::patch::{Patch, PayloadEdit};
+use flotilla_model::patch::{Patch, PayloadEdit, ValueUpdates};
 use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Payload;
 use flotilla_model::schema::check_max;
@@ -18,17 +20,28 @@ use crate::v1::payload_change::Kind;
 /// Converts changes of a payload. `field` is their path in the request, for example `patches[3]`.
 pub fn edit_from_wire(
     field: &str,
-    set: std::collections::BTreeMap<String, v1::Value>,
+    set: BTreeMap<String, v1::Value>,
     unset: Vec<String>,
 ) -> Result<PayloadEdit, Violation> {
-    let location = format!("{field}.set");
-    let set = set.into_iter().map(|(path, value)| Ok((path, value_from_wire(&location, value)?)));
-    Ok(PayloadEdit { set: set.collect::<Result<_, Violation>>()?, unset })
+    Ok(PayloadEdit { set: values_from_wire(field, "set", set)?, unset })
+}
+
+/// Converts the values by path that the part `name` of a patch contains.
+fn values_from_wire(
+    field: &str,
+    name: &str,
+    values: BTreeMap<String, v1::Value>,
+) -> Result<Payload, Violation> {
+    if values.is_empty() {
+        return Ok(Payload::new());
+    }
+    let location = format!("{field}.{name}");
+    values.into_iter().map(|(path, value)| Ok((path, value_from_wire(&location, value)?))).collect()
 }
 
 /// Converts a patch. `field` is its path in the request, for example `patches[3]`.
 pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation> {
-    let v1::Patch { key, set, unset, vectors, unset_vectors, if_version } = patch;
+    let v1::Patch { key, set, unset, vectors, unset_vectors, if_version, increment, add, remove } = patch;
     let vectors = vectors.into_iter().map(|(name, vector)| {
         let vector = vector_from_wire(&format!("{field}.vectors[{name}]"), Some(vector))?;
         Ok((name, vector))
@@ -36,6 +49,11 @@ pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation
     Ok(Patch {
         key: key_from_wire(&format!("{field}.key"), key)?,
         edit: edit_from_wire(field, set, unset)?,
+        updates: ValueUpdates {
+            increment: values_from_wire(field, "increment", increment)?,
+            add: values_from_wire(field, "add", add)?,
+            remove: values_from_wire(field, "remove", remove)?,
+        },
         vectors: vectors.collect::<Result<_, Violation>>()?,
         unset_vectors,
         if_version,
@@ -43,11 +61,10 @@ pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation
 }
 
 /// Converts a patch to a message.
-pub fn patch_to_wire(patch: Patch) -> v1::Patch {
-    let Patch { key, edit, vectors, unset_vectors, if_version } = patch;
-    let (set, unset) = edit_to_wire(edit);
-    let vectors = vectors.into_iter().map(|(name, vector)| (name, vector_to_wire(vector))).collect();
-    v1::Patch { key: Some(key_to_wire(&key)), set, unset, vectors, unset_vectors, if_version }
+pub fn patch_to_wire(mut patch: Patch) -> v1::Patch {
+    let vectors = std::mem::take(&mut patch.vectors).into_iter();
+    let vectors = vectors.map(|(name, vector)| (name, vector_to_wire(vector))).collect();
+    v1::Patch { vectors, ..borrowed_patch_to_wire(&patch) }
 }
 
 /// Like [`patch_to_wire`], for a patch that the caller keeps.
@@ -60,11 +77,14 @@ pub fn borrowed_patch_to_wire(patch: &Patch) -> v1::Patch {
         vectors: vectors.collect(),
         unset_vectors: patch.unset_vectors.clone(),
         if_version: patch.if_version,
+        increment: map_to_wire(&patch.updates.increment).fields,
+        add: map_to_wire(&patch.updates.add).fields,
+        remove: map_to_wire(&patch.updates.remove).fields,
     }
 }
 
 /// Converts changes of a payload to message fields: the values to set and the paths to remove.
-pub fn edit_to_wire(edit: PayloadEdit) -> (std::collections::BTreeMap<String, v1::Value>, Vec<String>) {
+pub fn edit_to_wire(edit: PayloadEdit) -> (BTreeMap<String, v1::Value>, Vec<String>) {
     (edit.set.iter().map(|(path, value)| (path.clone(), value_to_wire(value))).collect(), edit.unset)
 }
 

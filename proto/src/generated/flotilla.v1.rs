@@ -3992,9 +3992,10 @@ pub struct DeleteResponse {
     #[prost(string, tag = "3")]
     pub undo: ::prost::alloc::string::String,
 }
-/// Changes parts of one record. `set` and `unset` contain at most 256 dotted paths, which step through maps; no path may lie
-/// within another one. The record stays unchanged, and the response returns it as a conflict, if it does not exist, if a list or
-/// a scalar lies on a path, or if the result would not fit the collection.
+/// Changes parts of one record. A patch contains at most 256 dotted paths, which step through maps; no path may lie
+/// within another one, except that `add` and `remove` can name the same list. The record stays unchanged, and the response
+/// returns it as a conflict, if it does not exist, if a list or a scalar lies on a path, if a value has another type than its
+/// change requires, or if the result would not fit the collection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Patch {
     #[prost(message, optional, tag = "1")]
@@ -4020,6 +4021,25 @@ pub struct Patch {
     /// vectors to remove, by vector name; vectors that the record lacks are ignored
     #[prost(string, repeated, tag = "6")]
     pub unset_vectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Numbers to add to the stored ones, by path. A missing value or null counts as 0. The sum of two integers is exact, and must
+    /// lie between -2^63 and 2^64 - 1. Any other sum is a float, and must be finite.
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub increment: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
+    /// lists by path: appends the elements that the stored list lacks; creates a missing list
+    #[prost(btree_map = "string, message", tag = "8")]
+    pub add: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
+    /// lists by path: removes all equal elements from the stored list, before `add`
+    #[prost(btree_map = "string, message", tag = "9")]
+    pub remove: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchList {

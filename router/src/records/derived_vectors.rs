@@ -174,12 +174,12 @@ impl Derivation {
         let spec = &context.placement.spec;
         let PatchBatch { patches, change, text_hashes, .. } = batch;
         let mut affecting: Vec<(usize, &mut Patch)> = patches.iter_mut().enumerate().collect();
-        let paths =
-            affecting.iter().map(|(_, patch)| patch.edit.set.len() + patch.edit.unset.len()).sum::<usize>();
+        let paths: usize = affecting.iter().map(|(_, patch)| patch.paths().count()).sum();
         let fields: usize = spec.embeddings.values().map(|embedding| embedding.fields.len()).sum();
         schedule::prepare(PATH_WORK * paths * fields).await;
         affecting.retain(|(_, patch)| {
-            change.is_some() || spec.embeddings.values().any(|embedding| is_affected(embedding, &patch.edit))
+            change.is_some()
+                || spec.embeddings.values().any(|embedding| is_affected(embedding, patch.paths()))
         });
         let keys = affecting.iter().map(|(_, patch)| patch.key.clone()).collect();
         let mut stored = self.read_stored(context, keys).await?;
@@ -194,13 +194,14 @@ impl Derivation {
             let mut payload = record.payload.clone();
             if change.iter().any(|change| change.apply(&mut payload).is_err())
                 || patch.edit.apply(&mut payload).is_err()
+                || patch.updates.apply(&mut payload).is_err()
             {
                 continue;
             }
             self.memory.grow(payload_bytes(&payload).saturating_sub(old_bytes))?;
             for (name, embedding) in &spec.embeddings {
                 let text = text_of(embedding, &payload).await;
-                if !self.has_computed_vectors && (change.is_some() || is_affected(embedding, &patch.edit)) {
+                if !self.has_computed_vectors && (change.is_some() || is_affected(embedding, patch.paths())) {
                     self.warn_if_ignored(name, patch.vectors.remove(name).as_ref(), record);
                 }
                 let old_text = text_of(embedding, &record.payload).await;
@@ -362,7 +363,7 @@ impl Derivation {
 
 /// Returns a warning for each vector that a patch by filter leaves to the background fill.
 pub(crate) fn filter_patch_warnings(spec: &CollectionSpec, edit: &PayloadEdit) -> Vec<String> {
-    let affected = spec.embeddings.iter().filter(|(_, embedding)| is_affected(embedding, edit));
+    let affected = spec.embeddings.iter().filter(|(_, embedding)| is_affected(embedding, edit.paths()));
     affected.map(|(name, _)| format!("records with a changed text lack vector `{name}` until the cluster has embedded them in the background")).collect()
 }
 
@@ -430,9 +431,8 @@ fn source_fields(spec: &CollectionSpec) -> Vec<String> {
     if Projection::new(&fields).is_ok() { fields } else { Vec::new() }
 }
 
-/// Whether a path of an edit is one of the fields, contains one, or lies within one.
-fn is_affected(embedding: &Embedding, edit: &PayloadEdit) -> bool {
-    let mut paths = edit.set.keys().chain(&edit.unset);
+/// Whether a path of a patch is one of the fields, contains one, or lies within one.
+fn is_affected<'a>(embedding: &Embedding, mut paths: impl Iterator<Item = &'a String>) -> bool {
     paths.any(|path| {
         meter::charge((PATH_WORK + path.len()) * embedding.fields.len());
         embedding.fields.iter().any(|field| path.split('.').zip(field.split('.')).all(|(a, b)| a == b))

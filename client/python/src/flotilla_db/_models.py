@@ -58,7 +58,7 @@ class Hit(Record):
 
 
 class Patch(Struct, frozen=True):
-    """Changes parts of one record. `set` and `unset` use dotted paths, and the vectors their names."""
+    """Changes parts of one record. Fields are named by dotted paths, and vectors by their names."""
 
     key: Key
     set: Mapping[str, Any] | None = None
@@ -66,6 +66,12 @@ class Patch(Struct, frozen=True):
     vectors: Mapping[str, Vector] | None = None
     unset_vectors: Sequence[str] | None = None
     if_version: int | None = None
+    increment: Mapping[str, float] | None = None
+    """Numbers to add to the stored ones. A missing value counts as 0."""
+    add: Mapping[str, Sequence[Any]] | None = None
+    """Elements to append to lists, unless these contain them. Creates missing lists."""
+    remove: Mapping[str, Sequence[Any]] | None = None
+    """Elements to remove from lists, before `add`."""
 
 
 class Conflict(Struct):

@@ -157,10 +157,9 @@ impl<'a> StagedCollection<'a> {
         let bytes_max = (BUFFER_BYTES / self.partitions.len()).clamp(PAGE_BYTES_MIN, PAGE_BYTES);
         for key in changes.deleted {
             let ordinal = self.ordinal_of(&key)?;
-            // The deletions of a page are applied before its rows.
-            if !self.partitions[ordinal].page.written.is_empty()
-                || self.partitions[ordinal].page_bytes >= bytes_max
-            {
+            // A page applies its deletions first, then its rows, and then its patches.
+            let PartitionProgress { page, page_bytes, .. } = &self.partitions[ordinal];
+            if !page.written.is_empty() || !page.patched.is_empty() || *page_bytes >= bytes_max {
                 self.send_page(ordinal).await?;
             }
             self.partitions[ordinal].page_bytes += key.len() + size_of_val(&key);
@@ -168,11 +167,20 @@ impl<'a> StagedCollection<'a> {
         }
         for row in changes.written {
             let ordinal = self.ordinal_of(&row.key)?;
-            if self.partitions[ordinal].page_bytes >= bytes_max {
+            let PartitionProgress { page, page_bytes, .. } = &self.partitions[ordinal];
+            if !page.patched.is_empty() || *page_bytes >= bytes_max {
                 self.send_page(ordinal).await?;
             }
             self.partitions[ordinal].page_bytes += row.size();
             self.partitions[ordinal].page.written.push(row);
+        }
+        for patch in changes.patched {
+            let ordinal = self.ordinal_of(&patch.key)?;
+            if self.partitions[ordinal].page_bytes >= bytes_max {
+                self.send_page(ordinal).await?;
+            }
+            self.partitions[ordinal].page_bytes += patch.size();
+            self.partitions[ordinal].page.patched.push(patch);
         }
         Ok(())
     }

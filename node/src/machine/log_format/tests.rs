@@ -122,6 +122,35 @@ fn derived_vectors_follow_the_command() {
 }
 
 #[test]
+fn rules_for_patches_in_place_follow_the_command() {
+    let updates = [(0, flotilla_model::patch::Patch::new(9).increment("n", 1).updates)].into();
+    let Operation::Patch(target, _) = patch_keys(None, Author::User) else { unreachable!() };
+    let in_place = flotilla_storage::InPlace {
+        text_roots: ["t".into()].into(),
+        reads_rows: false,
+        omits_values: true,
+        rows: [(vec![9], (6, StoredRow::of_key(vec![9], 0)))].into(),
+    };
+    let derived = DerivedVectors { slots: 3, ..DerivedVectors::default() };
+    let body = Operation::Patch(target, PayloadRules { updates, derived, ..rules() });
+    let command = Command { in_place: Some(in_place), ..command(body) };
+    let mut expected = entry(8, &[&[1, 0], PATCHES, &[0, 0, 0], RULES]);
+    expected.insert(1, 0);
+    // No limit for rejected records, the derived vectors, the updates, no stamp, and the rules.
+    let parts: [&[u8]; 6] = [
+        &[0],
+        &[1, 0, 3, 0],
+        &[1, 0, 1, 1, b'n', 2, 2, 0, 0],
+        &[0],
+        &[1, 1, 1, b't', 0, 1, 1, 1, 9, 6],
+        &ROWS[1..],
+    ];
+    expected.extend(parts.concat());
+    assert_eq!(command.encode().unwrap(), expected);
+    assert_eq!(Command::decode(&expected), Ok(command));
+}
+
+#[test]
 fn other_operations_keep_their_layouts() {
     check(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(9)])), entry(4, &[&[1, 1, 0, 9]]));
     check(Operation::Digest { deep: true }, entry(4, &[&[2, 1]]));

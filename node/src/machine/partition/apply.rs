@@ -60,7 +60,7 @@ impl PartitionMachine {
     /// Stores rows with the versions that they contain.
     pub(super) fn rewrite(&mut self, index: LogIndex, rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
         self.record_touched(index, rows.iter().map(|row| row.key.as_slice()));
-        self.store.upsert(index, rows)
+        self.store.upsert_with(index, rows, self.in_place.as_ref())
     }
 
     /// Deletes records. Their keys must be writable here.

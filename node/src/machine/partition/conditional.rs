@@ -140,7 +140,8 @@ impl PartitionMachine {
                     continue;
                 }
                 if let Some(test) = test
-                    && let Some(reason) = test.rejection(&item.key, item.nth, earlier)?
+                    && let Some(reason) =
+                        test.rejection(machine.in_place.as_ref(), &item.key, item.nth, earlier)?
                 {
                     rejected.push(item.refused(present, reason));
                     continue;

@@ -8,12 +8,12 @@ use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_M
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
-use flotilla_storage::{Fault, Store, StoredRow, View, with_requests};
+use flotilla_storage::{Fault, InPlace, Store, StoredRow, View, with_requests};
 
 use super::matching::{KEY_WORK, MatchingRows};
 use super::patch::{PatchError, PatchSchema};
 use super::record_condition::RecordCondition;
-use super::verdicts::write_index_of;
+use super::verdicts::{copy_row, record_of, write_index_of};
 use crate::machine::command::{
     Author, Command, DeleteTarget, FieldTypes, Operation, PatchStep, PatchTarget, Upsert, WriteCondition,
 };
@@ -120,11 +120,14 @@ impl Evaluator {
     /// Evaluates the rows that were written since the last call, or all of them in the first one.
     pub fn run(&mut self) -> Result<(), Fault> {
         let view = self.store.view();
-        view.request(self.command.body.read_keys(), true, true);
+        let has_vectors = self.command.in_place.as_ref().is_none_or(|in_place| !in_place.omits_values);
+        view.request(self.command.body.read_keys(), true, has_vectors);
         let slots = self.vector_slots();
         // A command that contains its rows is applied and replayed without the object store.
         let mut room = self.store.uses_objects().then(|| RowRoom::new(&self.command, &self.store));
-        let Command { evaluation: Some(evaluation), body, .. } = &mut self.command else { return Ok(()) };
+        let Command { evaluation: Some(evaluation), body, in_place, .. } = &mut self.command else {
+            return Ok(());
+        };
         let condition = if let Operation::Replace(ReplacementStep::Settle { id, .. }) = body {
             let Some(staged) = self.state.staged_filters.lock().get(id).cloned() else { return Ok(()) };
             evaluation.weight_max = weight_max(encoded_size(&staged.0));
@@ -151,12 +154,28 @@ impl Evaluator {
                 meter::charge(KEY_WORK);
                 let write_index = write_index_of(&items.view, &key)?;
                 if evaluation.verdicts.get(&key).is_none_or(|verdict| verdict.write_index != write_index) {
-                    let verdict =
-                        items.decide(&key, &positions, room.map_or(0, RowRoom::next_row_bytes_max))?;
+                    let carried_max = room.map_or(0, RowRoom::next_row_bytes_max);
+                    let row_max = if in_place.is_some() { 0 } else { carried_max };
+                    let verdict = items.decide(in_place.as_ref(), &key, &positions, row_max)?;
                     evaluation.verdicts.insert(key.clone(), KeyVerdict { write_index, ..verdict });
+                    // A patch in place needs the row before it, which has the values that it replaces.
+                    if let Some(in_place) =
+                        in_place.as_mut().filter(|_| room.is_some() && items.schema.is_some())
+                    {
+                        in_place.rows.remove(&key);
+                        let row = record_of(&items.view, Some(in_place), &key)?;
+                        let row = write_index.zip(row.filter(|row| row.size() <= carried_max));
+                        in_place.rows.extend(row.map(|row| (key.clone(), row)));
+                    }
                 }
-                if let Some((room, row)) = room.as_mut().zip(evaluation.verdicts[&key].row.as_ref()) {
-                    room.used += row.size();
+                if let Some(room) = &mut room {
+                    let carried = in_place.as_ref().and_then(|in_place| Some(&in_place.rows.get(&key)?.1));
+                    room.used += evaluation.verdicts[&key]
+                        .row
+                        .iter()
+                        .chain(carried)
+                        .map(StoredRow::size)
+                        .sum::<usize>();
                 }
             }
         } else if let Some(condition) = condition {
@@ -166,13 +185,22 @@ impl Evaluator {
             };
             if let Operation::Patch(PatchTarget::Matching(patch, _), _) = body {
                 if let Some(room) = room {
-                    let Some(rows) = copy_rows(&matching, encoded_size(&patch.edit), room.share)? else {
+                    let edit_bytes = encoded_size(&patch.edit);
+                    let Some(mut rows) = copy_rows(&matching, in_place.as_ref(), edit_bytes, room.share)?
+                    else {
                         self.needs_steps = true;
                         return Ok(());
                     };
+                    if let Some(in_place) = in_place {
+                        let carried = rows.iter_mut().filter_map(|(key, verdict)| {
+                            Some((key.clone(), (verdict.write_index?, verdict.row.take()?)))
+                        });
+                        in_place.rows = carried.collect();
+                    }
                     evaluation.verdicts = rows;
                 } else {
-                    self.patched_bytes = patched_bytes(&matching, encoded_size(&patch.edit))?;
+                    self.patched_bytes =
+                        patched_bytes(&matching, in_place.as_ref(), encoded_size(&patch.edit))?;
                 }
             }
             evaluation.matches = matching.encode()?;
@@ -200,11 +228,15 @@ impl Evaluator {
 }
 
 /// Estimates the size of the rows after an edit. Returns 0 if the state machine rejects them before any edit.
-fn patched_bytes(matching: &MatchingRows, edit_bytes: usize) -> Result<usize, Fault> {
+fn patched_bytes(
+    matching: &MatchingRows,
+    in_place: Option<&InPlace>,
+    edit_bytes: usize,
+) -> Result<usize, Fault> {
     let mut bytes_min = 0;
     let mut bytes = 0;
-    for (position, (segment, row)) in matching.iter().enumerate() {
-        let row_bytes = matching.view.stored(segment, row)?.size();
+    for (position, found) in matching.iter().enumerate() {
+        let row_bytes = copy_row(&matching.view, in_place, found)?.size();
         meter::charge(row_bytes);
         bytes_min += row_bytes.max(edit_bytes);
         bytes += row_bytes + edit_bytes;
@@ -218,6 +250,7 @@ fn patched_bytes(matching: &MatchingRows, edit_bytes: usize) -> Result<usize, Fa
 /// Returns the matching rows for a command, or `None` if they exceed a limit.
 fn copy_rows(
     matching: &MatchingRows,
+    in_place: Option<&InPlace>,
     edit_bytes: usize,
     bytes_max: usize,
 ) -> Result<Option<BTreeMap<Vec<u8>, KeyVerdict>>, Fault> {
@@ -226,8 +259,9 @@ fn copy_rows(
     }
     let mut verdicts = BTreeMap::new();
     let mut bytes = 0;
-    for (segment, row) in with_requests(matching.iter()) {
-        let copy = matching.view.copy(segment, row)?;
+    let has_vectors = in_place.is_none_or(|in_place| !in_place.omits_values);
+    for (segment, row) in with_requests(matching.iter(), has_vectors) {
+        let copy = copy_row(&matching.view, in_place, (segment, row))?;
         meter::charge(copy.size());
         bytes += copy.size().max(edit_bytes);
         if bytes > bytes_max {
@@ -282,9 +316,15 @@ struct ListedItems<'a> {
 impl ListedItems<'_> {
     /// Decides the items of one key in order, so that each one sees the effects of those before it.
     /// The verdict of a patch contains its row at least if that has up to `carried_max` bytes.
-    fn decide(&self, key: &[u8], positions: &[usize], carried_max: usize) -> Result<KeyVerdict, Fault> {
+    fn decide(
+        &self,
+        in_place: Option<&InPlace>,
+        key: &[u8],
+        positions: &[usize],
+        carried_max: usize,
+    ) -> Result<KeyVerdict, Fault> {
         let mut verdict = KeyVerdict::default();
-        let mut present = self.view.copy_of(key)?;
+        let mut present = record_of(&self.view, in_place, key)?;
         let mut is_written = false;
         let mut patch_work = 0;
         for (nth, &position) in (0..).zip(positions) {

@@ -13,6 +13,7 @@ use flotilla_storage::{Fault, SegmentView, View};
 use super::PartitionMachine;
 use super::apply_error::ApplyResult;
 use super::record_condition::RecordCondition;
+use super::verdicts::copy_row;
 use crate::machine::command::FieldTypes;
 use crate::machine::evaluation::{Evaluation, MatchSet, weight};
 use crate::machine::log_format::encoded_size;
@@ -52,13 +53,15 @@ impl MatchingRows {
                 .identity()
                 .and_then(|id| self.view.segments().position(|old| old.identity() == Some(id)));
             let candidates: Box<dyn Iterator<Item = u32> + '_> = match same {
-                Some(ordinal) => Box::new(self.rows[ordinal].iter()),
+                Some(ordinal) => {
+                    Box::new(self.rows[ordinal].iter().chain(segment.patched_after(self.view.at)))
+                }
                 None => Box::new(0..segment.rows()),
             };
             for row in candidates.filter(|row| segment.is_live(*row)) {
                 meter::charge(KEY_WORK);
                 let is_match = if segment.write_index(row) > self.view.at {
-                    condition.holds(&later.view.stored(segment, row)?)?
+                    condition.holds(&later.view.copy_without_values(segment, row)?)?
                 } else {
                     same.is_some() || self.contains(&segment.key(row)?)?
                 };
@@ -169,9 +172,11 @@ impl PartitionMachine {
         let mut newer = Vec::new();
         let mut total = 0;
         for (ordinal, segment) in view.segments().enumerate() {
-            let candidates = self.first_row_after(segment, at)..segment.rows();
+            let first = self.first_row_after(segment, at);
+            let patched = segment.patched_after(at).into_iter().take_while(|row| *row < first);
+            let candidates = patched.chain(first..segment.rows());
             for row in candidates.filter(|row| segment.write_index(*row) > at && segment.is_live(*row)) {
-                let stored = view.stored(segment, row)?;
+                let stored = copy_row(&view, self.in_place.as_ref(), (segment, row))?;
                 total += weight(&stored);
                 if total > weight_max {
                     return Err(Rejection::NeedsEvaluation.into());
@@ -195,17 +200,17 @@ impl PartitionMachine {
         Ok(matching)
     }
 
-    /// Returns a row before which the segment has no write index above `at`.
+    /// Returns a row before which the segment has no origin above `at`.
     fn first_row_after(&mut self, segment: &dyn SegmentView, at: LogIndex) -> u32 {
         let mut rows = 0..segment.rows();
         let Some(id) = segment.identity() else {
             // The rows in memory have the order of the log.
-            return rows.rfind(|row| segment.write_index(*row) <= at).unwrap_or(0);
+            return rows.rfind(|row| segment.origin_index(*row) <= at).unwrap_or(0);
         };
         let last_write = self
             .last_writes
             .entry(id)
-            .or_insert_with(|| rows.map(|row| segment.write_index(row)).max().unwrap_or(0));
+            .or_insert_with(|| rows.map(|row| segment.origin_index(row)).max().unwrap_or(0));
         if *last_write > at { 0 } else { segment.rows() }
     }
 }

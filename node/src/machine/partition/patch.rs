@@ -16,18 +16,18 @@ use std::collections::BTreeMap;
 use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
-use flotilla_model::patch::PayloadEdit;
+use flotilla_model::patch::{PayloadEdit, ValueUpdates};
 use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::row::{StoredVector, decoding_turn};
-use flotilla_storage::{Fault, Store, StoredRow, View, WriteCount};
+use flotilla_storage::{Fault, InPlace, Store, StoredRow, View, WriteCount};
 
 use super::admit::{AdmittedItems, RejectedItems};
 use super::apply_error::ApplyResult;
 use super::record_condition::undecodable;
-use super::verdicts::write_index_of;
+use super::verdicts::{record_of, write_index_of};
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules};
 use crate::machine::dedup::RejectedRecords;
@@ -44,16 +44,18 @@ pub(super) struct PatchError(pub String);
 pub(super) struct PatchSchema {
     spec: CollectionSpec,
     derived: DerivedVectors,
+    updates: BTreeMap<usize, ValueUpdates>,
     /// Only the first invalid row of a command gets the expensive search for a similar field name.
     suggests_name: Cell<bool>,
 }
 
 impl PatchSchema {
     pub fn new(store: &Store, rules: PayloadRules) -> PatchSchema {
-        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
+        let PayloadRules { fields, lenient_fields, strict, derived, updates } = rules;
         PatchSchema {
             spec: CollectionSpec { fields, lenient_fields, strict, ..(*store.spec()).clone() },
             derived,
+            updates,
             suggests_name: Cell::new(true),
         }
     }
@@ -69,17 +71,21 @@ impl PatchSchema {
         is_checked: bool,
     ) -> Result<Result<StoredRow, PatchError>, Fault> {
         row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
-        if is_checked && edit.is_empty() && options.change.is_none() && self.derived.text_hashes.is_empty() {
+        let updates = self.updates.get(&position);
+        let keeps_payload = edit.is_empty() && updates.is_none() && options.change.is_none();
+        if is_checked && keeps_payload && self.derived.text_hashes.is_empty() {
             set_vectors(&mut row, vectors.iter());
             return Ok(Ok(row));
         }
-        Ok(apply_edit(row, options.change.as_ref(), edit, self)?.map(|EditedRow { mut row, texts }| {
-            set_vectors(
-                &mut row,
-                vectors.iter().filter(|vector| self.derived.applies(position, vector.ordinal, &texts)),
-            );
-            row
-        }))
+        Ok(apply_edit(row, options.change.as_ref(), edit, updates, self)?.map(
+            |EditedRow { mut row, texts }| {
+                set_vectors(
+                    &mut row,
+                    vectors.iter().filter(|vector| self.derived.applies(position, vector.ordinal, &texts)),
+                );
+                row
+            },
+        ))
     }
 }
 
@@ -103,12 +109,13 @@ struct EditedRow {
     texts: Vec<Option<String>>,
 }
 
-/// Returns the row after the change and the edit, or the reason why it cannot be changed.
+/// Returns the row after the change, the edit and the updates, or the reason why it cannot be changed.
 fn apply_edit(
     mut row: StoredRow,
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
-    PatchSchema { spec, derived, suggests_name }: &PatchSchema,
+    updates: Option<&ValueUpdates>,
+    PatchSchema { spec, derived, suggests_name, .. }: &PatchSchema,
 ) -> Result<Result<EditedRow, PatchError>, Fault> {
     meter::charge(row.size() + row.payload.len() * PAYLOAD_BYTE_WORK);
     let _turn = decoding_turn(&row.payload);
@@ -119,6 +126,9 @@ fn apply_edit(
     }
     if let Err(error) = edit.apply(&mut payload) {
         return Ok(Err(truncate_reason(error)));
+    }
+    if let Some(Err(violation)) = updates.map(|updates| updates.apply(&mut payload)) {
+        return Ok(Err(truncate_reason(violation)));
     }
     if let Err(violation) = spec.check_payload_with("record", &payload, suggests_name.get()) {
         suggests_name.set(false);
@@ -207,7 +217,7 @@ impl PartitionMachine {
                     None => machine.store.version_of(&item.key)?,
                 };
                 let reason = if patch.condition().holds(version) {
-                    test.rejection(&item.key, item.nth, earlier)?
+                    test.rejection(machine.in_place.as_ref(), &item.key, item.nth, earlier)?
                 } else {
                     Some(patch.condition().rejection_reason(version))
                 };
@@ -223,7 +233,7 @@ impl PartitionMachine {
                         (None, Some(row)) => {
                             schema.patch_row(row.clone(), *position, patch, &options, true)?
                         }
-                        (None, None) => match test.view.copy_of(&item.key)? {
+                        (None, None) => match record_of(&test.view, machine.in_place.as_ref(), &item.key)? {
                             Some(row) => schema.patch_row(row, *position, patch, &options, false)?,
                             None => Err(PatchError(patch.condition().rejection_reason(None))),
                         },
@@ -305,7 +315,7 @@ impl PartitionMachine {
         let test = self.item_test(entry, keys, Some(&patch.filter), &schema.spec.fields, evaluation)?;
         let mut matching = Vec::with_capacity(open.len());
         for key in &open {
-            if test.rejection(key, 0, None)?.is_none() {
+            if test.rejection(self.in_place.as_ref(), key, 0, None)?.is_none() {
                 matching.extend(Key::from_bytes(key));
             }
         }
@@ -351,7 +361,9 @@ impl PartitionMachine {
             // The leader reserves no memory for a patch that is certain to be too large.
             let mut bytes_min = size.bytes;
             for key in &keys {
-                let Some(row) = present_row(&view, verdicts, &key.to_bytes())? else { continue };
+                let Some(row) = present_row(&view, self.in_place.as_ref(), verdicts, &key.to_bytes())? else {
+                    continue;
+                };
                 meter::charge(row.size());
                 bytes_min += edit_bytes.max(row.size());
                 if bytes_min > PATCH_BYTES_MAX {
@@ -362,11 +374,11 @@ impl PartitionMachine {
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
-            let Some(row) = present_row(&view, verdicts, &key)? else { continue };
+            let Some(row) = present_row(&view, self.in_place.as_ref(), verdicts, &key)? else { continue };
             let version = row.version;
             let read_bytes = size.edit_bytes.map_or(0, |edit_bytes| edit_bytes.max(row.size()));
             meter::charge(read_bytes);
-            let edited = apply_edit(row, None, edit, schema)?;
+            let edited = apply_edit(row, None, edit, None, schema)?;
             size.bytes += read_bytes.max(edited.as_ref().map_or(0, |edited| edited.row.size()));
             if size.bytes > PATCH_BYTES_MAX {
                 return Err(too_many_bytes().into());
@@ -404,6 +416,7 @@ impl PartitionMachine {
 /// Returns a copy of a record, from the command if that contains its present row.
 fn present_row(
     view: &View,
+    in_place: Option<&InPlace>,
     verdicts: &BTreeMap<Vec<u8>, KeyVerdict>,
     key: &[u8],
 ) -> Result<Option<StoredRow>, Fault> {
@@ -413,7 +426,7 @@ fn present_row(
         {
             Ok(Some(row.clone()))
         }
-        _ => view.copy_of(key),
+        _ => record_of(view, in_place, key),
     }
 }
 

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::payload_change::CONDITION_FAILED;
-use flotilla_model::record::Key;
 use flotilla_raft::machine::Rejection;
-use flotilla_storage::{Fault, StoredRow, View};
+use flotilla_storage::{Fault, InPlace, SegmentView, StoredRow, View};
 
 use super::apply_error::ApplyResult;
 use super::record_condition::RecordCondition;
@@ -32,6 +31,7 @@ impl ItemTest {
     /// written. A key without a record passes.
     pub fn rejection(
         &self,
+        in_place: Option<&InPlace>,
         key: &[u8],
         nth: u32,
         earlier: Option<&StoredRow>,
@@ -42,7 +42,7 @@ impl ItemTest {
         let Some(condition) = &self.condition else { return Ok(None) };
         let holds = match earlier {
             Some(row) => condition.holds(row)?,
-            None => self.view.copy_of(key)?.map_or(Ok(true), |row| condition.holds(&row))?,
+            None => record_of(&self.view, in_place, key)?.map_or(Ok(true), |row| condition.holds(&row))?,
         };
         Ok((!holds).then(|| CONDITION_FAILED.to_owned()))
     }
@@ -50,8 +50,25 @@ impl ItemTest {
 
 /// Returns the write index of the record with this encoded key, if it exists.
 pub(super) fn write_index_of(view: &View, key: &[u8]) -> Result<Option<LogIndex>, Fault> {
-    let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
-    Ok(found.and_then(|(ordinal, row)| Some(view.segment(ordinal)?.write_index(row))))
+    Ok(view.locate(key)?.map(|(segment, row)| segment.write_index(row)))
+}
+
+/// Returns a copy of a row, as a command with these rules sees it.
+pub(super) fn copy_row(
+    view: &View,
+    in_place: Option<&InPlace>,
+    (segment, row): (&dyn SegmentView, u32),
+) -> Result<StoredRow, Fault> {
+    in_place.map_or_else(|| view.copy(segment, row), |in_place| in_place.copy(view, segment, row))
+}
+
+/// Like [`copy_row`], for the record with this encoded key, if it exists.
+pub(super) fn record_of(
+    view: &View,
+    in_place: Option<&InPlace>,
+    key: &[u8],
+) -> Result<Option<StoredRow>, Fault> {
+    view.locate(key)?.map(|found| copy_row(view, in_place, found)).transpose()
 }
 
 impl PartitionMachine {
@@ -81,7 +98,7 @@ impl PartitionMachine {
             let mut total = 0;
             for key in keys.filter(|key| !test.verdicts.contains_key(*key)) {
                 total += if seen.insert(key) {
-                    test.view.copy_of(key)?.as_ref().map_or(0, weight)
+                    record_of(&test.view, self.in_place.as_ref(), key)?.as_ref().map_or(0, weight)
                 } else {
                     REPEATED_KEY_WEIGHT
                 };

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_index::Progress;
-use flotilla_model::patch::{Patch, PayloadEdit};
+use flotilla_model::patch::{Patch, PayloadEdit, ValueUpdates};
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::FieldType;
+use flotilla_storage::InPlace;
 use flotilla_storage::test_data::TestRandom;
 
 use super::*;
@@ -38,14 +39,17 @@ enum ModelCommand {
     Expire(u64, Vec<Key>),
 }
 
+/// Most payloads are large enough for patches in place.
 fn payload(n: i64) -> Payload {
-    Payload::from([("n".to_owned(), n.into())])
+    let large = (n % 5 != 0).then(|| ("large".to_owned(), "x".repeat(1_200).into()));
+    [("n".to_owned(), n.into())].into_iter().chain(large).collect()
 }
 
 /// Returns the payload after the edit; `None` if the edit fails or `n` is not an integer afterwards.
-fn edited(before: &Payload, edit: &PayloadEdit) -> Option<Payload> {
+fn edited(before: &Payload, edit: &PayloadEdit, updates: &ValueUpdates) -> Option<Payload> {
     let mut after = before.clone();
     edit.apply(&mut after).ok()?;
+    updates.apply(&mut after).ok()?;
     after.get("n").is_none_or(|n| matches!(n, Value::Int(_) | Value::Null)).then_some(after)
 }
 
@@ -110,7 +114,8 @@ impl WriteModel {
                     let is_applicable =
                         version != 0 && patch.if_version.is_none_or(|wanted| wanted == version);
                     let after = present.as_ref().filter(|_| is_applicable);
-                    let after = after.and_then(|(_, payload, _)| edited(payload, &patch.edit));
+                    let after =
+                        after.and_then(|(_, payload, _)| edited(payload, &patch.edit, &patch.updates));
                     match (present, after) {
                         (Some(present), Some(after)) => {
                             present.0 = index;
@@ -126,7 +131,7 @@ impl WriteModel {
                 let mut rejected = Vec::new();
                 let matching = self.0.values_mut().filter(|(_, payload, _)| is_number(payload, *n));
                 for (version, payload, _) in matching {
-                    match edited(payload, edit) {
+                    match edited(payload, edit, &ValueUpdates::default()) {
                         Some(after) => {
                             *version = index;
                             *payload = after;
@@ -167,7 +172,7 @@ impl WriteModel {
 }
 
 fn row((key, n, expires_at): &NewRecord) -> StoredRow {
-    let record = Record { expires_at_ms: *expires_at, ..Record::new(key.clone()).field("n", *n) };
+    let record = Record { expires_at_ms: *expires_at, payload: payload(*n), ..Record::new(key.clone()) };
     StoredRow::from_domain(&record, &CollectionSpec::default()).unwrap()
 }
 
@@ -190,7 +195,9 @@ fn body(command: &ModelCommand) -> Operation {
                 unset_vectors: Vec::new(),
                 if_version: patch.if_version,
             };
-            patch_keys(patches.iter().map(row).collect(), rules())
+            let updates = patches.iter().map(|patch| patch.updates.clone()).enumerate();
+            let updates = updates.filter(|(_, updates)| !updates.is_empty()).collect();
+            patch_keys(patches.iter().map(row).collect(), PayloadRules { updates, ..rules() })
         }
         ModelCommand::PatchEqual(n, edit) => {
             let filter = Filter::Equal("n".into(), (*n).into());
@@ -206,12 +213,7 @@ fn body(command: &ModelCommand) -> Operation {
 }
 
 fn rules() -> PayloadRules {
-    PayloadRules {
-        derived: Default::default(),
-        fields: [("n".to_owned(), FieldType::Integer)].into(),
-        lenient_fields: Default::default(),
-        strict: false,
-    }
+    PayloadRules { fields: [("n".to_owned(), FieldType::Integer)].into(), ..PayloadRules::default() }
 }
 
 fn model_reply(reply: &Reply) -> ModelReply {
@@ -262,6 +264,9 @@ impl TestReplica {
             }
             6 => drop(self.test_machine().store.compact(&Progress::new()).unwrap()),
             7 => self.restart(log),
+            8 => drop(
+                self.test_machine().store.fold_patches(std::time::Duration::MAX, &Progress::new()).unwrap(),
+            ),
             _ => {}
         }
     }
@@ -337,7 +342,11 @@ fn random_command(rng: &mut TestRandom, model: &WriteModel) -> ModelCommand {
         }
         8 | 9 => {
             let patch = |rng: &mut TestRandom| {
-                let patch = Patch { edit: edit(rng), ..Patch::new(key(rng)) };
+                let patch = match rng.below(6) {
+                    0 => Patch::new(key(rng)).increment("n", 1).increment("deep.a", -1),
+                    1 => Patch::new(key(rng)).add("list", [n(rng) % 3]).remove("list", [n(rng) % 3]),
+                    _ => Patch { edit: edit(rng), ..Patch::new(key(rng)) },
+                };
                 match (rng.below(4), model.0.get(&patch.key)) {
                     (0, Some((version, ..))) => patch.if_version(*version),
                     (1, _) => patch.if_version(1 + rng.below(50) as u64),
@@ -387,7 +396,11 @@ fn random_writes_match_model_on_all_replicas() {
             // The worker's commands do not belong to a client request and are not repeated.
             let is_client_request = !matches!(model_command, ModelCommand::Expire(..));
             let request = is_client_request.then_some(request);
-            let command = || Command::new(COLLECTION, request, body(&model_command));
+            let in_place = (index % 4 != 0).then(|| InPlace { reads_rows: true, ..InPlace::default() });
+            let command = || Command {
+                in_place: in_place.clone(),
+                ..Command::new(COLLECTION, request, body(&model_command))
+            };
             let bytes = command().encode().unwrap();
             assert_eq!(Command::decode(&bytes), Ok(command()));
             let replies = replicas.each_mut().map(|replica| replica.apply(index, &bytes));

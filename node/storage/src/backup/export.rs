@@ -6,12 +6,16 @@
 //! writes between the views, and not on the merges. [`lost_base`] describes the changes if the earlier view
 //! is not available.
 //!
+//! A row that was patched since its file or the earlier view becomes a [`RecordPatch`](super::RecordPatch)
+//! with its changed fields.
+//!
 //! Large vector files are blobs of their own, with the same fingerprint in each segment that links them. So a
 //! complete export after a merge shares them with the previous one.
 //!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
 
 mod lost_base;
+mod patched;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -58,7 +62,9 @@ impl OwnedRows {
                     continue;
                 }
                 let is_present = match (other, shared) {
-                    (Some(other), Some(shared)) => other.contains(shared, row)?,
+                    (Some(other), Some(shared)) => {
+                        other.contains(shared, row)? && shared.write_index(row) == segment.write_index(row)
+                    }
                     (Some(other), None) => other.write_index(segment, row)? == Some(segment.write_index(row)),
                     (None, _) => false,
                 };
@@ -70,17 +76,22 @@ impl OwnedRows {
         Ok(missing)
     }
 
-    /// Returns the write index of the record with the key of a row of another view.
-    fn write_index(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<u64>, Fault> {
+    /// Returns the record with the key of a row of another view.
+    fn find(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<RowPosition>, Fault> {
         let Some((ordinal, row)) = self.view.find(&foreign.key(row)?)? else { return Ok(None) };
-        let segment = self.segment(ordinal as u32)?;
-        Ok(self.contains(segment, row)?.then(|| segment.write_index(row)))
+        Ok(self.contains(self.segment(ordinal as u32)?, row)?.then_some((ordinal as u32, row)))
+    }
+
+    /// Returns the write index of that record.
+    fn write_index(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<u64>, Fault> {
+        let found = self.find(foreign, row)?;
+        found.map(|(ordinal, row)| Ok(self.segment(ordinal)?.write_index(row))).transpose()
     }
 
     /// Returns the rows at positions of this view, for a pass that reads them.
     fn requested(&self, positions: &[RowPosition]) -> impl Iterator<Item = (&dyn SegmentView, u32)> {
         let segments: Vec<&dyn SegmentView> = self.view.segments().collect();
-        with_requests(positions.iter().map(move |(ordinal, row)| (segments[*ordinal as usize], *row)))
+        with_requests(positions.iter().map(move |(ordinal, row)| (segments[*ordinal as usize], *row)), true)
     }
 
     fn segment(&self, ordinal: u32) -> Result<&dyn SegmentView, Fault> {
@@ -103,6 +114,8 @@ enum BlobSource {
     /// Rows of the base.
     Deleted(Vec<RowPosition>),
     Written(Vec<RowPosition>),
+    /// Each row with its earlier version in the base.
+    Patched(Vec<[RowPosition; 2]>),
     /// Rows as segment ordinal and row, in the high and low 32 bits, and [`KeptKeys::covered`].
     Kept(RoaringTreemap, Option<KeySet>),
 }
@@ -132,10 +145,21 @@ impl Export {
         let mut export = Export::new(rows.clone());
         let mut segments = Vec::new();
         let mut in_pages = Vec::new();
+        let mut patched = Vec::new();
+        let files = OwnedRows { view: rows.view.stored_files(), hidden: KeySet::Empty };
         for (ordinal, segment) in (0..).zip(rows.view.segments()) {
             match segment.sealed_files() {
                 Some(SealedFiles(sealed)) if segment.live() >= segment.rows().div_ceil(2) => {
                     segments.push(export.add_sealed(segment, &sealed)?);
+                    let stored = files.segment(ordinal)?;
+                    let mut changed: RoaringBitmap = segment.patched_after(0).into_iter().collect();
+                    // The view of an earlier state can also be older than the file.
+                    changed.extend(stored.patched_after(0));
+                    for row in
+                        changed.iter().filter(|row| segment.write_index(*row) != stored.write_index(*row))
+                    {
+                        patched.extend(rows.contains(segment, row)?.then_some([(ordinal, row); 2]));
+                    }
                 }
                 _ => {
                     for row in 0..segment.rows() {
@@ -156,6 +180,8 @@ impl Export {
                 .push((Blob { files, ..blob_of(BlobKind::Files, &bytes) }, BlobSource::Manifest(bytes)));
         }
         export.add_written(&in_pages)?;
+        export.base = (!patched.is_empty()).then_some(files);
+        export.add_patched(&patched)?;
         Ok(export)
     }
 
@@ -173,7 +199,10 @@ impl Export {
             export.base = Some(base.rows.clone());
             export.add_deleted(&base.rows)?;
         }
-        export.add_written(&rows.missing_in(base.map(|base| &base.rows))?)?;
+        let mut written = rows.missing_in(base.map(|base| &base.rows))?;
+        let patched = base.map(|base| rows.take_patched(&mut written, &base.rows)).transpose()?;
+        export.add_written(&written)?;
+        export.add_patched(&patched.unwrap_or_default())?;
         Ok(export)
     }
 
@@ -189,7 +218,10 @@ impl Export {
                 deleted.insert(row);
             }
         }
-        for (segment, row) in with_requests(deleted.iter().map(|row| (segment, row))) {
+        let stored = sealed.clone().bind_stored(0, 0);
+        for (segment, row) in
+            with_requests(deleted.iter().map(|row| (&stored as &dyn SegmentView, row)), true)
+        {
             self.digest.remove(&segment.stored(row)?);
         }
         self.records += u64::from(segment.rows()) - deleted.len();
@@ -232,7 +264,8 @@ impl Export {
     fn add_deleted(&mut self, base: &OwnedRows) -> Result<(), Fault> {
         let mut page = Vec::new();
         let mut bytes = 0;
-        let missing = base.missing_in(Some(&self.rows))?;
+        let mut missing = base.missing_in(Some(&self.rows))?;
+        base.take_patched(&mut missing, &self.rows)?;
         for (&(ordinal, _), (segment, row)) in missing.iter().zip(base.requested(&missing)) {
             let stored = segment.stored(row)?;
             self.digest.remove(&stored);
@@ -269,7 +302,12 @@ impl Export {
 
     fn add_page(&mut self, kind: BlobKind, source: BlobSource) -> Result<(), Fault> {
         let mut blob = blob_of(kind, &self.encode_page(&source)?);
-        if let BlobSource::Written(positions) = &source {
+        let positions = match &source {
+            BlobSource::Written(positions) => positions.clone(),
+            BlobSource::Patched(pairs) => pairs.iter().map(|[position, _]| *position).collect(),
+            _ => Vec::new(),
+        };
+        if !positions.is_empty() {
             // XXH3 does not resist chosen collisions. Writers cannot choose the write indexes, which identify
             // the rows too.
             let indexes =
@@ -298,6 +336,10 @@ impl Export {
                 for (ordinal, row) in positions {
                     page.written.push(self.rows.view.copy(self.rows.segment(*ordinal)?, *row)?);
                 }
+            }
+            (BlobSource::Patched(pairs), _) => {
+                page.patched =
+                    self.read_patched(pairs).map(|read| Ok(read?.patch)).collect::<Result<_, Fault>>()?;
             }
             _ => {}
         }
@@ -330,7 +372,10 @@ impl Export {
         let (sealed, files, verified) = match source {
             BlobSource::Files(sealed, files, verified) => (sealed, files, verified),
             BlobSource::Manifest(bytes) => return Ok(bytes.get(range).map(<[u8]>::to_vec)),
-            BlobSource::Deleted(_) | BlobSource::Written(_) | BlobSource::Kept(..) => {
+            BlobSource::Deleted(_)
+            | BlobSource::Written(_)
+            | BlobSource::Patched(_)
+            | BlobSource::Kept(..) => {
                 return Ok(self.encode_page(source)?.get(range).map(<[u8]>::to_vec));
             }
         };

@@ -6,10 +6,13 @@ use std::io::Read as _;
 use flotilla_model::key_set::KeySet;
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, StoredRow};
+use crate::field_changes::FieldChanges;
+use crate::{Fault, StoredRow, View};
 
 /// Since version 2, rows contain their versions.
 const VERSION: u8 = 2;
+/// The version of a page with patches.
+const PATCHES_VERSION: u8 = 3;
 /// A page ends with the row that reaches this size, in bytes.
 pub const PAGE_BYTES: usize = 4 << 20;
 
@@ -20,17 +23,63 @@ pub struct ChangePage {
     pub deleted: Vec<Vec<u8>>,
     /// New and changed records.
     pub written: Vec<StoredRow>,
+    /// Changes of records that the earlier pages or the files contain. They are applied last.
+    #[serde(skip)]
+    pub patched: Vec<RecordPatch>,
+}
+
+/// The new version of a record that has kept its vectors.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecordPatch {
+    /// The encoded key.
+    pub key: Vec<u8>,
+    pub(super) version: u64,
+    pub(super) expires_at_ms: Option<u64>,
+    /// The encoded [`FieldChanges`].
+    pub(super) fields: Vec<u8>,
+}
+
+impl RecordPatch {
+    /// Approximate memory size, in bytes.
+    pub fn size(&self) -> usize {
+        self.key.len() + self.fields.len() + size_of::<RecordPatch>()
+    }
+
+    /// Returns the record of a view before and after the patch, without the values of its vectors.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] if the view lacks the record, or the patch is invalid.
+    pub fn apply(&self, view: &View) -> Result<[StoredRow; 2], Fault> {
+        let found = view.locate(&self.key)?;
+        let (segment, row) = found.ok_or_else(|| damaged("a patched record is missing".to_owned()))?;
+        let old = view.copy_without_values(segment, row)?;
+        let payload = FieldChanges(&self.fields).apply(&old.payload, self.expires_at_ms);
+        let payload = payload.map_err(|error| damaged(error.to_string()))?;
+        let new = StoredRow { payload, version: self.version, ..old.clone() };
+        Ok([old, new])
+    }
 }
 
 impl ChangePage {
     /// Encodes the page for a backup.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        postcard::to_extend(self, vec![VERSION]).map_err(|error| damaged(error.to_string()))
+        let encoded = if self.patched.is_empty() {
+            postcard::to_extend(self, vec![VERSION])
+        } else {
+            postcard::to_extend(&(self, &self.patched), vec![PATCHES_VERSION])
+        };
+        encoded.map_err(|error| damaged(error.to_string()))
     }
 
     /// Decodes a page. The rows are not validated yet.
     pub fn decode(bytes: &[u8]) -> Result<ChangePage, Fault> {
-        postcard::from_bytes(body(bytes)?).map_err(|error| damaged(error.to_string()))
+        let decoded = match bytes.split_first() {
+            Some((&PATCHES_VERSION, body)) => {
+                postcard::from_bytes(body).map(|(page, patched)| ChangePage { patched, ..page })
+            }
+            _ => postcard::from_bytes(body(bytes)?),
+        };
+        decoded.map_err(|error| damaged(error.to_string()))
     }
 }
 
@@ -64,7 +113,7 @@ impl KeptKeys {
 fn body(page: &[u8]) -> Result<&[u8], Fault> {
     match page.split_first() {
         Some((1..=VERSION, body)) => Ok(body),
-        Some((version, _)) => Err(Fault::other_format(NAME, (*version).into(), VERSION.into())),
+        Some((version, _)) => Err(Fault::other_format(NAME, (*version).into(), PATCHES_VERSION.into())),
         None => Err(damaged("it is empty".to_owned())),
     }
 }

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_env::fs;
 use flotilla_env::transfer::{self, IncomingFile};
@@ -18,7 +19,7 @@ use roaring::RoaringBitmap;
 use super::page::{self, ChangePage, KeptKeys};
 use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest};
-use crate::{Digest, Fault, Options, Store, View, digest};
+use crate::{Digest, Fault, InPlace, Options, Store, StoredRow, View, digest};
 
 const STAGED: &str = "STAGED";
 /// Size at which staged rows are sealed, in bytes. It is small, because a node can stage hundreds of
@@ -113,17 +114,19 @@ impl StagedFolder {
         Ok(())
     }
 
-    /// Applies the page with this number, unless it was applied already.
+    /// Applies the page with this number, unless it was applied already. Its patches become whole rows
+    /// unless `may_patch` allows their format.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if an earlier page is missing, or if a row does not fit the collection.
-    pub fn apply(&mut self, sequence: u64, page: ChangePage) -> Result<(), Fault> {
+    pub fn apply(&mut self, sequence: u64, page: ChangePage, may_patch: bool) -> Result<(), Fault> {
         if !self.is_next(sequence)? {
             return Ok(());
         }
         if !self.kept.is_empty() {
             return Err(page::damaged("the kept keys before it are incomplete".to_owned()));
         }
+        let in_place = may_patch.then(|| InPlace::new(&self.spec, false));
         let (store, last) = self.store()?;
         let keys: Option<Vec<Key>> = page.deleted.iter().map(|key| Key::from_bytes(key)).collect();
         let keys = keys.filter(|_| page.written.iter().all(|row| row.decode().is_ok()));
@@ -132,14 +135,28 @@ impl StagedFolder {
         store.delete(index, &keys)?;
         store.upsert(index, page.written)?;
         store.publish(index);
-        *last = sequence;
-        if store.needs_seal() {
-            store.freeze(index, sequence.to_le_bytes().to_vec());
-            while store.seal()?.is_some() {}
-            // Each write looks for its key in all segments, so their number must stay small.
-            while store.status().segments > SEGMENTS_MAX && store.compact(&Progress::new())? {}
+        let mut patches = page.patched.iter().peekable();
+        while patches.peek().is_some() {
+            let view = store.view();
+            let mut rows: Vec<StoredRow> = Vec::new();
+            // A small page can patch many large records, and one of them several times.
+            while let Some(patch) = patches
+                .next_if(|next| rows.len() < PATCHES_PER_WRITE && rows.iter().all(|row| row.key != next.key))
+            {
+                let [_, mut row] = patch.apply(&view)?;
+                row.decode().map_err(|_| page::damaged("a patched payload is invalid".to_owned()))?;
+                if in_place.is_none() {
+                    row.vectors = view.copy_of(&patch.key)?.map(|old| old.vectors).unwrap_or_default();
+                }
+                rows.push(row);
+            }
+            store.upsert_with(view.at.saturating_add(1), rows, in_place.as_ref())?;
+            store.publish(view.at.saturating_add(1));
+            // After a crash the page is repeated, and a patch has the same result again.
+            seal_if_full(store, *last)?;
         }
-        Ok(())
+        *last = sequence;
+        seal_if_full(store, sequence)
     }
 
     /// Applies a page of kept keys like [`StagedFolder::apply`]. The last page of a series deletes the other
@@ -214,6 +231,19 @@ impl StagedFolder {
     }
 }
 
+/// Makes the records durable with the number of the last complete page, if they fill the memory.
+fn seal_if_full(store: &Store, sequence: u64) -> Result<(), Fault> {
+    if store.needs_seal() {
+        store.freeze(store.view().at, sequence.to_le_bytes().to_vec());
+        while store.seal()?.is_some() {}
+        while store.fold_patches(Duration::ZERO, &Progress::new())? {}
+        // Each write looks for its key in all segments, so their number must stay small.
+        while store.status().segments > SEGMENTS_MAX && store.compact(&Progress::new())? {}
+    }
+    Ok(())
+}
+
+const PATCHES_PER_WRITE: usize = 64;
 /// Number of staged segments above which they are merged.
 const SEGMENTS_MAX: u64 = 64;
 

@@ -55,7 +55,7 @@ fn restore(export: &Export, folder: &mut StagedFolder) {
                 (BlobKind::KeptKeys, page) => {
                     folder.keep(sequence, &KeptKeys::decode(&page).unwrap()).unwrap()
                 }
-                (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap()).unwrap(),
+                (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap(), n % 2 == 0).unwrap(),
             }
         }
     }
@@ -70,7 +70,8 @@ fn change(store: &Store, random: &mut SmallRng) {
     for _ in 0..random.random_range(1..8) {
         let index = store.view().at + 1;
         let keys: Vec<u64> = (0..20).map(|_| random.random_range(0..150)).collect();
-        match random.random_range(0..4) {
+        match random.random_range(0..6) {
+            4 | 5 => patch(store, index, &keys),
             0 => drop(store.delete(index, &keys.into_iter().map(Key::Number).collect::<Vec<_>>()).unwrap()),
             _ => drop(store.upsert(index, keys.iter().map(|key| row(*key, index as f32)).collect()).unwrap()),
         }
@@ -78,9 +79,52 @@ fn change(store: &Store, random: &mut SmallRng) {
         if random.random_bool(0.4) {
             store.freeze(index, Vec::new());
             store.seal().unwrap();
+            store.fold_patches(std::time::Duration::MAX, &Progress::new()).unwrap();
             store.build_graph(&Progress::new()).unwrap();
             store.compact(&Progress::new()).unwrap();
         }
+    }
+}
+
+/// Sets or removes a field of the existing ones among these records, in place.
+fn patch(store: &Store, index: u64, keys: &[u64]) {
+    let view = store.view();
+    let mut rows: Vec<StoredRow> =
+        keys.iter().filter_map(|key| view.copy_of(&Key::Number(*key).to_bytes()).unwrap()).collect();
+    for row in &mut rows {
+        row.replace_payload(&[(format!("f{}", index % 2), (index as i64).into())].into()).unwrap();
+        row.version = 0;
+    }
+    store.upsert_with(index, rows, Some(&crate::InPlace::new(&spec(), true))).unwrap();
+}
+
+#[test]
+fn patched_records_need_no_new_blob_with_vectors() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), spec(), options()).unwrap().0;
+    let keys: Vec<u64> = (0..50).collect();
+    let seal = |index| {
+        store.freeze(index, Vec::new());
+        store.seal().unwrap();
+        store.fold_patches(std::time::Duration::MAX, &Progress::new()).unwrap();
+        store.build_graph(&Progress::new()).unwrap();
+        OwnedRows { view: store.view(), hidden: KeySet::Empty }
+    };
+    store.upsert(1, keys.iter().map(|key| row(*key, *key as f32)).collect()).unwrap();
+    let first = Export::complete(seal(1)).unwrap();
+    patch(&store, 2, &keys);
+    let rows = seal(2);
+    let known = first.content().blobs;
+    for export in [Export::complete(rows.clone()).unwrap(), Export::changes(rows, Some(&first)).unwrap()] {
+        let blobs = export.content().blobs.into_iter().enumerate();
+        let new = blobs.filter(|(_, blob)| {
+            !known.contains(blob) && blob.files.iter().all(|file| file.path != "MANIFEST")
+        });
+        let pages = new
+            .map(|(n, blob)| ChangePage::decode(&export.read(n, 0, blob.bytes as usize).unwrap().unwrap()));
+        let sizes: Vec<_> =
+            pages.map(Result::unwrap).map(|page| (page.written.len(), page.patched.len())).collect();
+        assert_eq!(sizes, [(0, 50)]);
     }
 }
 
@@ -154,16 +198,17 @@ fn export_without_a_view_lists_keys_only_if_records_are_gone() {
 fn interrupted_series_of_kept_keys_is_repeated_whole() {
     let dir = tempfile::tempdir().unwrap();
     let open = || StagedFolder::open(dir.path(), spec(), options()).unwrap();
-    let written = || ChangePage { written: (0..4).map(|key| row(key, 1.0)).collect(), deleted: Vec::new() };
+    let written =
+        || ChangePage { written: (0..4).map(|key| row(key, 1.0)).collect(), ..ChangePage::default() };
     let kept = |key, covered| KeptKeys { keys: vec![row(key, 1.0).key], covered };
     let mut folder = open();
-    folder.apply(1, written()).unwrap();
+    folder.apply(1, written(), true).unwrap();
     folder.keep(2, &kept(0, None)).unwrap();
-    assert!(folder.apply(3, written()).is_err());
+    assert!(folder.apply(3, written(), true).is_err());
     drop(folder);
     let mut folder = open();
     assert!(folder.sequence() < Some(2));
-    folder.apply(1, written()).unwrap();
+    folder.apply(1, written(), true).unwrap();
     assert!(folder.keep(2, &kept(9, None)).unwrap_err().to_string().contains("a kept record is missing"));
     folder.keep(2, &kept(0, None)).unwrap();
     folder.keep(2, &kept(1, None)).unwrap();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use flotilla_index::Bitset;
 use flotilla_meter as meter;
+use flotilla_model::record::Value;
 use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
 use tantivy::SegmentReader;
@@ -19,7 +20,7 @@ use tantivy::columnar::{Cardinality, StrColumn};
 use tantivy::fastfield::{Column, FastFieldReaders};
 
 use super::super::Fault;
-use super::fields::IndexLayout;
+use super::fields::{IndexLayout, IndexValue};
 use super::numbers::{Primitive, STEP_VALUES_MAX, value_count};
 use super::{damaged, io_fault};
 
@@ -65,6 +66,8 @@ pub struct FieldColumn {
     values: TypedColumn,
     unindexed_rows: Bitset,
     is_complete: bool,
+    /// The cells that replace those of the column, by ascending row.
+    patched: Vec<(u32, ColumnValue)>,
     prefixes: PrefixCache,
 }
 
@@ -123,11 +126,50 @@ impl Columns {
         };
         let unindexed_rows = unindexed_rows()?;
         let is_complete = unindexed_rows.words().iter().all(|word| *word == 0);
-        Ok(Some(FieldColumn { kind, dir: dir.to_owned(), values, unindexed_rows, is_complete, prefixes }))
+        let dir = dir.to_owned();
+        Ok(Some(FieldColumn {
+            kind,
+            dir,
+            values,
+            unindexed_rows,
+            is_complete,
+            patched: Vec::new(),
+            prefixes,
+        }))
     }
 }
 
 impl FieldColumn {
+    /// Replaces the cells of some ascending rows. A row becomes unindexed unless its value fits the column.
+    pub(crate) fn patch(&mut self, values: impl Iterator<Item = (u32, Option<Value>)>) {
+        for (row, value) in values {
+            let cell = match (&self.values, value.as_ref().map(|value| IndexValue::of(&self.kind, value))) {
+                (TypedColumn::Integer(Some(_)), Some(IndexValue::Integer(value))) => {
+                    ColumnValue::Integer(value)
+                }
+                (TypedColumn::Time(Some(_)), Some(IndexValue::Integer(value))) => ColumnValue::Time(value),
+                (TypedColumn::Float(Some(_)), Some(IndexValue::Float(value))) => ColumnValue::Float(value),
+                (TypedColumn::Bool(Some(_)), Some(IndexValue::Bool(value))) => ColumnValue::Bool(value),
+                _ => {
+                    self.unindexed_rows.insert(row);
+                    self.is_complete = false;
+                    continue;
+                }
+            };
+            self.patched.push((row, cell));
+        }
+    }
+
+    /// Iterates over the patched cells of these rows (ascending), each with the position of its row.
+    fn patched_among(&self, rows: &[u32]) -> impl Iterator<Item = (u32, ColumnValue)> {
+        let start = self.patched.partition_point(|(row, _)| Some(row) < rows.first());
+        let within = self.patched[start..].iter().take_while(|(row, _)| Some(row) <= rows.last());
+        let is_dense = rows.first().zip(rows.last()).is_some_and(|(a, b)| (b - a) as usize + 1 == rows.len());
+        within.filter_map(move |(row, cell)| {
+            Some((if is_dense { row - rows[0] } else { rows.binary_search(row).ok()? as u32 }, *cell))
+        })
+    }
+
     /// Whether the field had this type when the segment was written. After a change of the declaration,
     /// readers must not use the column.
     pub fn has_type(&self, kind: Option<&FieldType>) -> bool {
@@ -148,6 +190,24 @@ impl FieldColumn {
     /// are sorted by this position, then in column order. Unindexed rows are read like others; the caller
     /// must skip them.
     pub fn read(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
+        if self.patched.is_empty() {
+            return self.read_stored(rows, buffers, each);
+        }
+        let mut patched = self.patched_among(rows).peekable();
+        let mut replaced = None;
+        self.read_stored(rows, buffers, |position, cell| {
+            while let Some((other, cell)) = patched.next_if(|(other, _)| *other <= position) {
+                replaced = Some(other);
+                each(other, cell);
+            }
+            if replaced != Some(position) {
+                each(position, cell);
+            }
+        });
+        patched.for_each(|(position, cell)| each(position, cell));
+    }
+
+    fn read_stored(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
         let ColumnBuffers { locations, integers, floats, bools, ordinals } = buffers;
         match &self.values {
             TypedColumn::Integer(column) => {
@@ -207,6 +267,8 @@ impl FieldColumn {
             }
             _ => return false,
         }
+        let start = cells.len() - rows.len();
+        self.patched_among(rows).for_each(|(position, cell)| cells[start + position as usize] = cell);
         true
     }
 

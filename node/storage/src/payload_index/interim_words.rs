@@ -27,13 +27,14 @@ const SHORT_PART_BYTES_MAX: usize = 512 << 10;
 /// Interval between the checkpoints of a waiting read.
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
+/// Gives the temporary files different names.
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+
 /// The interim indexes of one segment.
 #[derive(Default)]
-pub(super) struct InterimWords {
+pub(crate) struct InterimWords {
     /// The oldest is first.
     indexes: Mutex<Vec<(TextField, Arc<InterimIndex>)>>,
-    /// Gives the temporary files different names.
-    next_number: AtomicU64,
 }
 
 struct InterimIndex {
@@ -70,7 +71,7 @@ impl InterimIndex {
 impl InterimWords {
     /// Returns the index of a field for the `rows` rows of the payload index in `dir`. Waits while another
     /// read builds it.
-    pub(super) fn get(
+    pub(crate) fn get(
         &self,
         field: &TextField,
         dir: &Path,
@@ -128,7 +129,7 @@ impl InterimWords {
         if indexes.len() == FIELDS_MAX {
             indexes.remove(0);
         }
-        let path = dir.join(format!("interim-{}", self.next_number.fetch_add(1, Ordering::Relaxed)));
+        let path = dir.join(format!("interim-{}", NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)));
         let writer = Box::new(WordIndexWriter::new(field.clone(), path));
         let state = Mutex::new(Some(InterimBuild { writer, next_row: 0, is_large: false }));
         let index =

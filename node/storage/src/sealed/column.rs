@@ -174,7 +174,7 @@ impl SealedSegment {
 
     /// Returns the parts that merges usually link, each with a fingerprint of its content that is the same in
     /// all segments of the partition. Writers can choose vectors with any CRC, so it also covers the keys and
-    /// write indexes of the rows.
+    /// origins of the rows.
     pub fn shared_parts(&self) -> Result<Vec<(FileEntry, u128)>, Fault> {
         let mut parts = Vec::new();
         for (ordinal, mapped) in self.files.columns.iter().enumerate() {
@@ -194,7 +194,7 @@ impl SealedSegment {
                     let key = self.key_bytes(row)?;
                     let checksum = u64::from(checksums[slot as usize]);
                     hasher.update(bytemuck::bytes_of(&[
-                        self.versions().write_index(row),
+                        self.versions().origin_index(row),
                         checksum,
                         key.len() as u64,
                     ]));

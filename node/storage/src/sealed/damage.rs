@@ -4,7 +4,8 @@
 //! |---|---|
 //! | a graph | remove it, and build it again |
 //! | header, Bloom filter, inverted index, payload index | write the segment again from its rows |
-//! | keys, versions, expiry times, vectors, payloads | none on this node |
+//! | patches that are not folded, indexes of folded ones | the same |
+//! | keys, versions, expiry times, vectors, payloads, folded values | none on this node |
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -36,7 +37,7 @@ pub(super) struct CheckProgress {
 
 /// A position in a list of files that is checked again and again.
 #[derive(Debug, Default)]
-struct FileCursor {
+pub(super) struct FileCursor {
     file: usize,
     checksum: RunningChecksum,
 }
@@ -114,6 +115,23 @@ impl SealedSegment {
             if is_graph_file(&entry.name) {
                 damage.graph.get_or_insert(fault);
             } else {
+                damage.derived.push(fault);
+            }
+        }
+        let saved = self.patches().saved.clone();
+        // The log in memory has the same patches.
+        damage.derived.extend(saved.pending.iter().filter_map(|file| file.patches(self.rows()).err()));
+        for folder in saved.folded.iter().flat_map(|folded| &folded.folders) {
+            damage.derived.extend(SegmentHeader::read(&folder.dir).err());
+            let files: Vec<&FileEntry> = folder.files().iter().collect();
+            let mut cursor = folder.checked.lock();
+            if bytes_max == u64::MAX {
+                *cursor = FileCursor::default();
+            }
+            for (entry, fault) in cursor.advance(&folder.dir, &files, bytes_max) {
+                if !is_derived(&entry.name) {
+                    return Err(fault);
+                }
                 damage.derived.push(fault);
             }
         }

@@ -35,6 +35,10 @@ impl SealedSegment {
                 dead += slots.map(|slot| column.word_range(slot).len() * size_of::<f32>()).sum::<usize>();
             }
         }
+        // Each folded value has replaced one of about the same size, unless its field is new.
+        let folded_bytes = self.folded().map_or(0, |folded| folded.value_bytes());
+        dead += folded_bytes.min(self.files.payloads.file.total_bytes());
+        total += folded_bytes;
         let share = (dead as f64 / total.max(1) as f64).min(1.0);
         Ok((self.disk_bytes() as f64 * share).ceil() as u64)
     }

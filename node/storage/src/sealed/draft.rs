@@ -5,15 +5,16 @@
 //! because a replay from `floor` expects them. Rows keep their order, source by source. All write indexes are
 //! at or below `floor`, so each key occurs at most once.
 //!
+//! **Patches.** The files contain each row as it was at `floor`. The store passes the patches on separately:
+//! the later ones for the present, and the earlier ones for the history.
+//!
 //! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer)
 //! instead of copied. Only a few integers per row stay in memory.
 
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use flotilla_env::fs;
 use flotilla_index::Clusters;
 use flotilla_model::ids::LogIndex;
@@ -23,134 +24,21 @@ use super::draft_options::DraftOptions;
 use super::expiry_times::EXPIRIES;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
-use super::versions::{VERSIONS, WRITE_INDEXES};
-use super::{SealedSegment, keys};
+use super::versions::{ORIGINS, VERSIONS, WRITE_INDEXES};
+use super::{SealedSegment, Source, keys};
 use crate::column::VectorColumn;
-use crate::growing::ChunkList;
 use crate::io_context::{IoContext, remove_folder};
-use crate::shape::{Shapes, VectorShape};
+use crate::patches::{Patch, PatchCallback};
+use crate::shape::VectorShape;
 use crate::{Fault, SegmentView, payload_index};
 
 /// Number of rows between two checks for cancellation.
 pub(super) const CANCEL_CHECK_ROWS: u32 = 1_024;
 
-/// A segment that provides rows.
-#[derive(Clone, Debug)]
-pub(crate) enum Source {
-    Frozen(ChunkList),
-    Sealed(Arc<SealedSegment>),
-}
-
-impl Source {
-    pub fn rows(&self) -> u32 {
-        match self {
-            Source::Frozen(chunks) => chunks.rows(),
-            Source::Sealed(sealed) => sealed.rows(),
-        }
-    }
-
-    /// The log index at which the row was deleted; 0 if it is live. A row that does not exist counts as
-    /// deleted.
-    pub fn mark(&self, row: u32) -> LogIndex {
-        let mark = match self {
-            Source::Frozen(chunks) => {
-                chunks.place(row).and_then(|(chunk, local)| chunk.deleted_at().get(local as usize))
-            }
-            Source::Sealed(sealed) => sealed.deleted_at().get(row as usize),
-        };
-        mark.map_or(1, |mark| mark.load(Ordering::Relaxed))
-    }
-
-    /// The log index of the last deletion; 0 if there is none.
-    pub fn last_mark(&self) -> LogIndex {
-        match self {
-            Source::Frozen(chunks) => chunks.marks().max().unwrap_or(0),
-            Source::Sealed(sealed) => sealed.last_mark(),
-        }
-    }
-
-    /// Returns the range of the write indexes.
-    pub fn write_indexes(&self) -> RangeInclusive<LogIndex> {
-        match self {
-            Source::Frozen(_) => self.write_index(0)..=self.write_index(self.rows().saturating_sub(1)),
-            Source::Sealed(sealed) => sealed.versions().write_indexes(sealed.rows()),
-        }
-    }
-
-    /// Returns a view of the rows that are not deleted at or before `at`.
-    pub fn bind(&self, at: LogIndex, shapes: &Shapes) -> Arc<dyn SegmentView> {
-        match self {
-            Source::Frozen(chunks) => {
-                let live = chunks.marks().filter(|mark| !(1..=at).contains(mark)).count();
-                Arc::new(chunks.clone().bind(at, live as u32, shapes.clone()))
-            }
-            Source::Sealed(sealed) => Arc::new(sealed.clone().bind(at, sealed.kept_at(at))),
-        }
-    }
-
-    /// Whether the row is not deleted at or before `floor`.
-    pub fn is_kept(&self, row: u32, floor: LogIndex) -> bool {
-        !(1..=floor).contains(&self.mark(row))
-    }
-
-    /// Whether a row that is live at `floor` was written after `index`.
-    pub fn keeps_rows_after(&self, index: LogIndex, floor: LogIndex) -> bool {
-        (0..self.rows()).any(|row| self.write_index(row) > index && self.is_kept(row, floor))
-    }
-
-    /// Returns the row with this key and write index, also if it is deleted.
-    pub fn find(&self, key: &[u8], write_index: LogIndex) -> Result<Option<u32>, Fault> {
-        let is_wanted = |row: &u32| self.write_index(*row) == write_index;
-        match self {
-            Source::Frozen(chunks) => Ok(chunks.rows_of(key).find(is_wanted)),
-            Source::Sealed(sealed) => Ok(sealed.files.keys.find(key)?.filter(is_wanted)),
-        }
-    }
-
-    pub fn key(&self, row: u32) -> Result<&[u8], Fault> {
-        match self {
-            Source::Frozen(chunks) => Ok(chunks.place(row).map_or(&[], |(chunk, local)| chunk.key(local))),
-            Source::Sealed(sealed) => sealed.key_bytes(row),
-        }
-    }
-
-    fn version(&self, row: u32) -> u64 {
-        match self {
-            Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.version(local)),
-            Source::Sealed(sealed) => sealed.versions().version(row),
-        }
-    }
-
-    pub fn write_index(&self, row: u32) -> LogIndex {
-        match self {
-            Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.write_index(local)),
-            Source::Sealed(sealed) => sealed.versions().write_index(row),
-        }
-    }
-
-    /// When the row expires; 0 if it never does.
-    fn expires_at_ms(&self, row: u32) -> u64 {
-        let expires_at = match self {
-            Source::Frozen(chunks) => chunks.place(row).and_then(|(chunk, local)| chunk.expires_at_ms(local)),
-            Source::Sealed(sealed) => sealed.expires_at_ms(row),
-        };
-        expires_at.unwrap_or(0)
-    }
-
-    fn payload(&self, row: u32) -> Result<Bytes, Fault> {
-        match self {
-            Source::Frozen(chunks) => {
-                let stored = chunks.place(row).map_or(&[][..], |(chunk, local)| chunk.payload(local));
-                Ok(Bytes::copy_from_slice(stored))
-            }
-            Source::Sealed(sealed) => sealed.stored_payload(row),
-        }
-    }
-}
-
 /// A sealed segment that is ready to be written.
 #[derive(Debug, Default)]
 pub(crate) struct Draft {
+    floor: LogIndex,
     sources: Vec<Source>,
     /// The kept rows of each source, ascending.
     kept: Vec<Vec<u32>>,
@@ -162,18 +50,58 @@ pub(crate) struct Draft {
 impl Draft {
     /// Selects the rows that are live at `floor`.
     pub fn new(sources: Vec<Source>, floor: LogIndex) -> Draft {
-        let mut draft = Draft::default();
+        let mut draft = Draft::empty(floor);
         for source in sources {
             let kept_rows: Vec<u32> = (0..source.rows()).filter(|row| source.is_kept(*row, floor)).collect();
             // Sealed sources are exempt, because their write indexes come from files.
             debug_assert!(
                 matches!(source, Source::Sealed(_))
-                    || kept_rows.iter().all(|row| source.write_index(*row) <= floor),
+                    || kept_rows.iter().all(|row| source.origin_index(*row) <= floor),
                 "a frozen row is newer than the log index {floor} of its state"
             );
             draft.push(source, kept_rows);
         }
         draft
+    }
+
+    /// Creates a draft without rows, for their versions at `floor`.
+    pub fn empty(floor: LogIndex) -> Draft {
+        Draft { floor, ..Draft::default() }
+    }
+
+    pub fn floor(&self) -> LogIndex {
+        self.floor
+    }
+
+    /// Visits the patches of the kept rows, each with its row in the new segment. See
+    /// [`SegmentPatches::for_each`](super::SegmentPatches::for_each).
+    pub fn for_each_patch(
+        &self,
+        range: (LogIndex, LogIndex),
+        visit: &mut PatchCallback<'_>,
+    ) -> Result<(), Fault> {
+        // The draft of an adoption can contain a source many times.
+        let mut parts: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for (part, source) in self.sources.iter().enumerate() {
+            parts.entry(source.address()).or_default().push(part);
+        }
+        for parts in parts.into_values().collect::<BTreeSet<_>>() {
+            let source = &self.sources[parts[0]];
+            let mut new_rows = Vec::new();
+            source.patches().for_each(source.rows(), range, &mut |patch, time_ms| {
+                if new_rows.is_empty() {
+                    new_rows = vec![u32::MAX; source.rows() as usize];
+                    let pairs =
+                        parts.iter().flat_map(|part| self.kept[*part].iter().zip(self.starts[*part]..));
+                    pairs.for_each(|(row, new_row)| new_rows[*row as usize] = new_row);
+                }
+                match new_rows.get(patch.row as usize) {
+                    None | Some(&u32::MAX) => Ok(()),
+                    Some(&row) => visit(Patch { row, ..patch }, time_ms),
+                }
+            })?;
+        }
+        Ok(())
     }
 
     /// Appends these rows of a source.
@@ -258,13 +186,13 @@ impl Draft {
         fs::create_dir_all(options.dir).at_path(options.dir)?;
         let mut files = Vec::from(keys::write(options.dir, self.rows, &|row| self.key(row))?);
         options.check_cancelled()?;
-        files.push(write_numbers(options.dir, WRITE_INDEXES, self.numbers(Source::write_index))?);
-        if self.numbers(Source::version).ne(self.numbers(Source::write_index)) {
-            files.push(write_numbers(options.dir, VERSIONS, self.numbers(Source::version))?);
+        let mut views = Vec::new();
+        for source in &self.sources {
+            let patches = source.patches();
+            views.push((source.bind(self.floor, options.shapes, &patches)?, patches.is_patched()));
         }
-        if self.numbers(Source::expires_at_ms).any(|time| time != 0) {
-            files.push(write_numbers(options.dir, EXPIRIES, self.numbers(Source::expires_at_ms))?);
-        }
+        let rows = || self.row_sources().map(|(source, row)| (&*views[source].0, row));
+        files.extend(write_row_numbers(options.dir, rows, true)?);
         assert!(
             files[2..].iter().all(|file| file.len == 8 * u64::from(self.rows)),
             "the files after those of the keys have one number per row"
@@ -273,7 +201,7 @@ impl Draft {
         for (ordinal, shape) in options.shapes.iter().enumerate() {
             columns.push(self.write_column(options, ordinal, shape, &mut files)?);
         }
-        self.write_payloads(options, &mut files)?;
+        self.write_payloads(options, &views, &mut files)?;
         let header = SegmentHeader {
             number: options.number,
             rows: self.rows,
@@ -286,11 +214,6 @@ impl Draft {
         header.write(options.dir)?;
         fs::sync_dir(options.dir).at_path(options.dir)?;
         options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).at_path(options.dir))
-    }
-
-    /// Iterates over a number of each new row.
-    fn numbers(&self, number: fn(&Source, u32) -> u64) -> impl Iterator<Item = u64> + '_ {
-        self.row_sources().map(move |(source, row)| number(&self.sources[source], row))
     }
 
     fn write_column(
@@ -323,17 +246,27 @@ impl Draft {
         folders.collect::<Option<_>>().unwrap_or_default()
     }
 
-    fn write_payloads(&self, options: &DraftOptions<'_>, files: &mut Vec<FileEntry>) -> Result<(), Fault> {
+    /// `views` contains the view of each source, and whether it has patches.
+    fn write_payloads(
+        &self,
+        options: &DraftOptions<'_>,
+        views: &[(Arc<dyn SegmentView>, bool)],
+        files: &mut Vec<FileEntry>,
+    ) -> Result<(), Fault> {
         let dir = super::payload_dir(options.dir);
         fs::create_dir_all(&dir).at_path(&dir)?;
         let mut payloads = self.row_sources().zip(0_u32..).map(|((source, row), new_row)| {
             if new_row.is_multiple_of(CANCEL_CHECK_ROWS) {
                 options.check_cancelled()?;
             }
-            self.sources[source].payload(row)
+            match &views[source] {
+                (view, true) => Ok(view.stored_without_values(row)?.payload),
+                (_, false) => self.sources[source].payload(row),
+            }
         });
         let DraftOptions { fields, compression, .. } = *options;
-        let sources = self.complete_payload_folders(options);
+        let is_patched = views.iter().any(|(_, is_patched)| *is_patched);
+        let sources = if is_patched { Vec::new() } else { self.complete_payload_folders(options) };
         if !payload_index::merge_complete(&dir, fields, compression, &sources, &|| options.check_cancelled())?
         {
             payload_index::write(&dir, fields, compression, &mut payloads)?;
@@ -343,6 +276,29 @@ impl Draft {
         }
         Ok(())
     }
+}
+
+/// Writes the write indexes of the rows, and those of their other numbers that these do not imply.
+pub(super) fn write_row_numbers<'a, Rows: Iterator<Item = (&'a dyn SegmentView, u32)>>(
+    dir: &Path,
+    rows: impl Fn() -> Rows,
+    with_origins: bool,
+) -> Result<Vec<FileEntry>, Fault> {
+    let write_indexes = || rows().map(|(view, row)| view.write_index(row));
+    let versions = || rows().map(|(view, row)| view.version(row));
+    let origins = || rows().map(|(view, row)| view.origin_index(row));
+    let expiries = || rows().map(|(view, row)| view.expires_at_ms(row).ok().flatten().unwrap_or(0));
+    let mut files = vec![write_numbers(dir, WRITE_INDEXES, write_indexes())?];
+    if versions().ne(write_indexes()) {
+        files.push(write_numbers(dir, VERSIONS, versions())?);
+    }
+    if with_origins && origins().ne(write_indexes()) {
+        files.push(write_numbers(dir, ORIGINS, origins())?);
+    }
+    if expiries().any(|time| time != 0) {
+        files.push(write_numbers(dir, EXPIRIES, expiries())?);
+    }
+    Ok(files)
 }
 
 fn write_numbers(dir: &Path, name: &str, numbers: impl Iterator<Item = u64>) -> Result<FileEntry, Fault> {

@@ -14,7 +14,7 @@ pub(super) const EXPIRIES: &str = "expiries";
 #[derive(Debug)]
 pub(super) struct ExpiryTimes {
     /// 0 for rows that never expire.
-    pub times: RowNumbers,
+    times: RowNumbers,
     /// Lower bound for the expiry times of live rows.
     earliest: AtomicU64,
 }
@@ -23,6 +23,11 @@ impl ExpiryTimes {
     pub fn new(times: RowNumbers) -> ExpiryTimes {
         let earliest = times.iter().filter(|time| *time != 0).min().unwrap_or(u64::MAX);
         ExpiryTimes { times, earliest: AtomicU64::new(earliest) }
+    }
+
+    /// Returns when the row expires; `None` if it never does.
+    pub fn of(&self, row: u32) -> Option<u64> {
+        Some(self.times.get(row)).filter(|time| *time != 0)
     }
 
     /// Returns a lower bound for the expiry times of the live rows; `None` if none expires.

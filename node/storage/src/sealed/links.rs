@@ -11,7 +11,7 @@ use crate::Fault;
 use crate::io_context::IoContext;
 
 impl SealedSegment {
-    /// Creates hard links to all files in the folder `target`.
+    /// Creates hard links to all files in the folder `target`, except those of patches.
     pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
         let dir = &self.files.dir;
         fs::create_dir_all(&payload_dir(target)).at_path(target)?;

@@ -89,7 +89,8 @@ impl SealedSegment {
         Ok(())
     }
 
-    /// Returns the same segment with the present state of its files. It shares the deletion marks.
+    /// Returns the same segment with the present state of its files. It shares the deletion marks and the
+    /// patches.
     pub fn reopened(&self) -> Result<SealedSegment, Fault> {
         let shapes = self.files.header.shapes.as_slice().into();
         let opened = SealedSegment::open(self.dir(), &shapes, &self.graphs(), VerifyMode::OnFirstRead)?;
@@ -102,10 +103,11 @@ impl SealedSegment {
         if self.needs_rewrite() {
             opened.request_rewrite();
         }
-        let SealedSegment { deleted_at, dead, stubs, .. } = self;
+        let SealedSegment { deleted_at, dead, patches, stubs, .. } = self;
         Ok(SealedSegment {
             deleted_at: deleted_at.clone(),
             dead: dead.clone(),
+            patches: patches.clone(),
             stubs: stubs.clone(),
             ..opened
         })

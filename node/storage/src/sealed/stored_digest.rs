@@ -1,4 +1,4 @@
-//! The content digest of all rows of a segment, including the deleted ones.
+//! The content digest of all rows of a segment, including the deleted ones, without their patches.
 //!
 //! A segment stores it before its files move to the object store, so that a backup need not read them. The
 //! file is optional. It contains the sums, and a checksum that also covers the name of the segment.
@@ -42,7 +42,7 @@ impl SealedSegment {
     }
 
     fn compute_digest(self: &Arc<Self>) -> Result<ContentDigest, Fault> {
-        let view = self.clone().bind(0, self.rows());
+        let view = self.clone().bind_stored(0, self.rows());
         let mut digest = ContentDigest::default();
         for row in 0..self.rows() {
             self.read_ahead(row);

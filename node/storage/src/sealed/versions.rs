@@ -1,8 +1,9 @@
-//! The write index and the version of each row of a sealed segment: see [`SegmentView`](crate::SegmentView).
+//! The write index, the version and the origin of each row of a sealed segment: see
+//! [`SegmentView`](crate::SegmentView).
 //!
-//! Both are equal for most rows, so the second file is optional. A [staged](crate::store) segment is written
-//! before its rows become visible. Its rows count as written by the command that commits it, which only the
-//! manifest records.
+//! All are equal for most rows, so the last two files are optional. A [staged](crate::store) segment is
+//! written before its rows become visible. Its rows count as written by the command that commits it, which
+//! only the manifest records.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -19,15 +20,18 @@ use crate::Fault;
 /// The name dates from version 0.1.0, in which the write index was the version.
 pub(super) const WRITE_INDEXES: &str = "versions";
 pub(super) const VERSIONS: &str = "record_versions";
+pub(super) const ORIGINS: &str = "origins";
 
 #[derive(Debug)]
 pub(crate) struct RowVersions {
     write_indexes: RowNumbers,
     versions: Option<RowNumbers>,
+    origins: Option<RowNumbers>,
     /// The log index at which the staged segment was committed; 0 for other segments.
     committed_at: AtomicU64,
-    /// The lowest and the highest number in `write_indexes`.
+    /// The lowest and the highest origin in the files.
     bounds: OnceLock<(LogIndex, LogIndex)>,
+    last_write: OnceLock<LogIndex>,
 }
 
 impl RowVersions {
@@ -36,7 +40,9 @@ impl RowVersions {
         Ok(RowVersions {
             write_indexes: RowNumbers::open(dir, header, WRITE_INDEXES)?,
             versions: RowNumbers::open_optional(dir, header, VERSIONS)?,
+            origins: RowNumbers::open_optional(dir, header, ORIGINS)?,
             committed_at: AtomicU64::new(0),
+            last_write: OnceLock::new(),
             bounds: OnceLock::new(),
         })
     }
@@ -45,10 +51,24 @@ impl RowVersions {
         self.write_indexes.get(row).max(self.committed_at())
     }
 
-    /// Returns the range of the write indexes of the segment's `rows` rows.
-    pub fn write_indexes(&self, rows: u32) -> RangeInclusive<LogIndex> {
+    pub fn origin_index(&self, row: u32) -> LogIndex {
+        self.origins.as_ref().map_or_else(|| self.write_index(row), |origins| origins.get(row))
+    }
+
+    /// Whether the files contain a patched version of some row.
+    pub fn has_origins(&self) -> bool {
+        self.origins.is_some()
+    }
+
+    /// Returns the highest write index in the files.
+    pub fn last_write(&self) -> LogIndex {
+        *self.last_write.get_or_init(|| self.write_indexes.iter().max().unwrap_or(0))
+    }
+
+    /// Returns the range of the origins.
+    pub fn origin_indexes(&self) -> RangeInclusive<LogIndex> {
         let (first, last) = *self.bounds.get_or_init(|| {
-            let indexes = (0..rows).map(|row| self.write_indexes.get(row));
+            let indexes = self.origins.as_ref().unwrap_or(&self.write_indexes).iter();
             indexes.fold((LogIndex::MAX, 0), |(first, last), index| (first.min(index), last.max(index)))
         });
         first.max(self.committed_at())..=last.max(self.committed_at())

@@ -1,44 +1,41 @@
 //! The implementation of [`SegmentView`] for sealed segments.
 
+mod search;
+
 use std::borrow::Cow;
-use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_env::objects;
 use flotilla_index::{
-    AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Effort, IndexSearch, Neighbor, RowFilter,
-    RowLists, Rows, Stats, TopK, VectorBlock, VectorIndex as _, VectorQuery, metered,
+    AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Neighbor, RowFilter, Stats, TopK,
+    VectorBlock, VectorIndex as _, metered,
 };
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
-use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
-use super::{SealedSegment, header, keys};
-use crate::column::{AcceptedVectors, RowVisibility, VectorColumn, stored_vectors};
+use super::versions::RowVersions;
+use super::{Folded, SealedSegment, header, keys};
+use crate::column::{AcceptedVectors, RowVisibility, VectorColumn, kept_vectors, stored_vectors};
 use crate::evaluate::RowLookup;
+use crate::field_changes::collect_payload;
 use crate::filter_cache::FilterCache;
+use crate::payload_index::Payloads;
+use crate::row::StoredVector;
 use crate::shape::ordinal;
 use crate::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
     SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, vectors,
 };
 
-/// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list
-/// size, whichever is more.
-const RERANK_FACTOR: usize = 8;
-const RERANK_FACTOR_OF_EF: usize = 2;
-const MEMBER_CLUSTERS_EF_MAX: usize = 100;
-/// A scan finds more passages than this faster than a graph.
-const GRAPH_PASSAGES_MAX: usize = 1_000;
-
 /// A sealed segment as a view sees it. All its row versions are older than the view.
 #[derive(Debug)]
 pub(crate) struct SealedView {
     sealed: Arc<SealedSegment>,
+    folded: Option<Arc<Folded>>,
     at: LogIndex,
     live: u32,
     /// The rows that are deleted in this view, computed on first use.
@@ -47,9 +44,35 @@ pub(crate) struct SealedView {
 
 impl SealedView {
     /// Creates the view of `sealed` at the log index `at`, with `live` live rows.
-    pub fn new(sealed: Arc<SealedSegment>, at: LogIndex, live: u32) -> SealedView {
+    pub fn new(
+        sealed: Arc<SealedSegment>,
+        folded: Option<Arc<Folded>>,
+        at: LogIndex,
+        live: u32,
+    ) -> SealedView {
         assert!(live <= sealed.rows(), "a view cannot have more live rows than rows");
-        SealedView { sealed, at, live, dead: OnceLock::new() }
+        SealedView { sealed, folded, at, live, dead: OnceLock::new() }
+    }
+
+    fn payloads(&self) -> Payloads<'_> {
+        let groups = self.folded.as_ref().map_or(&[][..], |folded| &folded.groups);
+        Payloads { stored: &self.sealed.files.payloads, groups }
+    }
+
+    fn versions(&self) -> &RowVersions {
+        self.folded.as_ref().map_or(self.sealed.versions(), |folded| &folded.versions)
+    }
+
+    fn filters(&self) -> &FilterCache {
+        self.folded.as_ref().map_or(&self.sealed.filters, |folded| &folded.filters)
+    }
+
+    fn with_vectors(&self, row: u32, vectors: Vec<StoredVector>) -> Result<StoredRow, Fault> {
+        let payload = match self.folded {
+            Some(_) => collect_payload(self.expires_at_ms(row)?, |each| self.fields(row, None, each))?,
+            None => self.sealed.stored_payload(row)?,
+        };
+        Ok(StoredRow { key: self.sealed.key_bytes(row)?.to_vec(), vectors, payload, version: 0 })
     }
 
     fn visibility<'a>(&'a self, rows: Option<&'a Bitset>) -> RowVisibility<'a> {
@@ -103,159 +126,6 @@ impl SealedView {
             }),
         }
     }
-
-    /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
-    fn search_graph(
-        &self,
-        graph: &AnyIndex,
-        ordinal: usize,
-        column: &VectorColumn<'_>,
-        request: &NearestQuery<'_>,
-        stats: &mut Stats,
-    ) -> Option<Vec<Neighbor>> {
-        if let Some(lists) = column.lists().filter(|_| !column.shape.spec.form.has_passages()) {
-            let (Method::Graph { ef } | Method::Clusters { ef }) = request.method else { return None };
-            return Some(self.search_members(graph, column, lists, request, ef, stats));
-        }
-        if matches!(request.method, Method::Exact | Method::Codes)
-            && column.is_aligned()
-            && !self.sealed.files.columns[ordinal].values.is_remote()
-            && let Some(rows) = request.rows
-            && let Some(copies) = rows.copied_vectors(ordinal, column.rows)
-        {
-            let query = VectorQuery::new(column.rows, column.distance, request.query);
-            return Some(query.with_filter(RowFilter::Bits(rows)).scan_copies(request.limit, copies, stats));
-        }
-        if request.method == Method::Exact {
-            return None;
-        }
-        let accepted = self.accepted_in(*column, request.rows);
-        let query = accepted.query(request.query, request.distance_max);
-        column.nearest_rows(request.limit, 0, |count| {
-            let rerank_count = request.rerank_count_for(count);
-            let width = match request.method {
-                Method::Graph { ef } if count == request.limit => ef,
-                Method::Graph { ef } if count <= GRAPH_PASSAGES_MAX => ef.saturating_add(2 * count),
-                Method::Clusters { ef } => ef,
-                _ => {
-                    let matching = request.rows.filter(|rows| self.packs_codes(request.vector, rows));
-                    return match matching.and_then(|rows| rows.packed(ordinal, |rows| graph.pack(rows))) {
-                        Some(packed) => graph.scan_packed(&query, packed, count, rerank_count, stats),
-                        None => graph.scan_codes(&query, count, rerank_count, stats),
-                    };
-                }
-            };
-            Some(graph.search(&query, count, Effort { width, rerank_count }, stats))
-        })
-    }
-
-    fn accepted_in<'a>(
-        &'a self,
-        column: VectorColumn<'a>,
-        rows: Option<&'a FilterMatches>,
-    ) -> AcceptedVectors<'a> {
-        let filter = match rows {
-            Some(rows) => RowFilter::Bits(rows),
-            None if self.live == self.sealed.rows() => RowFilter::All,
-            None => RowFilter::Live { deleted_at: &self.sealed.deleted_at, at: self.at },
-        };
-        let values = match rows {
-            _ if column.is_aligned() => None,
-            Some(rows) => Some(column.values_of(rows)),
-            None => self.dead().map(|dead| {
-                let mut live = Bitset::full(column.rows.len());
-                live.and_not(&column.values_of(dead));
-                live
-            }),
-        };
-        AcceptedVectors { column, rows: filter, values }
-    }
-
-    /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of
-    /// its rows.
-    fn search_graph_batch(&self, requests: &[NearestQuery<'_>]) -> Option<Vec<(Vec<Neighbor>, Stats)>> {
-        let vector = requests.first()?.vector;
-        let ordinal = self.ordinal(vector)?;
-        let (_, graph) = self.sealed.graphs[ordinal].as_ref()?;
-        let column = self.sealed.column(ordinal)?;
-        if !column.is_aligned() || self.live != self.sealed.rows() {
-            return None;
-        }
-        let searches = requests.iter().map(|request| match request.method {
-            Method::Graph { ef: width } if request.vector == vector && request.rows.is_none() => {
-                let query = VectorQuery::new(column.rows, column.distance, request.query);
-                let effort = Effort { width, rerank_count: request.rerank_count };
-                Some(IndexSearch { query, k: request.limit, effort })
-            }
-            _ => None,
-        });
-        let mut results = graph.search_batch(&searches.collect::<Option<Vec<_>>>()?);
-        for neighbor in results.iter_mut().flat_map(|(found, _)| found) {
-            *neighbor = column.in_segment(*neighbor, 0);
-        }
-        Some(results)
-    }
-    /// Searches a graph over the vectors of all records. One graph search per query vector finds candidate
-    /// records, and the best of them are compared in full, as in ColBERT (Khattab & Zaharia, SIGIR 2020).
-    fn search_members(
-        &self,
-        graph: &AnyIndex,
-        column: &VectorColumn<'_>,
-        lists: RowLists<'_>,
-        request: &NearestQuery<'_>,
-        ef: usize,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        let Ok(query) = Rows::new(request.query, column.rows.dims()) else { return vec![] };
-        let accepted = self.accepted_in(*column, request.rows);
-        // A search of clusters already grows with the number of rows that it returns.
-        let width = if matches!(graph, AnyIndex::Clusters(_)) { ef.min(MEMBER_CLUSTERS_EF_MAX) } else { ef };
-        // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search
-        // found; and the last vector of the query that was added.
-        let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
-        for index in 0..query.len() as u32 {
-            let query = accepted.query(query.row(index), f32::INFINITY);
-            let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: width.into() }, stats);
-            let Some(furthest) = neighbors.last().map(|neighbor| neighbor.distance) else { continue };
-            for neighbor in neighbors {
-                let rows = graph.duplicates().rows(neighbor.row).filter(|row| query.filter.contains(*row));
-                for slot in rows.map(|row| lists.list_of(row)) {
-                    meter::charge(50);
-                    let (gain, last) = gains.entry(slot).or_insert((0.0, u32::MAX));
-                    // Neighbours are sorted by distance, so the first one of a record is its best.
-                    if *last != index {
-                        *gain += furthest - neighbor.distance;
-                        *last = index;
-                    }
-                }
-            }
-        }
-        let mut best: Vec<(u32, f32)> = gains.into_iter().map(|(slot, (gain, _))| (slot, gain)).collect();
-        best.sort_by(|a, b| {
-            meter::charge(5);
-            b.1.total_cmp(&a.1).then(a.0.cmp(&b.0))
-        });
-        let rerank_count =
-            ef.saturating_mul(RERANK_FACTOR_OF_EF).max(request.limit.saturating_mul(RERANK_FACTOR));
-        let mut top = TopK::new(request.limit);
-        // The distance of each re-ranked record, by its vectors. Copies of a record do not count again.
-        let mut distances: FxHashMap<Vec<u32>, f32> = FxHashMap::default();
-        for (slot, _) in best {
-            let (start, end) = lists.bounds(slot);
-            meter::charge(50 + 5 * (end - start) as usize);
-            let vectors = (start..end).map(|row| graph.duplicates().first(row)).collect();
-            let is_full = distances.len() >= rerank_count;
-            let distance = match distances.entry(vectors) {
-                Entry::Occupied(entry) => *entry.get(),
-                Entry::Vacant(_) if is_full => break,
-                Entry::Vacant(entry) => {
-                    *entry.insert(column.multi_distance(lists, slot, query, request.sums_squares, stats))
-                }
-            };
-            top.push(Neighbor { row: slot, distance });
-        }
-        top.into_sorted().into_iter().map(|neighbor| column.in_segment(neighbor, 0)).collect()
-    }
 }
 
 impl SegmentView for SealedView {
@@ -279,15 +149,27 @@ impl SegmentView for SealedView {
     }
 
     fn version(&self, row: u32) -> u64 {
-        self.sealed.versions().version(row)
+        self.versions().version(row)
     }
 
     fn write_index(&self, row: u32) -> LogIndex {
-        self.sealed.versions().write_index(row)
+        self.versions().write_index(row)
+    }
+
+    fn origin_index(&self, row: u32) -> LogIndex {
+        self.sealed.versions().origin_index(row)
+    }
+
+    fn patched_after(&self, at: LogIndex) -> Vec<u32> {
+        let has_patches = self.folded.is_some() || self.versions().has_origins();
+        let rows = if has_patches && self.versions().last_write() > at { self.rows() } else { 0 };
+        meter::charge(rows as usize);
+        let later = (0..rows).filter(|row| self.write_index(*row) > at);
+        later.filter(|row| self.write_index(*row) != self.origin_index(*row)).collect()
     }
 
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
-        Ok(self.sealed.expires_at_ms(row))
+        Ok(self.sealed.expiry_times(self.folded.as_deref()).and_then(|times| times.of(row)))
     }
 
     fn dead_rows(&self) -> Vec<u32> {
@@ -297,12 +179,12 @@ impl SegmentView for SealedView {
 
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {
         meter::charge(100);
-        let is_written = |row| !self.sealed.has_repeated_keys || self.write_index(row) <= self.at;
+        let is_written = |row| !self.sealed.has_repeated_keys || self.origin_index(row) <= self.at;
         self.sealed.files.keys.find_where(&key.to_bytes(), |row| self.is_live(row) && is_written(row))
     }
 
     fn payload(&self, row: u32) -> Result<Payload, Fault> {
-        self.sealed.files.payloads.payload(row)
+        self.payloads().decode(row, None)
     }
 
     fn fields(
@@ -311,7 +193,7 @@ impl SegmentView for SealedView {
         wanted: Option<&Projection>,
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
-        self.sealed.files.payloads.file.fields(row, wanted, each)
+        self.payloads().fields(row, wanted, each)
     }
 
     fn prefetch(&self, row: u32, part: PrefetchPart) {
@@ -332,12 +214,12 @@ impl SegmentView for SealedView {
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
         let vectors = objects::reading(|| Ok(stored_vectors(self.verified_columns(row)?.into_iter(), row)))?;
-        Ok(StoredRow {
-            key: self.sealed.key_bytes(row)?.to_vec(),
-            vectors,
-            payload: self.sealed.stored_payload(row)?,
-            version: 0,
-        })
+        self.with_vectors(row, vectors)
+    }
+
+    fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
+        let columns = (0..self.sealed.files.columns.len()).map(|ordinal| self.sealed.column(ordinal));
+        self.with_vectors(row, kept_vectors(columns, row))
     }
 
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
@@ -346,30 +228,31 @@ impl SegmentView for SealedView {
     }
 
     fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
-        self.sealed.files.payloads.column(field)
+        self.payloads().index_of(field).column(field)
     }
 
     fn term_counts(&self, field: &str, terms_max: usize) -> Result<Option<TermCounts>, Fault> {
         if self.live < self.sealed.rows() {
             return Ok(None);
         }
-        self.sealed.files.payloads.term_counts(field, terms_max)
+        self.payloads().index_of(field).term_counts(field, terms_max)
     }
 
     fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
-        self.sealed.files.payloads.evaluates_cheaply(filter)
+        self.payloads().evaluates_cheaply(filter)
     }
 
     fn cost(&self, filter: &CompiledFilter) -> u64 {
-        self.sealed.files.payloads.cost(filter)
+        self.payloads().cost(filter)
     }
 
     fn has_cached_matches(&self, filter: &CompiledFilter) -> bool {
-        self.sealed.filters.contains(filter)
+        self.filters().contains(filter)
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
-        let super::Files { keys, header, payloads, .. } = &*self.sealed.files;
+        let super::Files { keys, header, .. } = &*self.sealed.files;
+        let payloads = self.payloads();
         let lookup = RowLookup {
             rows: self.rows(),
             key_of: &|row| self.key(row),
@@ -387,13 +270,14 @@ impl SegmentView for SealedView {
                 self.dead(),
             ));
         }
-        let matches = self.sealed.filters.get(filter, || payloads.matching_rows(filter, lookup))?;
+        let matches = self.filters().get(filter, || payloads.matching_rows(filter, lookup))?;
         meter::charge(self.rows() as usize / 64);
         Ok(FilterMatches::live(matches, self.dead()))
     }
 
     fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {
-        let mut rows = self.sealed.files.payloads.few_matching(filter, max)?;
+        let CompiledFilter::Leaf(leaf) = filter else { return Ok(None) };
+        let mut rows = self.payloads().index_of(&leaf.field).few_matching(filter, max)?;
         if let Some(rows) = rows.as_mut().filter(|_| self.live < self.rows()) {
             rows.retain(|row| self.is_live(*row));
         }
@@ -401,11 +285,11 @@ impl SegmentView for SealedView {
     }
 
     fn has_words(&self, field: &TextField) -> bool {
-        self.sealed.files.payloads.stored_words(field).is_some()
+        self.payloads().index_of(&field.name).stored_words(field).is_some()
     }
 
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
-        Ok(vec![WordIndexPart { base: 0, index: self.sealed.files.payloads.words(field)? }])
+        Ok(vec![WordIndexPart { base: 0, index: self.payloads().index_of(&field.name).words(field)? }])
     }
 
     fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {

@@ -10,8 +10,9 @@
 //! one after it has built segments itself. The copies replace the frozen states up to the log index of the
 //! list, and the sealed segments that the list lacks. Segments with only newer rows stay.
 //!
-//! Only files come from the builder. The deletion marks and the state of the state machine are the store's
-//! own, and it [compares](crate::sealed::RowMatcher) each copied row with its own before it removes that one.
+//! Only files come from the builder. The deletion marks, the patches and the state of the state machine are
+//! the store's own, and it [compares](crate::sealed::RowMatcher) each copied row with its own before it
+//! removes that one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::FROZEN_MAX;
 use super::background::{MergeKind, SegmentChange};
 use super::reclaim::has_dead_data;
+use super::saved_patches::remove_files;
 use super::{DurableMachine, Store, segment_dir};
 use crate::Fault;
 use crate::growing::GrowingSegment;
@@ -36,6 +38,8 @@ use crate::sealed::{
 
 /// Maximum number of frozen states that wait for the segments of another replica.
 const WAITING_FROZEN_MAX: usize = 2 * FROZEN_MAX;
+/// Maximum memory of the patches that bring older versions of rows in the copies up to date, in bytes.
+const CORRECTION_BYTES_MAX: usize = 512 << 20;
 
 /// The visible sealed segments of a manifest. Log entries contain it, so its layout must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +68,7 @@ impl SegmentList {
 
     /// Whether the segment has a row that is not newer than the list.
     fn covers(&self, segment: &SealedSegment) -> bool {
-        (0..segment.rows()).any(|row| segment.versions().write_index(row) <= self.sealed_until)
+        (0..segment.rows()).any(|row| segment.versions().origin_index(row) <= self.sealed_until)
     }
 }
 
@@ -311,10 +315,19 @@ impl Store {
         }
         let durable_shapes = Arc::clone(&self.commit.lock().shapes);
         let shapes = next.as_ref().map_or(durable_shapes, |next| next.shapes.clone());
-        let mut matcher = RowMatcher::new(sources.clone(), shapes.clone());
+        let mut matcher = RowMatcher::new(&sources, shapes.clone(), floor, CORRECTION_BYTES_MAX)?;
         let mut added = Vec::new();
         for copy in &adoption.copies {
-            added.push((copy.clone(), Some(matcher.compare(copy, progress)?)));
+            let (draft, log) = matcher.compare(copy, progress)?;
+            // An earlier attempt can have left its own result.
+            let earlier = std::mem::take(&mut *copy.patches());
+            remove_files(earlier.saved.history);
+            self.copy_patch_history(copy, &draft);
+            copy.patches().log = log;
+            added.push((copy.clone(), Some(draft)));
+        }
+        if matcher.room.is_none() {
+            return Err(AdoptionError::Unsuitable("the listed segments lack too many patches"));
         }
         // The comparison can take long, and must not delay a seal that cannot wait any more.
         let seal_guard = self.sealing.lock();
@@ -334,7 +347,7 @@ impl Store {
         drop(sources);
         let mut commit = self.commit.lock();
         let next = next.unwrap_or_else(|| commit.clone());
-        let change = SegmentChange { removed: [sealed, frozen].concat(), added, past };
+        let change = SegmentChange { removed: [sealed, frozen].concat(), added, past, fold: None };
         let result = self.commit_and_swap(&mut commit, next, change);
         // After other errors, the manifest on disk may already contain the copies.
         if !matches!(result, Err(Fault::Io { is_full: true, .. })) {

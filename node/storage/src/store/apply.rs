@@ -9,12 +9,15 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
 use serde::{Deserialize, Serialize};
 
-use super::{DurableMachine, Fault, FrozenState, Options, State, Store};
+use super::in_place::InPlace;
+use super::{DurableMachine, Fault, FrozenState, Options, RowLocation, State, Store};
 use crate::growing::{GrowingSegment, fits};
 use crate::past::VectorDrop;
+use crate::patches::Patch;
 use crate::row::StoredRow;
+use crate::sealed::Source;
 use crate::shape::remove_dropped;
-use crate::{OwnershipDiff, SegmentView, digest};
+use crate::{OwnershipDiff, digest};
 
 /// Maximum number of frozen states that wait for the background. When it is reached, the growing segment
 /// keeps growing, and [`Store::needs_seal`] makes the caller slow the writers down.
@@ -52,15 +55,6 @@ pub(super) struct LiveRow {
     mark: u128,
 }
 
-/// Valid only while the lock of the state is held.
-enum RowLocation {
-    Growing(u32),
-    /// Position in the queue of frozen states, and row.
-    Frozen(usize, u32),
-    /// Position in the list of sealed segments, and row.
-    Sealed(usize, u32),
-}
-
 impl Store {
     /// Stores the rows of the command at `index`. If a key occurs more than once, the last row wins and
     /// counts. Readers see the rows after [`Store::publish`].
@@ -69,18 +63,49 @@ impl Store {
     /// [`Fault::Damaged`] if a row does not fit the collection or a sealed segment cannot be read; then
     /// nothing is stored.
     pub fn upsert(&self, index: LogIndex, rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
+        self.upsert_with(index, rows, None)
+    }
+
+    /// Like [`Store::upsert`]. With `in_place`, patches the stored rows where it can, and the new ones may
+    /// contain [kept](crate::row::StoredVector::kept) vectors.
+    ///
+    /// # Errors
+    /// Same as [`Store::upsert`].
+    pub fn upsert_with(
+        &self,
+        index: LogIndex,
+        rows: Vec<StoredRow>,
+        in_place: Option<&InPlace>,
+    ) -> Result<WriteCount, Fault> {
+        let mut rows = last_per_key(rows);
+        let affected = rows.len() as u64;
         let mut state = self.state.lock();
-        let rows = last_per_key(rows);
+        // All lookups precede the first change, so that a fault leaves the state as it was.
+        let mut replaced = state.find_all(&rows)?;
+        let mut changes = Vec::new();
+        let locations = replaced.iter().map(|live| live.as_ref().map(|live| live.location));
+        if let Some(comparison) = in_place.and_then(|in_place| in_place.prepare(&state, &rows, locations)) {
+            // The stored rows may be on disk. Meanwhile the background can move them to other segments.
+            drop(state);
+            changes = comparison.take_changes(index, &mut rows)?;
+            state = self.state.lock();
+            replaced = state.find_all(&rows)?;
+        }
         if let Some(position) = rows.iter().position(|row| !fits(row, &state.shapes)) {
             let reason =
                 format!("row {position} of the command at log index {index} does not fit the collection");
             return Err(Fault::damaged(&self.dir, index, reason));
         }
-        // All lookups precede the first change, so that a fault leaves the state as it was.
-        let replaced = rows.iter().filter_map(|row| state.find(&row.key).transpose());
-        let replaced: Vec<LiveRow> = replaced.collect::<Result<_, _>>()?;
-        let inserted = (rows.len() - replaced.len()) as u64;
-        replaced.into_iter().for_each(|row| state.mark(row, index));
+        let patched = changes.iter().filter_map(|change| state.find(&change.key).transpose());
+        let patched: Vec<LiveRow> = patched.collect::<Result<_, _>>()?;
+        assert_eq!(patched.len(), changes.len(), "only the writer deletes rows");
+        for (live, change) in patched.into_iter().zip(&changes) {
+            state.digest.remove(live.mark);
+            state.digest.add(digest::row_mark(&change.key, index));
+            state.patch(live.location, change.to_patch());
+        }
+        let inserted = replaced.iter().filter(|live| live.is_none()).count() as u64;
+        replaced.into_iter().flatten().for_each(|row| state.mark(row, index));
         debug_assert!(
             rows.iter().all(|row| state.growing.live_row(&row.key).is_none()),
             "the command at log index {index} would add a second live row for a key"
@@ -90,7 +115,7 @@ impl Store {
         state.growing.append(index, &rows, &shapes);
         state.last_change = index;
         state.last_applied = state.last_applied.max(index);
-        Ok(WriteCount { affected: rows.len() as u64, inserted })
+        Ok(WriteCount { affected, inserted })
     }
 
     /// Adds and drops vectors, as part of the command at `index`. Ignores changes that the store contains.
@@ -149,15 +174,9 @@ impl Store {
     pub fn row_of(&self, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
         let state = self.state.lock();
         let Some(live) = state.find(key)? else { return Ok(None) };
-        let at = state.last_applied;
         let shapes = Arc::clone(&state.shapes);
-        let (segment, row): (Box<dyn SegmentView>, u32) = match live.location {
-            RowLocation::Growing(row) => (Box::new(state.growing.chunks().bind(at, 0, shapes.clone())), row),
-            RowLocation::Frozen(position, row) => {
-                (Box::new(state.frozen[position].rows.chunks().bind(at, 0, shapes.clone())), row)
-            }
-            RowLocation::Sealed(position, row) => (Box::new(state.sealed[position].clone().bind(at, 0)), row),
-        };
+        let (source, row) = state.source_of(live.location);
+        let segment = source.latest(&shapes);
         drop(state);
         let mut row = segment.stored(row)?;
         remove_dropped(&shapes, &mut row);
@@ -274,7 +293,10 @@ impl Store {
         let Options { seal_rows, seal_bytes, fan_in, .. } = self.options;
         let state = self.state.lock();
         let rows_max = seal_rows.saturating_mul(fan_in).max(state.unqueried_seal_rows(&self.options));
-        state.growing.rows() as usize / 4 >= rows_max || state.growing.bytes() / 4 >= seal_bytes
+        state.has_reached(
+            rows_max.saturating_mul(4),
+            &Options { seal_bytes: seal_bytes.saturating_mul(4), ..self.options },
+        )
     }
 
     /// Freezes the state after `applied`, the last command. The background makes it durable, together with
@@ -316,6 +338,10 @@ impl Store {
         }
         state.last_applied = applied;
         state.has_staged_changes = false;
+        state.new_patches = 0;
+        state.new_patch_bytes = 0;
+        // Inline rows have no origins.
+        let is_inline = is_inline && state.growing.patches().is_empty();
         let start = if state.keeps_history() { state.history_start } else { LogIndex::MAX };
         let inline_rows = is_inline.then(|| state.growing.inline_rows(start, &state.shapes).ok()).flatten();
         let mut number = state.take_number();
@@ -363,23 +389,44 @@ impl State {
         for (position, rows) in frozen.chain([(None, &self.growing)]).rev() {
             if let Some((chunk, local)) = rows.live_row(key) {
                 let row = chunk.base() + local;
-                return Ok(Some(LiveRow {
-                    location: position.map_or(RowLocation::Growing(row), |at| RowLocation::Frozen(at, row)),
-                    version: chunk.version(local),
-                    mark: digest::row_mark(key, chunk.write_index(local)),
-                }));
+                let patched = rows.patches().state(row).map(|state| (state.write_index, state.version));
+                let (write_index, version) =
+                    patched.unwrap_or((chunk.write_index(local), chunk.version(local)));
+                let location = position.map_or(RowLocation::Growing(row), |at| RowLocation::Frozen(at, row));
+                return Ok(Some(LiveRow { location, version, mark: digest::row_mark(key, write_index) }));
             }
         }
         for (position, sealed) in self.sealed.iter().enumerate().rev() {
             if let Some(row) = sealed.live_row(key)? {
-                return Ok(Some(LiveRow {
-                    location: RowLocation::Sealed(position, row),
-                    version: sealed.versions().version(row),
-                    mark: digest::row_mark(key, sealed.versions().write_index(row)),
-                }));
+                let (write_index, version) = sealed.last_write_of(row);
+                let location = RowLocation::Sealed(position, row);
+                return Ok(Some(LiveRow { location, version, mark: digest::row_mark(key, write_index) }));
             }
         }
         Ok(None)
+    }
+
+    fn find_all(&self, rows: &[StoredRow]) -> Result<Vec<Option<LiveRow>>, Fault> {
+        rows.iter().map(|row| self.find(&row.key)).collect()
+    }
+
+    pub(super) fn source_of(&self, location: RowLocation) -> (Source, u32) {
+        match location {
+            RowLocation::Growing(row) => (Source::Frozen(self.growing.chunks()), row),
+            RowLocation::Frozen(position, row) => (Source::Frozen(self.frozen[position].rows.chunks()), row),
+            RowLocation::Sealed(position, row) => (Source::Sealed(self.sealed[position].clone()), row),
+        }
+    }
+
+    fn patch(&mut self, location: RowLocation, patch: Patch<'_>) {
+        self.new_patches += 1;
+        self.new_patch_bytes += match location {
+            RowLocation::Growing(row) => self.growing.patch(&Patch { row, ..patch }),
+            RowLocation::Frozen(position, row) => self.frozen[position].rows.patch(&Patch { row, ..patch }),
+            RowLocation::Sealed(position, row) => {
+                self.sealed[position].patches().log.push(&Patch { row, ..patch })
+            }
+        };
     }
 
     fn expires_at_ms(&self, location: &RowLocation) -> Option<u64> {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::{fs, task};
-use flotilla_index::{Clusters, Progress};
+use flotilla_index::Progress;
 use flotilla_model::ids::LogIndex;
 
-use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
+use super::saved_patches::{Fold, NextPatches, copy_patches, remove_files};
+use super::{DurableMachine, FrozenState, Options, RetiredSegment, Store, segment_dir};
 use crate::Fault;
 use crate::io_context::{IoContext, remove_folder};
 use crate::manifest::{Manifest, SegmentEntry};
@@ -45,6 +46,7 @@ pub(super) struct SegmentChange {
     /// The added segments, each with its draft; no draft if rows and deletion marks stay the same.
     pub added: Vec<(Arc<SealedSegment>, Option<Draft>)>,
     pub past: PastChange,
+    pub fold: Option<Fold>,
 }
 
 impl SegmentChange {
@@ -86,13 +88,15 @@ impl Store {
             _ => {
                 let sealed =
                     self.clean_up_if_failed(number, self.write(number, &draft, &shapes, &Progress::new()))?;
+                self.copy_patch_history(&sealed, &draft);
                 vec![(Arc::new(sealed), Some(draft))]
             }
         };
         let applied = next.applied;
         let past = self.keep_dead_rows(&sources, &[], applied, &next.shapes);
         let mut commit = self.commit.lock();
-        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed, added, past });
+        let result =
+            self.commit_and_swap(&mut commit, next, SegmentChange { removed, added, past, fold: None });
         self.clean_up_if_failed(number, result)?;
         drop(commit);
         self.remove_retired();
@@ -209,6 +213,7 @@ impl Store {
                 };
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
                 let merged = self.clean_up_if_failed(number, merged)?;
+                self.copy_patch_history(&merged, &draft);
                 vec![(Arc::new(merged), Some(draft))]
             }
         };
@@ -217,7 +222,10 @@ impl Store {
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
         let past = self.keep_dead_rows(&sources, &[], floor, &shapes);
         drop(sources);
-        self.clean_up_if_failed(number, self.commit_change(SegmentChange { removed, added, past }))?;
+        self.clean_up_if_failed(
+            number,
+            self.commit_change(SegmentChange { removed, added, past, fold: None }),
+        )?;
         // The claim refers to the sources, and would keep their folders.
         drop(claim);
         self.remove_retired();
@@ -386,14 +394,20 @@ impl Store {
         assert!(next.shapes.len() >= commit.shapes.len(), "the manifest must keep all vector ordinals");
         for (segment, draft) in &change.added {
             copy_deletions(segment, draft.as_ref());
+            draft.iter().try_for_each(|draft| copy_patches(segment, draft, (draft.floor(), next.applied)))?;
         }
         let state = self.state.lock();
         assert_eq!(state.durable, commit.applied, "each committed manifest is followed by its swap");
         let listed = state.segments_at(change.applied_to(&state.sealed), next.applied);
-        let next_number = state.next_number;
         let next_history = state.next_history(&change);
         let history = state.history_entry(&next_history, next.applied);
         drop(state);
+        let past = next_history.segments.iter().map(|past| &past.segment);
+        let start = history.as_ref().map_or(LogIndex::MAX, |history| history.start);
+        let all = listed.iter().map(|(segment, _)| segment).chain(past);
+        let patches = self.save_patches(all, (start, next.applied), change.fold.as_ref());
+        let patches = patches.inspect_err(|_| change.past.discard())?;
+        let next_number = self.state.lock().next_number;
         // `Manifest::read` rejects both as damage, so the store would not open again.
         let numbers: BTreeSet<u64> = listed.iter().map(|(segment, _)| segment.number()).collect();
         assert_eq!(numbers.len(), listed.len(), "a manifest lists each segment once");
@@ -409,29 +423,43 @@ impl Store {
             shapes: next.shapes.to_vec(),
             rows: Vec::new(),
             history,
+            patches: patches.entries(),
         };
         manifest.add_rows(&next, listed.iter().map(|(segment, _)| segment));
-        let written = manifest.write(&self.dir);
-        if matches!(written, Err(Fault::Io { is_full: true, .. })) {
-            change.past.discard();
+        if let Err(fault) = manifest.write(&self.dir) {
+            if matches!(fault, Fault::Io { is_full: true, .. }) {
+                patches.discard();
+                change.past.discard();
+            }
+            return Err(fault);
         }
-        written?;
         // Only now is the change durable. After an earlier error, the state in memory is unchanged.
         *commit = next;
-        self.swap(commit, &change, next_history);
+        self.swap(commit, &change, next_history, patches)?;
         self.state.lock().durable_history_start =
             manifest.history.map_or(manifest.applied, |history| history.start);
         Ok(())
     }
 
     /// Replaces the set of segments for the writer, and for new views at the published index.
-    fn swap(&self, durable: &DurableMachine, change: &SegmentChange, history: NextHistory) {
+    fn swap(
+        &self,
+        durable: &DurableMachine,
+        change: &SegmentChange,
+        history: NextHistory,
+        patches: NextPatches,
+    ) -> Result<(), Fault> {
         debug_assert!(self.commit.is_locked(), "the segments of the manifest change only under `commit`");
         let mut state = self.state.lock();
         for (segment, draft) in &change.added {
-            // The writer may have deleted more rows while the manifest was written.
+            // The writer may have deleted and patched more rows while the manifest was written. These
+            // patches are only in memory, so their copy cannot fail.
             copy_deletions(segment, draft.as_ref());
+            draft
+                .iter()
+                .try_for_each(|draft| copy_patches(segment, draft, (durable.applied, LogIndex::MAX)))?;
         }
+        let unlisted = patches.install(&mut state);
         // The writer may also have committed staged segments.
         let sealed = change.applied_to(&state.sealed);
         let mut old = std::mem::replace(&mut state.sealed, sealed);
@@ -474,12 +502,16 @@ impl Store {
         let added = change.added.iter().map(|(segment, _)| view_segment(segment, at)).collect();
         let swapped: ViewState = published.with_replaced(&change.removed, added);
         self.published.store(Arc::new(swapped));
+        drop(state);
+        remove_files(unlisted);
+        Ok(())
     }
 
     /// Whether folders of merged segments remain, because views used them at the last
     /// [`Store::remove_retired`].
     pub fn has_retired(&self) -> bool {
-        !self.state.lock().retired.is_empty()
+        let state = self.state.lock();
+        !state.retired.is_empty() || !state.retired_groups.is_empty()
     }
 
     /// Removes the folders of merged segments that no view uses any more. If that fails, the next start
@@ -504,6 +536,7 @@ impl Store {
                 tracing::warn!(%fault, "cannot remove a merged segment; the next start removes it");
             }
         }
+        self.remove_retired_groups();
     }
 }
 
@@ -523,54 +556,14 @@ pub(super) fn live_bytes(segment: &SealedSegment) -> u64 {
     live_share(segment, segment.disk_bytes())
 }
 
-fn live_share(segment: &SealedSegment, bytes: u64) -> u64 {
+pub(super) fn live_share(segment: &SealedSegment, bytes: u64) -> u64 {
     (bytes as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
-}
-
-/// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that
-/// contains a list.
-const MEMBERS_PER_WEIGHT: usize = 1_024;
-
-/// Returns the weight of each row in a merge, according to its number of members. Members are numbered with
-/// 31 bits, so rows with long lists fill a segment sooner.
-fn weight(segment: &SealedSegment) -> u32 {
-    u32::try_from(segment.members_per_row().div_ceil(MEMBERS_PER_WEIGHT)).unwrap_or(u32::MAX)
 }
 
 /// Binds the segment to a view at `at`, which may be older than deletions that are already applied.
 fn view_segment(segment: &Arc<SealedSegment>, at: LogIndex) -> ViewSegment {
     let live = segment.kept_at(at);
-    ViewSegment { number: segment.number(), segment: Arc::new(Arc::clone(segment).bind(at, live)) }
-}
-
-impl State {
-    pub(super) fn segment_states(&self, options: &Options) -> Vec<SegmentState> {
-        let rows_min = options.graph_rows_min();
-        let scale = self.index_scale(options);
-        let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
-        let remote = self.conditions.remote;
-        let is_store_down = remote.is_some_and(|remote| remote.is_store_down);
-        let states = idle.filter(|segment| !is_store_down || !segment.has_stubs()).map(|segment| {
-            let weight = weight(segment);
-            let kept = segment.kept_at(self.durable);
-            SegmentState {
-                number: segment.number(),
-                rows: segment.rows().saturating_mul(weight),
-                kept: kept.saturating_mul(weight),
-                bytes: live_share(segment, segment.disk_bytes() - segment.clustered_bytes(scale)),
-                is_unindexed: segment.unindexed(rows_min).0 > 0,
-                is_stale: *segment.fields() != self.spec.fields
-                    || segment.has_outdated_words()
-                    || segment.has_clusters_with(Clusters::is_outdated)
-                    || self.is_searched() && segment.has_clusters_with(Clusters::is_coarse)
-                    || segment.has_dropped_values(&self.durable_shapes)
-                    || remote.is_some()
-                        && (0..self.shapes.len()).any(|ordinal| segment.needs_clusters(ordinal))
-                    || segment.needs_rewrite(),
-            }
-        });
-        states.collect()
-    }
+    ViewSegment { number: segment.number(), segment: Arc::clone(segment).bind(at, live) }
 }
 
 /// Segments that one background call works on exclusively.

@@ -18,6 +18,7 @@ use crate::Fault;
 use crate::io_context::remove_folder;
 use crate::manifest::Manifest;
 use crate::past::{HistoryEntry, NextHistory, PastChange, PastSegment};
+use crate::patches::PatchFile;
 use crate::payload_index::VerifyMode;
 use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
 use crate::shape::Shapes;
@@ -30,9 +31,9 @@ const PACKED_BYTES_MAX: u64 = 1 << 30;
 /// The size of a store's history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySize {
-    /// Size of the past segments on the disk, in bytes.
+    /// Size of the past segments and of the former values of patched rows on the disk, in bytes.
     pub disk_bytes: u64,
-    /// Memory of their deletion marks, in bytes.
+    /// Memory of their deletion marks and patches, in bytes.
     pub memory_bytes: u64,
     /// The time at which the oldest part became history, in milliseconds since 1970, and the log index from
     /// which on it is not needed. `None` if the history needs no space.
@@ -55,9 +56,20 @@ impl Store {
         let state = self.state.lock();
         let segments = state.past.iter().map(|past| (past.entry.retired_ms, past.entry.last_mark));
         let drops = state.drops.iter().map(|drop| (drop.time_ms, drop.index));
+        let files = state.patch_history();
+        // The files of a claimed segment stay until its merge has ended.
+        let removable = files.iter().filter(|(number, _)| !state.busy.contains(number));
+        let segments = segments.chain(removable.map(|(_, file)| (file.entry.time_ms, file.entry.last)));
+        let file_bytes = files.iter().map(|(_, file)| file.entry.len);
+        let patch_bytes = state.past.iter().map(|past| past.segment.patches().log.bytes() as u64);
         HistorySize {
-            disk_bytes: state.past.iter().map(|past| past.disk_bytes()).sum(),
-            memory_bytes: state.past.iter().map(|past| u64::from(past.segment.rows()) * 12).sum(),
+            disk_bytes: state.past.iter().map(|past| past.disk_bytes()).chain(file_bytes).sum(),
+            memory_bytes: state
+                .past
+                .iter()
+                .map(|past| u64::from(past.segment.rows()) * 12)
+                .chain(patch_bytes)
+                .sum(),
             oldest: segments.chain(drops).min(),
         }
     }
@@ -68,11 +80,14 @@ impl Store {
         state.history_start = state.history_start.max(start);
     }
 
-    /// Ends the history that needs the damaged file of a past segment. Returns false for any other file.
+    /// Ends the history that needs a damaged file of a past segment or of former values. Returns false for
+    /// any other file.
     pub fn abandon_past_file(&self, path: &Path) -> bool {
         let mut state = self.state.lock();
         let past = state.past.iter().find(|past| path.starts_with(past.segment.dir()));
-        let Some(last_mark) = past.map(|past| past.entry.last_mark) else { return false };
+        let file = state.patch_history().into_iter().find(|(_, file)| file.path == path);
+        let last_mark = past.map(|past| past.entry.last_mark).or(file.map(|(_, file)| file.entry.last));
+        let Some(last_mark) = last_mark else { return false };
         state.history_start = state.history_start.max(last_mark);
         true
     }
@@ -116,25 +131,28 @@ impl Store {
         let shapes = state.with_kept_vectors(shapes, start);
         drop(state);
         let mut change = PastChange::default();
-        let mut copied = Draft::default();
+        let mut copied = Draft::empty(LogIndex::MAX);
         let mut lost_until = 0;
         let has_successor = |source: &Source, row: u32| {
             let found = |next: &Arc<SealedSegment>| {
-                Source::Sealed(next.clone()).find(source.key(row)?, source.write_index(row))
+                Source::Sealed(next.clone()).find(source.key(row)?, source.origin_index(row))
             };
             successors.iter().any(|next| matches!(found(next), Ok(Some(_))))
         };
         for source in sources.iter().filter(|source| source.last_mark() > start) {
             let rows = (0..source.rows()).filter(|row| {
                 let mark = source.mark(*row);
-                mark <= floor && mark > start.max(source.write_index(*row)) && !has_successor(source, *row)
+                mark <= floor && mark > start.max(source.origin_index(*row)) && !has_successor(source, *row)
             });
             let rows: Vec<u32> = rows.collect();
             let Some(last_mark) = rows.iter().map(|row| source.mark(*row)).max() else { continue };
             lost_until = lost_until.max(last_mark);
             match source {
                 _ if !is_kept => change.start = lost_until,
-                Source::Sealed(segment) if segment.kept_at(erased_until) == segment.rows() => {
+                Source::Sealed(segment)
+                    if segment.kept_at(erased_until) == segment.rows()
+                        && source.patches().first_overwrite() > erased_until =>
+                {
                     let rows = RoaringBitmap::from_iter(rows);
                     change.add(PastSegment::create(segment.clone(), rows, clock::unix_millis()), last_mark);
                 }
@@ -170,6 +188,7 @@ impl Store {
             let mut segment = SealedSegment::open(dir, shapes, &[], VerifyMode::OnFirstRead)?;
             segment.allow_repeated_keys();
             draft.marks().for_each(|(row, mark)| _ = segment.mark(row, mark));
+            self.copy_patch_history(&segment, draft);
             PastSegment::create(Arc::new(segment), (0..draft.rows()).collect(), retired_ms)
         });
         // The next start removes a folder that stays.
@@ -187,7 +206,7 @@ impl Store {
         let start = state.history_start;
         let shapes = Arc::clone(&state.durable_shapes);
         drop(state);
-        let mut draft = Draft::default();
+        let mut draft = Draft::empty(LogIndex::MAX);
         for past in &sources {
             let rows = past.rows.iter().filter(|row| past.segment.mark_of(*row) > start);
             draft.push(Source::Sealed(past.segment.clone()), rows.collect());
@@ -235,6 +254,15 @@ fn select_for_packing(segments: &[Arc<PastSegment>]) -> Vec<Arc<PastSegment>> {
 }
 
 impl State {
+    /// Returns the files with the former values of patched rows, each with the number of its segment.
+    fn patch_history(&self) -> Vec<(u64, Arc<PatchFile>)> {
+        let mut files = Vec::new();
+        for segment in self.sealed.iter().chain(self.past.iter().map(|past| &past.segment)) {
+            files.extend(segment.patches().saved.history.iter().map(|file| (segment.number(), file.clone())));
+        }
+        files
+    }
+
     pub(super) fn keeps_history(&self) -> bool {
         self.allows_history && !self.spec.history().is_zero()
     }

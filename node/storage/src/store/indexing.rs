@@ -1,8 +1,12 @@
 //! Chooses the kind of new indexes, and the limits within which they are built and merged.
 
+use flotilla_index::Clusters;
+
 use super::apply::FROZEN_MAX;
+use super::background::live_share;
 use super::{Options, State, Store};
-use crate::plan::PlanLimits;
+use crate::plan::{PlanLimits, SegmentState};
+use crate::sealed::SealedSegment;
 use crate::shape::{IndexScale, VectorShape};
 
 /// Graphs may fill at most this fraction of the memory limit: 1/4.
@@ -139,7 +143,45 @@ impl Store {
     }
 }
 
+/// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that
+/// contains a list.
+const MEMBERS_PER_WEIGHT: usize = 1_024;
+
+/// Returns the weight of each row in a merge, according to its number of members. Members are numbered with
+/// 31 bits, so rows with long lists fill a segment sooner.
+fn weight(segment: &SealedSegment) -> u32 {
+    u32::try_from(segment.members_per_row().div_ceil(MEMBERS_PER_WEIGHT)).unwrap_or(u32::MAX)
+}
+
 impl State {
+    pub(super) fn segment_states(&self, options: &Options) -> Vec<SegmentState> {
+        let rows_min = options.graph_rows_min();
+        let scale = self.index_scale(options);
+        let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
+        let remote = self.conditions.remote;
+        let is_store_down = remote.is_some_and(|remote| remote.is_store_down);
+        let states = idle.filter(|segment| !is_store_down || !segment.has_stubs()).map(|segment| {
+            let weight = weight(segment);
+            let kept = segment.kept_at(self.durable);
+            SegmentState {
+                number: segment.number(),
+                rows: segment.rows().saturating_mul(weight),
+                kept: kept.saturating_mul(weight),
+                bytes: live_share(segment, segment.disk_bytes() - segment.clustered_bytes(scale)),
+                is_unindexed: segment.unindexed(rows_min).0 > 0,
+                is_stale: *segment.fields() != self.spec.fields
+                    || segment.lacks_index_of(&self.spec.fields)
+                    || segment.has_clusters_with(Clusters::is_outdated)
+                    || self.is_searched() && segment.has_clusters_with(Clusters::is_coarse)
+                    || segment.has_dropped_values(&self.durable_shapes)
+                    || remote.is_some()
+                        && (0..self.shapes.len()).any(|ordinal| segment.needs_clusters(ordinal))
+                    || segment.needs_rewrite(),
+            }
+        });
+        states.collect()
+    }
+
     pub(super) fn is_searched(&self) -> bool {
         self.conditions.workload == Workload::Searches
     }

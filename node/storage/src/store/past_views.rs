@@ -1,6 +1,7 @@
 //! Reads of earlier states, and branches. Both select rows of the present and the [past](crate::past)
 //! segments, and copy none of a large segment.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use super::{Store, segment_dir};
 use crate::io_context::IoContext;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::past::PastSegment;
+use crate::patches::{Patch, PatchFileWriter};
 use crate::payload_index::VerifyMode;
-use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
+use crate::sealed::{Draft, DraftOptions, PatchEntry, SavedPatches, SealedSegment, SegmentPatches, Source};
 use crate::shape::{Shapes, VectorShape, remove_dropped};
 use crate::view::{ViewSegment, ViewState, next_serial};
 use crate::{Digest, Fault, MaskedSegment, SegmentView, StoredRow, View, digest};
@@ -38,33 +40,62 @@ pub struct PastState {
 struct RowSource {
     number: u64,
     source: Source,
+    patches: SegmentPatches,
     past: Option<Arc<PastSegment>>,
 }
 
 impl RowSource {
+    fn new(number: u64, source: Source, past: Option<Arc<PastSegment>>) -> RowSource {
+        RowSource { number, patches: source.patches(), source, past }
+    }
+
+    fn bind(&self, at: LogIndex, shapes: &Shapes) -> Result<Arc<dyn SegmentView>, Fault> {
+        self.source.bind(at, shapes, &self.patches)
+    }
+
+    /// Returns the rows that were patched between two log indexes. The state at 0 has no rows.
+    fn patched_between(&self, a: LogIndex, b: LogIndex) -> Result<RoaringBitmap, Fault> {
+        let mut rows = RoaringBitmap::new();
+        if a.min(b) > 0 {
+            self.patches.for_each(self.source.rows(), (a.min(b), a.max(b)), &mut |patch, _| {
+                meter::charge(50);
+                rows.insert(patch.row);
+                Ok(())
+            })?;
+        }
+        Ok(rows)
+    }
+
     fn is_visible(&self, row: u32, state: &PastState) -> Result<bool, Fault> {
         Ok(self.source.is_kept(row, state.at)
-            && self.source.write_index(row) <= state.at
+            && self.source.origin_index(row) <= state.at
             && self.past.as_ref().is_none_or(|past| past.rows.contains(row))
             && (state.hidden.is_empty() || !state.hidden.contains(self.source.key(row)?)))
     }
 
     /// Whether a state contains all rows that are not deleted in it.
     fn needs_no_mask(&self, state: &PastState) -> bool {
-        self.past.is_none() && state.hidden.is_empty() && *self.source.write_indexes().end() <= state.at
+        self.past.is_none() && state.hidden.is_empty() && *self.source.origin_indexes().end() <= state.at
     }
 
-    /// Returns the rows of `state` that `base` lacks.
+    /// Returns the rows of `state` that `base` lacks, or has in another version.
     fn select(&self, state: &PastState, base: &PastState) -> Result<Bitset, Fault> {
-        let writes = self.source.write_indexes();
+        let writes = self.source.origin_indexes();
         let older = state.at.min(base.at);
         let is_equal = state.hidden == base.hidden && self.source.last_mark().max(*writes.end()) <= older;
         let is_outside = *writes.start() > state.at
             || self.past.as_ref().is_some_and(|past| past.entry.last_mark <= state.at);
-        if is_equal || is_outside {
+        let patched =
+            if is_outside { RoaringBitmap::new() } else { self.patched_between(state.at, base.at)? };
+        if is_outside || is_equal && patched.is_empty() {
             return Ok(Bitset::new(0));
         }
         let mut rows = Bitset::new(self.source.rows() as usize);
+        for row in patched {
+            if self.is_visible(row, state)? {
+                rows.insert(row);
+            }
+        }
         let deleted = match &self.source {
             // Only deletions can distinguish the states.
             Source::Sealed(segment) if state.hidden == base.hidden && *writes.end() <= older => {
@@ -80,6 +111,50 @@ impl RowSource {
             }
         }
         Ok(rows)
+    }
+
+    /// Passes on the contribution to the rolling digest of each row that [`RowSource::select`] returns.
+    fn change_marks(
+        &self,
+        state: &PastState,
+        base: &PastState,
+        shapes: &Shapes,
+        mut change: impl FnMut(u128),
+    ) -> Result<(), Fault> {
+        let rows = self.select(state, base)?;
+        if rows.count() > 0 {
+            let view = self.bind(state.at, shapes)?;
+            for row in rows.iter() {
+                change(digest::row_mark(self.source.key(row)?, view.write_index(row)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the linked segment in `dir` the values of its rows at `at`. It links the folded patches, and
+    /// gets one correction for each row that differs from those.
+    fn fork_patches(
+        &self,
+        at: LogIndex,
+        deleted: &RoaringBitmap,
+        dir: &Path,
+    ) -> Result<Option<PatchEntry>, Fault> {
+        let mut saved = SavedPatches { folded: self.patches.saved.folded.clone(), ..SavedPatches::default() };
+        saved.link_into(dir)?;
+        let log = self.patches.log_at(self.source.rows(), at)?;
+        let mut rows: Vec<(LogIndex, u32)> =
+            log.states().map(|(row, state)| (state.write_index, row)).collect();
+        rows.retain(|(_, row)| !deleted.contains(*row));
+        rows.sort_unstable();
+        // The store of the branch numbers its files upwards from that of its last segment.
+        let number = Cell::new(u64::MAX);
+        let take_number = || number.replace(number.get() - 1);
+        let mut writer = PatchFileWriter::new(dir, &take_number);
+        for (row, after) in rows.into_iter().filter_map(|(_, row)| Some((row, log.state(row)?))) {
+            writer.push(&Patch { row, after, before: None }, None)?;
+        }
+        saved.pending = writer.finish()?;
+        Ok(saved.entry().map(PatchEntry::for_branch))
     }
 }
 
@@ -129,10 +204,8 @@ impl Store {
         if !indexes.iter().all(|index| *index == 0 || readable.contains(index)) {
             return None;
         }
-        let past = state.past.iter().map(|past| RowSource {
-            number: past.entry.number,
-            source: Source::Sealed(past.segment.clone()),
-            past: Some(past.clone()),
+        let past = state.past.iter().map(|past| {
+            RowSource::new(past.entry.number, Source::Sealed(past.segment.clone()), Some(past.clone()))
         });
         let sealed = state.sealed.iter().map(|segment| (segment.number(), Source::Sealed(segment.clone())));
         let frozen = state.frozen.iter().map(|frozen| (frozen.number, &frozen.rows));
@@ -140,7 +213,7 @@ impl Store {
         let present = sealed.chain(in_memory.map(|(number, rows)| (number, Source::Frozen(rows.chunks()))));
         Some(RowSources {
             sources: past
-                .chain(present.map(|(number, source)| RowSource { number, source, past: None }))
+                .chain(present.map(|(number, source)| RowSource::new(number, source, None)))
                 .collect(),
             present: PastState { at: self.published.load().at, hidden: KeySet::Empty },
             digest: self.published.load().digest,
@@ -160,14 +233,14 @@ impl Store {
         };
         let mut segments = Vec::new();
         for part in &sources {
-            let segment: Arc<dyn SegmentView> = if base.at == 0 && part.needs_no_mask(state) {
-                part.source.bind(state.at, &shapes)
+            let segment: Arc<dyn SegmentView> = if state.at > 0 && base.at == 0 && part.needs_no_mask(state) {
+                part.bind(state.at, &shapes)?
             } else {
                 let rows = part.select(state, base)?;
                 if rows.count() == 0 {
                     continue;
                 }
-                Arc::new(MaskedSegment::new(part.source.bind(state.at, &shapes), rows))
+                Arc::new(MaskedSegment::new(part.bind(state.at, &shapes)?, rows))
             };
             segments.extend((segment.live() > 0).then_some(ViewSegment { number: part.number, segment }));
         }
@@ -205,16 +278,11 @@ impl Store {
         let mut manifest =
             Manifest { next_number: next_number + 1, shapes: shapes.to_vec(), ..Manifest::default() };
         let mut linked = Vec::new();
-        let mut copied = Draft::default();
+        let mut copied = Draft::empty(state.at);
         for part in &sources {
             let source = &part.source;
-            let mark_of = |row| Ok::<_, Fault>(digest::row_mark(source.key(row)?, source.write_index(row)));
-            part.select(&present, state)?
-                .iter()
-                .try_for_each(|row| mark_of(row).map(|mark| digest.remove(mark)))?;
-            part.select(state, &present)?
-                .iter()
-                .try_for_each(|row| mark_of(row).map(|mark| digest.add(mark)))?;
+            part.change_marks(&present, state, &shapes, |mark| digest.remove(mark))?;
+            part.change_marks(state, &present, &shapes, |mark| digest.add(mark))?;
             match source {
                 Source::Sealed(segment) if !segment.has_repeated_keys() => {
                     let deleted: RoaringBitmap = if part.needs_no_mask(state) {
@@ -229,6 +297,9 @@ impl Store {
                     }
                     if deleted.len() < segment.rows().into() {
                         segment.link_into(&segment_dir(dir, segment.number()))?;
+                        let patches =
+                            part.fork_patches(state.at, &deleted, &segment_dir(dir, segment.number()))?;
+                        manifest.patches.extend(patches.map(|patches| (segment.number(), patches)));
                         manifest.segments.push(SegmentEntry::with_deleted(segment, &deleted)?);
                         linked.push(segment.clone());
                     }
@@ -269,8 +340,12 @@ fn inline_rows(draft: &Draft, shapes: &Shapes) -> Result<Option<Vec<(LogIndex, S
     let mut bytes = 0;
     for (source, rows) in draft.parts() {
         let Source::Frozen(chunks) = source else { return Ok(None) };
-        let view = chunks.clone().bind(0, 0, shapes.clone());
+        let view = chunks.clone().bind(draft.floor(), 0, shapes.clone());
         for &row in rows {
+            // Inline rows have no origins.
+            if view.write_index(row) != view.origin_index(row) {
+                return Ok(None);
+            }
             let mut stored = StoredRow { version: view.version(row), ..view.stored(row)? };
             remove_dropped(shapes, &mut stored);
             bytes += stored.size();
@@ -296,7 +371,17 @@ impl View {
                 .segments()
                 .find(|other| name_of(*other).is_some_and(|name| name_of(segment) == Some(name)));
             let mut rows = Bitset::new(segment.rows() as usize);
-            let candidates = shared.map_or_else(|| segment.live_rows().collect(), SegmentView::dead_rows);
+            let candidates = match shared {
+                Some(shared) => {
+                    let patched = [segment, shared].into_iter().flat_map(|side| side.patched_after(0));
+                    let changed = patched.filter(|row| {
+                        let index = segment.write_index(*row);
+                        index > shared_until || index != shared.write_index(*row)
+                    });
+                    changed.chain(shared.dead_rows()).collect()
+                }
+                None => segment.live_rows().collect::<Vec<u32>>(),
+            };
             for row in candidates.into_iter().filter(|row| segment.is_live(*row)) {
                 let index = segment.write_index(row);
                 let found = if index <= shared_until { base.find(&segment.key(row)?)? } else { None };

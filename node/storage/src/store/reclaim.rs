@@ -1,4 +1,5 @@
-//! Removes dead data from the disk: deleted and replaced rows, and the values of dropped vectors.
+//! Removes dead data from the disk: deleted and replaced rows, overwritten fields, and the values of dropped
+//! vectors.
 //!
 //! A rewrite omits only the data that is dead at the durable index, because a replay of the log needs the
 //! rest. So the caller first freezes and seals the present state if [`Store::space_usage`] shows enough dead
@@ -66,6 +67,8 @@ struct Candidate {
     number: u64,
     bytes: u64,
     dead_bytes: u64,
+    /// The size of the folded patches. The estimate of the dead bytes can be too high by this much.
+    folded_bytes: u64,
     /// The part of the live bytes that a rewrite links instead of copying.
     linked_bytes: u64,
     /// The bytes that a rewrite downloads first.
@@ -77,7 +80,7 @@ impl Candidate {
     /// new manifest.
     fn needed_bytes(&self) -> u64 {
         let live = self.bytes.saturating_sub(self.dead_bytes);
-        let written = live.saturating_sub(self.linked_bytes);
+        let written = live.saturating_sub(self.linked_bytes) + self.folded_bytes;
         // The addition covers the error of the estimate.
         if live == 0 { 0 } else { self.remote_bytes + written + written / 32 + FREE_BYTES_MIN }
     }
@@ -185,6 +188,7 @@ impl Store {
                 number: segment.number(),
                 bytes: segment.disk_bytes(),
                 dead_bytes,
+                folded_bytes: segment.folded().map_or(0, |folded| folded.bytes()),
                 linked_bytes,
                 remote_bytes: segment.remote_bytes(),
             });
@@ -228,7 +232,9 @@ impl Store {
 }
 
 pub(super) fn has_dead_data(segment: &SealedSegment, at: LogIndex, shapes: &Shapes) -> bool {
+    let first_overwrite = segment.patches().first_overwrite();
     segment.kept_at(at) < segment.rows()
+        || first_overwrite <= at
         || segment.has_dropped_values(shapes)
         || segment.has_clusters_with(Clusters::has_removed_rows)
 }

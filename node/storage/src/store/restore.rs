@@ -53,7 +53,7 @@ impl Store {
             let marks = history.marks.get(position).into_iter().flatten();
             let marks =
                 marks.map(|entries| if *entries == 0 { 1 } else { history.start.saturating_add(*entries) });
-            let segment = open_segment(dir, entry, &shapes, marks)?;
+            let segment = open_segment(dir, &manifest, entry, &shapes, marks)?;
             match entry.origin {
                 SegmentOrigin::Background => sealed.push(segment),
                 SegmentOrigin::Committed(index) => {
@@ -66,7 +66,11 @@ impl Store {
         let mut history_start = history.start;
         let mut past = Vec::new();
         for entry in history.segments {
-            match PastSegment::open(&segment_dir(dir, entry.number), entry.clone(), &shapes) {
+            let opened = PastSegment::open(&segment_dir(dir, entry.number), entry.clone(), &shapes);
+            let patches = manifest.patches.get(&entry.number);
+            match opened.and_then(|past| {
+                patches.map_or(Ok(()), |patches| past.segment.open_patches(patches)).map(|()| past)
+            }) {
                 Ok(segment) => past.push(Arc::new(segment)),
                 Err(fault) => {
                     tracing::warn!(%fault, "cannot open deleted records: the history now starts after their deletion");
@@ -78,6 +82,9 @@ impl Store {
                 }
             }
         }
+        let segments = sealed.iter().chain(past.iter().map(|past| &past.segment));
+        let history_start =
+            segments.map(|segment| segment.patches().saved.pruned_until).fold(history_start, u64::max);
         let inline_marks = manifest.inline_marks();
         let growing = GrowingSegment::restore(&manifest.rows, &inline_marks, &shapes)
             .ok_or_else(|| Fault::damaged(dir.join(MANIFEST), 0, "a row does not fit the collection"))?;
@@ -102,6 +109,8 @@ impl Store {
             frozen: VecDeque::new(),
             growing,
             growing_number: manifest.next_number,
+            new_patches: 0,
+            new_patch_bytes: 0,
             next_number: manifest.next_number + 1,
             last_applied: applied,
             last_change: 0,
@@ -111,6 +120,7 @@ impl Store {
             sealed_until: durable.sealed_until(),
             busy: BTreeSet::new(),
             retired: Vec::new(),
+            retired_groups: Vec::new(),
             reclaimed: VecDeque::new(),
             is_seal_blocked: false,
             prefers_stale: false,
@@ -129,6 +139,7 @@ impl Store {
             options,
             published: ArcSwap::from_pointee(state.published(applied)),
             sealing: Mutex::new(()),
+            folding: Mutex::new(()),
             removing: Mutex::new(()),
             commit: Mutex::new(durable),
             state: Mutex::new(state),
@@ -147,7 +158,8 @@ impl Store {
     pub fn verify_folder(dir: &Path) -> Result<(), Fault> {
         let manifest = Manifest::read(dir)?;
         for entry in &manifest.segments {
-            let segment = open_segment(dir, entry, &manifest.shapes.as_slice().into(), std::iter::empty())?;
+            let segment =
+                open_segment(dir, &manifest, entry, &manifest.shapes.as_slice().into(), std::iter::empty())?;
             if segment.graphs().len() < entry.graphs.len() {
                 return Err(Fault::damaged(segment.dir(), 0, "one of its indexes does not open"));
             }
@@ -180,6 +192,7 @@ fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
 /// `marks` are the log indexes of the deletions, if the history needs them.
 fn open_segment(
     dir: &Path,
+    manifest: &Manifest,
     entry: &SegmentEntry,
     shapes: &Shapes,
     mut marks: impl Iterator<Item = LogIndex>,
@@ -193,6 +206,7 @@ fn open_segment(
     for row in entry.tombstones(dir)? {
         sealed.mark(row, marks.next().unwrap_or(1));
     }
+    manifest.patches.get(&entry.number).into_iter().try_for_each(|patches| sealed.open_patches(patches))?;
     Ok(Arc::new(sealed))
 }
 
@@ -210,14 +224,21 @@ fn remove_orphans(dir: &Path, manifest: &Manifest) -> Result<(), Fault> {
         }
         removed |= orphan.is_some() || is_staged;
     }
-    for entry in &manifest.segments {
-        let folder = segment_dir(dir, entry.number);
+    for number in manifest.numbers() {
+        let folder = segment_dir(dir, number);
+        let present = manifest.segments.iter().find(|entry| entry.number == number);
+        let patches = manifest.patches.get(&number).cloned().unwrap_or_default();
         for name in fs::read_dir(&folder).at_path(dir)? {
-            let is_listed = entry.graphs.iter().any(|graph| {
-                let file = Path::new(&graph.file.name);
-                [file, &stub_path(file)].contains(&Path::new(&name))
+            let is_unlisted_graph = present.is_some_and(|entry| {
+                is_graph_file(&name)
+                    && entry.graphs.iter().all(|graph| {
+                        let file = Path::new(&graph.file.name);
+                        ![file, &stub_path(file)].contains(&Path::new(&name))
+                    })
             });
-            if is_graph_file(&name) && !is_listed {
+            if patches.excludes(&name) && name.starts_with("fields.") {
+                remove_folder(&folder.join(&name))?;
+            } else if patches.excludes(&name) || is_unlisted_graph {
                 fs::remove_file(&folder.join(&name)).at_path(dir)?;
             }
         }

@@ -16,6 +16,7 @@ mod long_words;
 mod offloading;
 mod parts;
 mod past;
+mod patches;
 mod power_cuts;
 mod quantized;
 mod random_history;
@@ -66,6 +67,30 @@ fn open(dir: &Path) -> (Store, RestoredState) {
 enum Command {
     Upsert(Vec<Record>),
     Delete(Vec<Key>),
+    /// Gives the existing ones of these records a new payload and expiry time, in place.
+    Patch(Vec<Record>),
+}
+
+fn patch(rng: &mut TestRandom, rows: usize) -> Command {
+    let record = |rng: &mut TestRandom| Record {
+        payload: test_data::payload(rng),
+        expires_at_ms: rng.one_in(4).then(|| 1 + rng.below(9) as u64),
+        ..Record::new(test_data::key(rng, KEYS))
+    };
+    Command::Patch((0..rows).map(|_| record(rng)).collect())
+}
+
+/// Patches with the values of the vectors at odd log indexes, and without them at even ones.
+fn apply_patch(store: &Store, index: LogIndex, records: &[Record]) -> Result<WriteCount, Fault> {
+    let in_place = InPlace { omits_values: index.is_multiple_of(2), ..InPlace::new(&spec(), true) };
+    let view = store.view();
+    let mut patched = Vec::new();
+    for new in rows(records) {
+        if let Some((segment, row)) = view.locate(&new.key)? {
+            patched.push(StoredRow { vectors: in_place.copy(&view, segment, row)?.vectors, ..new });
+        }
+    }
+    store.upsert_with(index, patched, Some(&in_place))
 }
 
 fn upsert(rng: &mut TestRandom, rows: usize) -> Command {
@@ -101,6 +126,12 @@ impl Oracle {
                 }
                 WriteCount { affected: keys.len() as u64, inserted }
             }
+            Command::Patch(records) => {
+                let with_vectors = records.iter().filter_map(|new| {
+                    Some(Record { vectors: self.0.get(&new.key)?.vectors.clone(), ..new.clone() })
+                });
+                self.apply(index, &Command::Upsert(with_vectors.collect()))
+            }
             Command::Delete(keys) => {
                 (keys.iter().filter(|key| self.0.remove(key).is_some()).count() as u64).into()
             }
@@ -111,6 +142,7 @@ impl Oracle {
 fn apply(store: &Store, index: LogIndex, command: &Command) -> WriteCount {
     let result = match command {
         Command::Upsert(records) => store.upsert(index, rows(records)),
+        Command::Patch(records) => apply_patch(store, index, records),
         Command::Delete(keys) => store.delete(index, keys).map(WriteCount::from),
     };
     let result = result.unwrap();
@@ -123,6 +155,7 @@ fn compare(view: &View, oracle: &Oracle, rng: &mut TestRandom) {
     assert_eq!(view.live(), oracle.0.len() as u64);
     compare_gets(view, oracle);
     compare_order(view, oracle, rng);
+    compare_columns(view, oracle);
     let filter = CompiledFilter::new(&test_data::filter(rng, 2), &spec()).unwrap();
     compare_matching(view, oracle, &filter);
     let slice = CompiledFilter::Slice(flotilla_model::filter::KeySlice { index: 1, total: 3 });
@@ -147,6 +180,9 @@ fn compare_gets(view: &View, oracle: &Oracle) {
         assert_eq!(segment.key(row).unwrap(), key);
         assert_eq!(segment.version(row), record.version);
         assert_eq!(segment.payload(row).unwrap(), record.payload);
+        assert_eq!(segment.expires_at_ms(row).unwrap(), record.expires_at_ms);
+        let stored = crate::row::encode_expiring(&record.payload, record.expires_at_ms).unwrap();
+        assert_eq!(segment.stored_without_values(row).unwrap().payload, stored);
         for name in ["a", "b"] {
             let actual = segment.vector(name, row).unwrap();
             let expected = record.vectors.get(name);
@@ -154,6 +190,23 @@ fn compare_gets(view: &View, oracle: &Oracle) {
             let dense = |vector: Option<&Vector>| vector.and_then(Vector::dense).unwrap_or_default().to_vec();
             let pairs = dense(actual.as_ref()).into_iter().zip(dense(expected));
             pairs.for_each(|(a, b)| assert!((a - b).abs() < 1e-6, "{name} of {key}: {a} {b}"));
+        }
+    }
+}
+
+fn compare_columns(view: &View, oracle: &Oracle) {
+    for segment in view.segments() {
+        let Some(column) = segment.column("n").unwrap() else { continue };
+        let rows: Vec<u32> = segment.live_rows().collect();
+        let mut cells = vec![Vec::new(); rows.len()];
+        column.read(&rows, &mut Default::default(), |position, cell| cells[position as usize].push(cell));
+        let mut singles = Vec::new();
+        if column.is_complete() && column.read_singles(&rows, &mut Default::default(), &mut singles) {
+            assert_eq!(singles, cells.concat());
+        }
+        for (row, cells) in rows.into_iter().zip(cells).filter(|(row, _)| !column.is_unindexed(*row)) {
+            let value = oracle.0[&segment.key(row).unwrap()].payload.get("n").and_then(|n| n.integer());
+            assert_eq!(cells, Vec::from_iter(value.map(|n| crate::ColumnValue::Integer(n as i64))));
         }
     }
 }

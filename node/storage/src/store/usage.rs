@@ -36,6 +36,7 @@ impl Store {
         let state = self.state.lock();
         let mut usage =
             MemoryUsage::default().with(MemoryPurpose::Graph, self.graph_builds.0.load(Ordering::Relaxed));
+        usage += MemoryUsage::default().with(MemoryPurpose::Payload, state.patch_bytes() as u64);
         for rows in state.in_memory() {
             let vectors = rows.vector_bytes() as u64;
             usage += MemoryUsage::default()
@@ -62,9 +63,10 @@ impl Store {
         self.state.lock().sealed.iter().any(|segment| segment.needs_rewrite())
     }
 
-    /// Returns the size of the growing segment, in bytes.
+    /// Returns the size of the growing segment and of the patches since the last freeze, in bytes.
     pub fn growing_bytes(&self) -> u64 {
-        self.state.lock().growing.bytes() as u64
+        let state = self.state.lock();
+        (state.growing.bytes() + state.new_patch_bytes) as u64
     }
 
     /// Returns the size of the growing and the frozen segments, in bytes.

@@ -8,7 +8,7 @@
 use super::{Restriction, is_within, overlap, shared_field, tested_path};
 use crate::Violation;
 use crate::filter::{CompiledFilter, Filter};
-use crate::patch::PayloadEdit;
+use crate::patch::{PayloadEdit, ValueUpdates};
 use crate::payload_change::PayloadChange;
 use crate::record::{Key, Payload};
 use crate::schema::CollectionSpec;
@@ -42,6 +42,12 @@ impl<'a> PatchEffect<'a> {
         }
         flotilla_meter::charge(10 * overwritten.len() + 200 * modified.len());
         PatchEffect { change, edit, overwritten, modified }
+    }
+
+    /// Adds the counters and lists that the patch changes.
+    pub fn with_updates(mut self, updates: &ValueUpdates) -> PatchEffect<'a> {
+        self.modified.extend(updates.paths().inspect(|_| flotilla_meter::charge(200)).cloned());
+        self
     }
 
     /// Rejects a patch that can change a hidden field.

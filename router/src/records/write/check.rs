@@ -12,6 +12,7 @@ use flotilla_model::action::{Change, PatchBatch, WriteMode};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::{Record, Vector};
 use flotilla_model::schema::{CollectionSpec, check_max};
@@ -82,7 +83,11 @@ pub(super) fn check(
                     check_directions(&path, spec, &patch.vectors)?;
                 }
             }
-            let in_patches = patches.iter().find_map(|patch| find_in_payload(spec, &patch.edit.set));
+            let in_patches = patches.iter().find_map(|Patch { edit, updates, .. }| {
+                [&edit.set, &updates.increment, &updates.add]
+                    .into_iter()
+                    .find_map(|new| find_in_payload(spec, new))
+            });
             in_patches.or_else(|| find_in_change(spec, change.as_ref()?))
         }
         Change::PatchMatching(edit) => {

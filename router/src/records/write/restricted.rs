@@ -97,7 +97,7 @@ fn patch_conditions(
     let mut groups: Vec<(Filter, Vec<Key>)> = Vec::new();
     for patch in &batch.patches {
         check_vectors(patch.vectors.keys().chain(&patch.unset_vectors), restriction, spec)?;
-        let effect = PatchEffect::new(batch.change.as_ref(), &patch.edit);
+        let effect = PatchEffect::new(batch.change.as_ref(), &patch.edit).with_updates(&patch.updates);
         let Some(condition) = precondition(&effect, restriction, spec).map_err(denied)? else { continue };
         match groups.iter_mut().find(|(other, _)| *other == condition) {
             Some((_, keys)) => keys.push(patch.key.clone()),

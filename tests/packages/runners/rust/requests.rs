@@ -73,7 +73,9 @@ pub fn edit(json: &Json) -> PayloadEdit {
 }
 
 pub fn patch(json: &Json) -> Patch {
-    Patch { edit: edit(json), ..Patch::new(key(&json["key"])) }
+    let [increment, add, remove] = ["increment", "add", "remove"].map(|name| map(&json[name], value));
+    let updates = flotilla_client::ValueUpdates { increment, add, remove };
+    Patch { edit: edit(json), updates, ..Patch::new(key(&json["key"])) }
 }
 
 pub fn parts(request: &Json) -> RecordParts {

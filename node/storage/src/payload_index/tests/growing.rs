@@ -2,8 +2,8 @@
 //! for sealed rows.
 
 use super::*;
+use crate::StoredRow;
 use crate::growing::GrowingSegment;
-use crate::{SegmentView, StoredRow};
 
 fn rows(payloads: &[Payload]) -> Vec<StoredRow> {
     let row = |(row, payload): (u64, Result<Bytes, Fault>)| StoredRow {

@@ -59,7 +59,7 @@ fn random_adoptions_keep_all_rows() {
     for seed in 0..8 {
         let mut rng = TestRandom::new(seed);
         let mut pair = [2 * seed, 2 * seed + 1].map(RandomHistory::new);
-        for _ in 0..120 {
+        for _ in 0..150 {
             if rng.one_in(10) {
                 pair.swap(0, 1);
             }

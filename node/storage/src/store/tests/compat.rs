@@ -45,6 +45,7 @@ fn history(store: Option<&Store>) -> Oracle {
                 let row = |record: &Record| StoredRow::from_domain(record, &spec).unwrap();
                 store.upsert(index, records.iter().map(row).collect()).unwrap()
             }
+            Command::Patch(_) => unreachable!("the older versions have no patches in place"),
             Command::Delete(keys) => store.delete(index, keys).unwrap().into(),
         };
         store.publish(index);

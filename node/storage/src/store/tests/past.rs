@@ -21,6 +21,10 @@ fn compare_branch(store: &Store, at: LogIndex, oracle: &Oracle, rng: &mut TestRa
     let (branch, _) = open(dir.path());
     compare(&branch.view(), oracle, rng);
     branch.verify().unwrap();
+    // A fold and a merge in the branch must not return the later values of its parent.
+    while branch.fold_patches(std::time::Duration::MAX, &Progress::new()).unwrap() {}
+    branch.compact(&Progress::new()).unwrap();
+    compare(&branch.view(), oracle, rng);
 }
 
 #[test]
@@ -29,7 +33,7 @@ fn past_states_differences_and_branches_match_the_map() {
     for seed in 0..4 {
         let mut rng = TestRandom::new(seed);
         let mut history = RandomHistory::with_past(seed);
-        for _ in 0..150 {
+        for _ in 0..195 {
             history.step();
             let store = history.store();
             if rng.one_in(10) {

@@ -1,6 +1,7 @@
 //! Crash tests at every step: the simulated disk stops after the first, second, third … modifying call, loses
-//! power, and the store is opened again. After any step of sealing, building graphs and clusters, merging,
-//! linking or committing manifests, the folder must contain the complete state of a committed manifest.
+//! power, and the store is opened again. After any step of sealing, folding, building graphs and clusters,
+//! merging, linking or committing manifests, the folder must contain the complete state of a committed
+//! manifest.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +31,11 @@ fn states() -> Vec<(Command, Oracle)> {
     let mut oracle = Oracle::default();
     (1..=COMMANDS)
         .map(|index| {
-            let command = if rng.one_in(4) { delete(&mut rng, 4) } else { upsert(&mut rng, 10) };
+            let command = match index % 4 {
+                0 => patch(&mut rng, 20),
+                _ if rng.one_in(6) => delete(&mut rng, 4),
+                _ => upsert(&mut rng, 12),
+            };
             oracle.apply(index, &command);
             (command, oracle.clone())
         })
@@ -53,6 +58,11 @@ fn run_until_disk_stops(dir: &Path, states: &[(Command, Oracle)]) -> (LogIndex, 
         match store.seal() {
             Ok(sealed) => last_sealed = sealed.unwrap(),
             Err(_) => return (last_sealed, last_attempted),
+        }
+        if index % (2 * SEAL_EVERY) == 0
+            && store.fold_patches(std::time::Duration::MAX, &Progress::new()).is_err()
+        {
+            return (last_sealed, last_attempted);
         }
         loop {
             match (store.build_graph(&Progress::new()), store.compact(&Progress::new())) {

@@ -117,6 +117,26 @@ fn code_search_matches_scan() {
     }
 }
 
+#[test]
+fn packed_codes_and_patched_rows_are_searched_together() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = sealed(dir.path(), false);
+    let patched = |n: u64| {
+        let record =
+            Record::new(n).field("n", 99 - n as i64 % 100).vector("a", TestRandom::new(n + 1).floats(DIMS));
+        StoredRow::from_domain(&record, &coded_spec()).unwrap()
+    };
+    let in_place = InPlace::new(&coded_spec(), true);
+    store.upsert_with(2, (0..ROWS).step_by(3).map(patched).collect(), Some(&in_place)).unwrap();
+    store.publish(2);
+    let view = store.view();
+    let (common, total, _) = agreement(&view, Some(&below(8)), 2);
+    assert!(common * 100 >= total * 99, "{common} of {total}");
+    let segment = view.segment(0).unwrap();
+    let rows = segment.matching(&below(8)).unwrap();
+    assert!(segment.packs_codes("a", &rows) && rows.added_rows().is_some());
+}
+
 /// After a few scans, rows without a graph are searched by codes, which reads few of the vectors.
 #[test]
 fn rows_without_graph_are_searched_by_codes() {
@@ -205,7 +225,7 @@ fn progress_is_complete_only_without_waiting_vectors() {
     store.seal().unwrap();
     assert_eq!((store.status().waiting_vectors, store.status().index_progress), (0, 1.0));
     assert_eq!(freeze(2, 3..33), (30, 0.0));
-    assert!(indexed_share(1, 100_000_000) < 1.0, "the share is not rounded up");
+    assert!(status::indexed_share(1, 100_000_000) < 1.0, "the share is not rounded up");
 }
 
 #[test]

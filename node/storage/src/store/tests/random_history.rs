@@ -1,5 +1,7 @@
 //! Tests with random histories of commands and background steps.
 
+use std::time::Duration;
+
 use super::*;
 
 /// A store, the log of its commands, and its expected content.
@@ -14,6 +16,7 @@ pub(super) struct RandomHistory {
     reopened: usize,
     merged: usize,
     indexed: usize,
+    folded: usize,
     keeps_past: bool,
     /// The log index of the last erasure.
     pub erased: LogIndex,
@@ -37,6 +40,7 @@ impl RandomHistory {
             reopened: 0,
             merged: 0,
             indexed: 0,
+            folded: 0,
             keeps_past: false,
             erased: 0,
         }
@@ -91,7 +95,7 @@ impl RandomHistory {
 
     pub fn step(&mut self) {
         let progress = Progress::new();
-        match self.rng.below(20) {
+        match self.rng.below(26) {
             0..=6 => {
                 let rows = 1 + self.rng.below(12);
                 let command = upsert(&mut self.rng, rows);
@@ -121,13 +125,23 @@ impl RandomHistory {
             }
             16..=17 => self.merged += usize::from(self.store().compact(&progress).unwrap()),
             18 => self.old_views.push((self.store().view(), self.oracle.clone())),
-            _ => self.reopen(),
+            19 => self.reopen(),
+            20..=23 => {
+                let rows = 1 + self.rng.below(20);
+                let command = patch(&mut self.rng, rows);
+                self.command(command);
+            }
+            _ => self.folded += usize::from(self.store().fold_patches(Duration::MAX, &progress).unwrap()),
         }
     }
 
     /// Compares the present view and the old ones with their expected content.
     pub fn check(&mut self) {
         compare(&self.store().view(), &self.oracle, &mut self.rng);
+        let due = self.oracle.0.values().filter(|record| record.expires_at_ms.is_some_and(|time| time <= 5));
+        let due: Vec<Vec<u8>> = due.map(|record| record.key.to_bytes()).collect();
+        assert_eq!(self.store().expired_keys(5, usize::MAX, usize::MAX).unwrap(), due);
+        assert_eq!(self.store().next_expiry().is_some_and(|time| time <= 5), !due.is_empty());
         if self.old_views.len() > 4 {
             self.old_views.remove(0);
         }
@@ -148,9 +162,10 @@ fn random_histories_match_the_map() {
     let mut reopened = 0;
     let mut merged = 0;
     let mut indexed = 0;
+    let mut folded = 0;
     for seed in 0..12 {
         let mut history = RandomHistory::new(seed);
-        for _ in 0..150 {
+        for _ in 0..195 {
             history.step();
             history.check();
         }
@@ -160,7 +175,9 @@ fn random_histories_match_the_map() {
         reopened += history.reopened;
         merged += history.merged;
         indexed += history.indexed;
+        folded += history.folded;
     }
+    assert!(folded > 30, "only {folded} folds");
     assert!(reopened > 20 && merged > 20 && indexed > 2, "too few steps: {reopened} {merged} {indexed}");
 }
 
@@ -187,11 +204,18 @@ fn concurrent_background_work_loses_no_writes() {
                 std::thread::yield_now();
             }
         });
+        threads.spawn(|| {
+            while !is_done() {
+                store.fold_patches(Duration::MAX, &Progress::new()).unwrap();
+                std::thread::yield_now();
+            }
+        });
         for index in 1..=600 {
-            let command = if rng.one_in(4) { delete(&mut rng, 5) } else { upsert(&mut rng, 10) };
+            let command = [delete, patch, patch, upsert, upsert][rng.below(5)](&mut rng, 8);
             assert_eq!(apply(&store, index, &command), oracle.apply(index, &command));
             store.freeze(index, Vec::new());
             if index % 20 == 0 {
+                assert_eq!(crate::digest::recount(&store.view()).unwrap(), store.digest());
                 compare(&store.view(), &oracle, &mut rng);
             }
         }

@@ -262,6 +262,7 @@ fn all_vector_forms_match_naive_search() {
                     let row = |record: &Record| StoredRow::from_domain(record, &spec).unwrap();
                     store.upsert(index, records.iter().map(row).collect())
                 }
+                Command::Patch(_) => unreachable!("not generated"),
                 Command::Delete(keys) => store.delete(index, keys).map(WriteCount::from),
             };
             assert_eq!(result.unwrap(), oracle.apply(index, &command));

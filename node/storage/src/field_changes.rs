@@ -1,0 +1,180 @@
+//! The top-level fields in which two stored payloads differ.
+
+use bytes::Bytes;
+use flotilla_index::postings::push_varint;
+use flotilla_model::projection::Projection;
+use serde::{Deserialize, Serialize};
+
+use crate::payload_reader::{FieldCallback, InvalidPayload, read_text, read_varint, skip_value, take_bytes};
+use crate::row::{for_each_stored_field, push_expiry, split_expiry};
+
+/// Fields by ascending name: the name and the stored value of each, both after their length. An empty value
+/// removes the field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct FieldChanges<'a>(pub &'a [u8]);
+
+/// Returns the first step of a name or a path. A path reaches only top-level fields with the same root.
+pub(crate) fn root_of(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(root, _)| root)
+}
+
+/// Returns the value at the start of `input`, and advances past it.
+fn take_value<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], InvalidPayload> {
+    let start = *input;
+    skip_value(input)?;
+    Ok(&start[..start.len() - input.len()])
+}
+
+fn push_bytes(output: &mut Vec<u8>, bytes: &[u8]) {
+    push_varint(output, bytes.len() as u64);
+    output.extend_from_slice(bytes);
+}
+
+impl<'a> FieldChanges<'a> {
+    /// Appends a field to the encoded changes.
+    pub fn push(output: &mut Vec<u8>, name: &str, value: &[u8]) {
+        push_bytes(output, name.as_bytes());
+        push_bytes(output, value);
+    }
+
+    /// Returns a callback that appends each field to the encoded changes.
+    pub fn collect_into(output: &mut Vec<u8>) -> impl FnMut(&str, &mut &[u8]) -> Result<(), InvalidPayload> {
+        |name, input| take_value(input).map(|value| FieldChanges::push(output, name, value))
+    }
+
+    /// Iterates over the names and values. Ends early at invalid bytes, which checksums exclude.
+    pub fn iter(self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let name = read_text(&mut rest).ok()?;
+            let len = read_varint(&mut rest).ok()?;
+            Some((name, take_bytes(&mut rest, len).ok()?))
+        })
+    }
+
+    pub fn get(self, name: &str) -> Option<&'a [u8]> {
+        self.iter().find(|(other, _)| *other == name).map(|(_, value)| value)
+    }
+
+    /// Returns the encoded changes with the effect of these and then of the `later` ones.
+    pub fn followed_by(self, later: FieldChanges<'_>) -> Vec<u8> {
+        let mut output = Vec::with_capacity(self.0.len() + later.0.len());
+        let mut earlier = self.iter().peekable();
+        for (name, value) in later.iter() {
+            while let Some((other, value)) = earlier.next_if(|(other, _)| *other < name) {
+                FieldChanges::push(&mut output, other, value);
+            }
+            earlier.next_if(|(other, _)| *other == name);
+            FieldChanges::push(&mut output, name, value);
+        }
+        earlier.for_each(|(name, value)| FieldChanges::push(&mut output, name, value));
+        output
+    }
+
+    /// Passes the wanted fields after the changes to `each`, by ascending name. `read` provides the fields
+    /// before them, and `invalid` the error for a changed value that does not decode.
+    pub fn overlay<E>(
+        self,
+        wanted: Option<&Projection>,
+        each: &mut FieldCallback<'_>,
+        read: impl FnOnce(&mut FieldCallback<'_>) -> Result<(), E>,
+        invalid: impl FnOnce(InvalidPayload) -> E,
+    ) -> Result<(), E> {
+        let mut changes =
+            self.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted.selects(name))).peekable();
+        read(&mut |name, input| {
+            let mut is_replaced = false;
+            while let Some((changed, mut value)) = changes.next_if(|(changed, _)| *changed <= name) {
+                is_replaced = changed == name;
+                if !value.is_empty() {
+                    each(changed, &mut value)?;
+                }
+            }
+            if is_replaced { skip_value(input) } else { each(name, input) }
+        })?;
+        let mut added = changes.filter(|(_, value)| !value.is_empty());
+        added.try_for_each(|(name, mut value)| each(name, &mut value)).map_err(invalid)
+    }
+
+    /// Returns a stored payload after the changes, with this expiry time.
+    pub fn apply(self, stored: &[u8], expires_at_ms: Option<u64>) -> Result<Bytes, InvalidPayload> {
+        collect_payload(expires_at_ms, |each| {
+            self.overlay(None, each, |each| for_each_stored_field(stored, None, each), |invalid| invalid)
+        })
+    }
+}
+
+/// Returns the stored payload with the fields that `read` provides.
+pub(crate) fn collect_payload<E>(
+    expires_at_ms: Option<u64>,
+    read: impl FnOnce(&mut FieldCallback<'_>) -> Result<(), E>,
+) -> Result<Bytes, E> {
+    let mut fields = Vec::new();
+    let mut count = 0_u64;
+    read(&mut |name, input| {
+        push_bytes(&mut fields, name.as_bytes());
+        fields.extend_from_slice(take_value(input)?);
+        count += 1;
+        Ok(())
+    })?;
+    let mut payload = Vec::with_capacity(fields.len() + 16);
+    if let Some(expires_at_ms) = expires_at_ms {
+        push_expiry(expires_at_ms, &mut payload);
+    }
+    push_varint(&mut payload, count);
+    payload.extend_from_slice(&fields);
+    Ok(payload.into())
+}
+
+/// Returns the fields of a stored payload. Fails unless their names ascend.
+fn fields_of(stored: &[u8]) -> Result<Vec<(&str, &[u8])>, InvalidPayload> {
+    let mut rest = split_expiry(stored).1;
+    let fields = (0..read_varint(&mut rest)?).map(|_| Ok((read_text(&mut rest)?, take_value(&mut rest)?)));
+    let fields: Vec<(&str, &[u8])> = fields.collect::<Result<_, _>>()?;
+    if rest.is_empty() && fields.is_sorted_by(|a, b| a.0 < b.0) { Ok(fields) } else { Err(InvalidPayload) }
+}
+
+/// Returns the encoded changes that lead from `new` to `old`, and those that lead from `old` to `new`. Both
+/// are stored payloads.
+pub(crate) fn field_differences(old: &[u8], new: &[u8]) -> Result<[Vec<u8>; 2], InvalidPayload> {
+    let mut before = Vec::new();
+    let mut after = Vec::new();
+    let mut compare = |name, old: &[u8], new: &[u8]| {
+        if old != new {
+            FieldChanges::push(&mut before, name, old);
+            FieldChanges::push(&mut after, name, new);
+        }
+    };
+    let mut old = fields_of(old)?.into_iter().peekable();
+    for (name, value) in fields_of(new)? {
+        while let Some((removed, value)) = old.next_if(|(other, _)| *other < name) {
+            compare(removed, value, &[]);
+        }
+        compare(name, old.next_if(|(other, _)| *other == name).map_or(&[], |(_, value)| value), value);
+    }
+    old.for_each(|(removed, value)| compare(removed, value, &[]));
+    Ok([before, after])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::row::encode_expiring;
+    use crate::test_data::{self, TestRandom};
+
+    #[test]
+    fn differences_lead_from_each_payload_to_the_other() {
+        let mut rng = TestRandom::new(3);
+        for _ in 0..500 {
+            let expiries = [None, Some(7), None];
+            let [a, b, c] =
+                expiries.map(|time| encode_expiring(&test_data::payload(&mut rng), time).unwrap());
+            let [before, after] = field_differences(&a, &b).unwrap();
+            assert_eq!(FieldChanges(&after).apply(&a, Some(7)), Ok(b.clone()));
+            assert_eq!(FieldChanges(&before).apply(&b, None), Ok(a.clone()));
+            let [_, later] = field_differences(&b, &c).unwrap();
+            let both = FieldChanges(&after).followed_by(FieldChanges(&later));
+            assert_eq!(FieldChanges(&both).apply(&a, None), Ok(c));
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Combines a segment with the patches in its log.
+//!
+//! The indexes of the segment answer for all rows, and the patched values then correct the result. So the
+//! additional work depends only on the patches of the fields that a read uses.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flotilla_index::{Bitset, Device, Neighbor, Stats, VectorBlock, metered};
+use flotilla_meter as meter;
+use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, names_on_path};
+
+use super::log::{PatchLog, PatchedField, PatchedMatches};
+use crate::filter_cache::cached_bytes;
+use crate::forward::forward_row_access;
+use crate::payload_filter::{PayloadFilter, decode_into};
+use crate::payload_index::WordIndexBuilder;
+use crate::payload_reader::FieldCallback;
+use crate::{
+    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentView, SparseStats,
+    StoredRow, SumKey, TermCounts, TextField, WordIndexPart,
+};
+
+/// Maximum number of cached filter results of a log, and the maximum size of their filters in bytes.
+const FILTERS_MAX: usize = 16;
+const FILTER_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of cached states of text fields.
+const TEXTS_MAX: usize = 8;
+/// Cost of testing a patched value, in index values read.
+const PATCHED_VALUE_COST: u64 = 16;
+
+/// A segment with patched rows, as a view sees it.
+pub(crate) struct PatchedView {
+    segment: Arc<dyn SegmentView>,
+    log: PatchLog,
+    at: LogIndex,
+}
+
+impl PatchedView {
+    /// Applies the log of a view at `at` to the segment.
+    pub fn of(segment: Arc<dyn SegmentView>, log: PatchLog, at: LogIndex) -> Arc<dyn SegmentView> {
+        if log.is_empty() { segment } else { Arc::new(PatchedView { segment, log, at }) }
+    }
+
+    /// Returns the patched ones among these top-level fields.
+    fn patched<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<&PatchedField> {
+        let fields: Vec<_> = names.filter_map(|name| self.log.fields.get(name)).collect();
+        // The load avoids that all queries write to the same cache line.
+        if !fields.is_empty() && !self.log.is_queried() {
+            self.log.cache.is_queried.store(true, Ordering::Relaxed);
+        }
+        fields
+    }
+
+    fn patched_on(&self, path: &str) -> Vec<&PatchedField> {
+        self.patched(names_on_path(path))
+    }
+
+    fn patched_in(&self, filter: &CompiledFilter) -> Vec<&PatchedField> {
+        self.patched(PayloadFilter::of(filter).fields().names().iter().map(String::as_str))
+    }
+
+    fn decode(&self, row: u32, wanted: Option<&Projection>) -> Result<Payload, Fault> {
+        let mut payload = Payload::new();
+        self.fields(row, wanted, &mut decode_into(&mut payload))?;
+        Ok(payload)
+    }
+
+    fn apply_to(&self, row: u32, mut stored: StoredRow) -> Result<StoredRow, Fault> {
+        if let Some(state) = self.log.state(row) {
+            let payload = state.fields.apply(&stored.payload, state.expires_at_ms);
+            stored.payload = payload.map_err(|_| self.payload_fault(row))?;
+        }
+        Ok(stored)
+    }
+
+    /// Evaluates a filter for the rows in which its `fields` are patched. After an earlier view has done so,
+    /// only the rows of the later patches are tested.
+    fn patched_matches(
+        &self,
+        filter: &CompiledFilter,
+        fields: &[&PatchedField],
+    ) -> Result<Arc<PatchedMatches>, Fault> {
+        let filters = &self.log.cache.filters;
+        let cached = filters.lock().iter().rfind(|(other, _)| **other == *filter).cloned();
+        let rows = self.rows() as usize;
+        // The result of a later view lacks the rows that were deleted since.
+        let (mut matches, changed) = match cached.as_ref().map(|(_, matches)| matches) {
+            Some(earlier) if earlier.at <= self.at => {
+                if (earlier.at, earlier.patched.len()) == (self.at, rows) {
+                    return Ok(earlier.clone());
+                }
+                let later = metered::each(100, self.log.patches_after(earlier.at)).map(|patch| patch.row);
+                let mut changed: Vec<u32> =
+                    later.filter(|row| fields.iter().any(|field| field.cells.contains_key(row))).collect();
+                metered::sort(&mut changed);
+                changed.dedup();
+                // A growing segment can have gained rows.
+                let [patched, passing] = [&earlier.patched, &earlier.passing].map(|set| {
+                    if set.len() == rows { set.clone() } else { Bitset::with_rows(rows, set.iter()) }
+                });
+                (PatchedMatches { at: self.at, patched, passing }, changed)
+            }
+            _ => {
+                let changed = fields.iter().flat_map(|field| metered::each(10, field.cells.keys().copied()));
+                let patched = Bitset::with_rows(rows, changed);
+                let changed = patched.iter().collect();
+                (PatchedMatches { at: self.at, patched, passing: Bitset::new(rows) }, changed)
+            }
+        };
+        for row in &changed {
+            matches.patched.insert(*row);
+            matches.passing.remove(*row);
+        }
+        let live = changed.into_iter().filter(|row| self.is_live(*row)).collect();
+        self.select(filter, live)?.into_iter().for_each(|row| _ = matches.passing.insert(row));
+        let matches = Arc::new(matches);
+        let key = match cached {
+            Some((key, other)) => (other.at < self.at).then_some(key),
+            None => (cached_bytes(filter) <= FILTER_BYTES_MAX).then(|| Arc::new(filter.clone())),
+        };
+        if let Some(key) = key {
+            let mut filters = filters.lock();
+            filters.retain(|(other, _)| !Arc::ptr_eq(other, &key));
+            if filters.len() == FILTERS_MAX {
+                filters.remove(0);
+            }
+            filters.push((key, matches.clone()));
+        }
+        Ok(matches)
+    }
+
+    /// Returns those of the ascending live rows that pass the filter.
+    fn select(&self, filter: &CompiledFilter, mut rows: Vec<u32>) -> Result<Vec<u32>, Fault> {
+        if rows.is_empty() {
+            return Ok(rows);
+        }
+        let fields = self.patched_in(filter);
+        match (filter, &fields[..]) {
+            (CompiledFilter::All(parts), [_, ..]) => {
+                parts.iter().try_fold(rows, |rows, part| self.select(part, rows))
+            }
+            // The payloads can be large, or in the object store.
+            (_, []) if self.segment.evaluates_cheaply(filter) => {
+                let matching = self.segment.matching(filter)?;
+                rows.retain(|row| matching.contains(*row));
+                Ok(rows)
+            }
+            (CompiledFilter::Leaf(leaf), [field])
+                if leaf.path.len() == 1 && !matches!(leaf.test, Predicate::Within(_)) =>
+            {
+                let (mut passing, undecided) = test_cells(leaf, field, rows);
+                passing.extend(self.test_payloads(filter, undecided)?);
+                metered::sort(&mut passing);
+                Ok(passing)
+            }
+            _ => self.test_payloads(filter, rows),
+        }
+    }
+
+    fn test_payloads(&self, filter: &CompiledFilter, rows: Vec<u32>) -> Result<Vec<u32>, Fault> {
+        let payload_filter = PayloadFilter::of(filter);
+        let rows_by_vector = RefCell::new(BTreeMap::new());
+        let mut passing = Vec::new();
+        for row in rows {
+            let has_vector = |name: &str| {
+                let mut cached = rows_by_vector.borrow_mut();
+                let matching = cached
+                    .entry(name.to_owned())
+                    .or_insert_with(|| self.segment.matching(&CompiledFilter::HasVector(name.to_owned())));
+                matching.as_ref().is_ok_and(|rows| rows.contains(row))
+            };
+            let payload = self.decode(row, Some(payload_filter.fields()))?;
+            passing.extend(filter.matches_record(&self.key(row)?, &payload, &has_vector).then_some(row));
+        }
+        rows_by_vector.into_inner().into_values().try_for_each(|matching| matching.map(drop))?;
+        Ok(passing)
+    }
+}
+
+/// Tests the patched numbers and booleans of these ascending rows. Returns the rows that pass, and those
+/// with other values.
+fn test_cells(leaf: &FieldCondition, field: &PatchedField, rows: Vec<u32>) -> (Vec<u32>, Vec<u32>) {
+    let mut passing = Vec::new();
+    let mut undecided = Vec::new();
+    let is_dense = rows.len() * 8 > field.cells.len();
+    let mut cells = field.cells.iter().peekable();
+    for row in metered::each(30, rows) {
+        let cell = if is_dense {
+            while cells.next_if(|(other, _)| **other < row).is_some() {}
+            cells.next_if(|(other, _)| **other == row).map(|(_, cell)| cell)
+        } else {
+            field.cells.get(&row)
+        };
+        match cell.and_then(|cell| cell.value()) {
+            Some(value) => passing.extend(leaf.test.matches(&value, leaf.kind.as_ref()).then_some(row)),
+            None => undecided.push(row),
+        }
+    }
+    (passing, undecided)
+}
+
+impl SegmentView for PatchedView {
+    forward_row_access!();
+
+    fn live(&self) -> u32 {
+        self.segment.live()
+    }
+
+    fn is_live(&self, row: u32) -> bool {
+        self.segment.is_live(row)
+    }
+
+    fn dead_rows(&self) -> Vec<u32> {
+        self.segment.dead_rows()
+    }
+
+    fn live_rows(&self) -> Box<dyn Iterator<Item = u32> + Send + '_> {
+        self.segment.live_rows()
+    }
+
+    fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {
+        self.segment.find(key)
+    }
+
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_> {
+        self.segment.by_key(after)
+    }
+
+    fn identity(&self) -> Option<u64> {
+        self.segment.identity()
+    }
+
+    fn version(&self, row: u32) -> u64 {
+        self.log.state(row).map_or_else(|| self.segment.version(row), |state| state.version)
+    }
+
+    fn write_index(&self, row: u32) -> LogIndex {
+        self.log.state(row).map_or_else(|| self.segment.write_index(row), |state| state.write_index)
+    }
+
+    fn patched_after(&self, at: LogIndex) -> Vec<u32> {
+        let mut rows = self.segment.patched_after(at);
+        rows.extend(metered::each(100, self.log.patches_after(at)).map(|patch| patch.row));
+        metered::sort(&mut rows);
+        rows.dedup();
+        // The log can have reverted some of them.
+        rows.retain(|row| self.write_index(*row) > at);
+        rows
+    }
+
+    fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
+        self.log.state(row).map_or_else(|| self.segment.expires_at_ms(row), |state| Ok(state.expires_at_ms))
+    }
+
+    fn payload(&self, row: u32) -> Result<Payload, Fault> {
+        if self.log.state(row).is_some() { self.decode(row, None) } else { self.segment.payload(row) }
+    }
+
+    fn fields(
+        &self,
+        row: u32,
+        wanted: Option<&Projection>,
+        each: &mut FieldCallback<'_>,
+    ) -> Result<(), Fault> {
+        let Some(state) = self.log.state(row) else { return self.segment.fields(row, wanted, each) };
+        meter::charge(100 + state.fields.0.len());
+        let is_sufficient = wanted.is_some_and(|wanted| {
+            state.fields.iter().filter(|(name, _)| wanted.selects(name)).count() == wanted.count()
+        });
+        state.fields.overlay(
+            wanted,
+            each,
+            |each| if is_sufficient { Ok(()) } else { self.segment.fields(row, wanted, each) },
+            |_| self.payload_fault(row),
+        )
+    }
+
+    fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
+        self.apply_to(row, self.segment.stored(row)?)
+    }
+
+    fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
+        self.apply_to(row, self.segment.stored_without_values(row)?)
+    }
+
+    fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
+        let Some(mut column) = self.segment.column(field)? else { return Ok(None) };
+        // A cell contains a whole top-level field.
+        let is_top_level = !field.contains('.');
+        for patched in self.patched_on(field) {
+            meter::charge(10 * patched.cells.len());
+            column
+                .patch(patched.cells.iter().map(|(row, cell)| (*row, cell.value().filter(|_| is_top_level))));
+        }
+        Ok(Some(column))
+    }
+
+    fn term_counts(&self, field: &str, terms_max: usize) -> Result<Option<TermCounts>, Fault> {
+        if self.patched_on(field).is_empty() { self.segment.term_counts(field, terms_max) } else { Ok(None) }
+    }
+
+    fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
+        self.segment.evaluates_cheaply(filter)
+    }
+
+    fn cost(&self, filter: &CompiledFilter) -> u64 {
+        let patched: usize = self.patched_in(filter).iter().map(|field| field.cells.len()).sum();
+        self.segment.cost(filter).saturating_add(patched as u64 * PATCHED_VALUE_COST)
+    }
+
+    fn has_cached_matches(&self, filter: &CompiledFilter) -> bool {
+        self.segment.has_cached_matches(filter)
+    }
+
+    fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
+        let stored = self.segment.matching(filter)?;
+        let fields = self.patched_in(filter);
+        if fields.is_empty() {
+            return Ok(stored);
+        }
+        let matches = self.patched_matches(filter, &fields)?;
+        meter::charge(self.rows() as usize / 16);
+        let mut rows = Bitset::clone(&stored);
+        rows.and_not(&matches.patched);
+        if self.live() == self.rows() {
+            rows.or(&matches.passing);
+        } else {
+            let live = metered::each(5, matches.passing.iter()).filter(|row| self.is_live(*row));
+            live.for_each(|row| _ = rows.insert(row));
+        }
+        Ok(stored.with_rows(rows))
+    }
+
+    fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {
+        if self.patched_in(filter).is_empty() { self.segment.few_matching(filter, max) } else { Ok(None) }
+    }
+
+    fn has_words(&self, field: &TextField) -> bool {
+        self.patched_on(&field.name).is_empty() && self.segment.has_words(field)
+    }
+
+    /// A change of a text field writes a whole row. So the words are patched only if the field was declared
+    /// later, and the background then rewrites the segment.
+    fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        let changes: u64 = self.patched_on(&field.name).iter().map(|patched| patched.changes).sum();
+        if changes == 0 {
+            return self.segment.words(field);
+        }
+        let wanted = Projection::of_fields(names_on_path(&field.name));
+        let Some(files) = self.sealed_files() else {
+            let parts = self.segment.words(field)?.into_iter().map(|WordIndexPart { base, index }| {
+                let mut builder = WordIndexBuilder::new(field);
+                for row in base..base + index.rows() {
+                    builder.add(&self.decode(row, Some(&wanted))?);
+                }
+                Ok(WordIndexPart { base, index: Arc::new(builder.finish()?) })
+            });
+            return parts.collect();
+        };
+        let key = (field.name.clone(), changes);
+        let mut cached = self.log.cache.words.lock();
+        let position = cached.iter().position(|(other, _)| *other == key);
+        let words = position.map_or_else(Arc::default, |position| cached.remove(position).1);
+        if cached.len() == TEXTS_MAX {
+            cached.remove(0);
+        }
+        cached.push((key, words.clone()));
+        drop(cached);
+        let index = words.get(field, files.0.dir(), self.rows(), |row| self.decode(row, Some(&wanted)))?;
+        Ok(vec![WordIndexPart { base: 0, index }])
+    }
+
+    fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        self.segment.deleted_sum(key, sum_of)
+    }
+
+    fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
+        self.segment.nearest(request, stats)
+    }
+
+    fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
+        self.segment.nearest_batch(requests)
+    }
+
+    fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
+        self.segment.vector_block(vector)
+    }
+
+    fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
+        self.segment.scan_on(device, requests)
+    }
+
+    fn accepted_vectors<'a>(
+        &'a self,
+        vector: &str,
+        rows: Option<&'a FilterMatches>,
+    ) -> Option<AcceptedVectors<'a>> {
+        self.segment.accepted_vectors(vector, rows)
+    }
+
+    fn add_sparse_stats(
+        &self,
+        vector: &str,
+        rows: Option<&FilterMatches>,
+        stats: &mut SparseStats,
+    ) -> Result<(), Fault> {
+        self.segment.add_sparse_stats(vector, rows, stats)
+    }
+}

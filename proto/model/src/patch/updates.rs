@@ -1,0 +1,213 @@
+//! Changes of counters and lists. Their results depend on the stored record, so applying one twice differs
+//! from applying it once. Only patches by key contain them, because the request id protects those from
+//! repetition.
+
+use std::collections::BTreeSet;
+
+use flotilla_meter as meter;
+use serde::{Deserialize, Serialize};
+
+use super::{set, splits};
+use crate::Violation;
+use crate::limits::PAYLOAD_BYTES_MAX;
+use crate::record::{Payload, Value};
+use crate::schema::{check_max, check_path, check_values};
+
+/// Changes of counters and lists, each by its dotted path. Log entries contain them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ValueUpdates {
+    /// Numbers to add. A missing value or null counts as 0. The sum of two integers is an integer.
+    pub increment: Payload,
+    /// Lists of the elements to append, unless the stored list contains them.
+    pub add: Payload,
+    /// Lists of the elements to remove. They are removed before others are added.
+    pub remove: Payload,
+}
+
+impl ValueUpdates {
+    /// Returns whether there is no change.
+    pub fn is_empty(&self) -> bool {
+        self.paths().next().is_none()
+    }
+
+    /// Iterates over the paths. A list that both gains and loses elements occurs once.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        let only_removed = self.remove.keys().filter(|path| !self.add.contains_key(*path));
+        self.increment.keys().chain(self.add.keys()).chain(only_removed)
+    }
+
+    pub(super) fn check(&self, location: &str) -> Result<(), Violation> {
+        let parts = [("increment", &self.increment), ("add", &self.add), ("remove", &self.remove)];
+        for (name, values) in parts.into_iter().filter(|(_, values)| !values.is_empty()) {
+            let location = format!("{location}.{name}");
+            for (path, value) in values {
+                check_path(&location, path)?;
+                let (is_valid, expected) = match name {
+                    "increment" => (as_float(value).is_some(), "number"),
+                    _ => (matches!(value, Value::List(_)), "list of elements"),
+                };
+                if !is_valid {
+                    let reason = format!("must be a {expected}, not a value of type {}", value.type_name());
+                    return Err(Violation::new(format!("{location}.{path}"), reason));
+                }
+            }
+            check_max(&location, "bytes", PAYLOAD_BYTES_MAX, check_values(&location, values)?)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the changes.
+    ///
+    /// # Errors
+    /// A stored value has another type, or a sum is out of range. The payload may be partly changed then.
+    pub fn apply(&self, payload: &mut Payload) -> Result<(), Violation> {
+        let mut copied_bytes = 0;
+        for path in self.paths() {
+            let stored = find(payload, path).filter(|value| **value != Value::Null);
+            let value = match self.increment.get(path) {
+                Some(amount) => sum(stored.unwrap_or(&Value::Int(0)), amount),
+                None if stored.is_none() && !self.add.contains_key(path) => continue,
+                None => changed_list(stored, elements(self.add.get(path)), elements(self.remove.get(path))),
+            };
+            let value = value.map_err(|reason| Violation::new(path, reason))?;
+            set(payload, path, &value, &mut copied_bytes)
+                .map_err(|blocked| Violation::new(path, blocked.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the value at a path. If the payload contains it in several forms, the longest name wins.
+fn find<'a>(fields: &'a Payload, path: &str) -> Option<&'a Value> {
+    fields.get(path).or_else(|| {
+        splits(path).rev().find_map(|(name, rest)| match fields.get(name)? {
+            Value::Map(inner) => find(inner, rest),
+            _ => None,
+        })
+    })
+}
+
+fn as_float(value: &Value) -> Option<f64> {
+    if let Value::Float(float) = value { Some(*float) } else { value.integer().map(|integer| integer as f64) }
+}
+
+fn sum(stored: &Value, amount: &Value) -> Result<Value, String> {
+    if let Some((a, b)) = stored.integer().zip(amount.integer()) {
+        return Value::from_integer(a + b)
+            .ok_or_else(|| format!("{a} + {b} overflows: integers lie between -2^63 and 2^64 - 1"));
+    }
+    match as_float(stored).zip(as_float(amount)) {
+        Some((a, b)) if (a + b).is_finite() => Ok(Value::Float(a + b)),
+        Some((a, b)) => Err(format!("{a:e} + {b:e} overflows: floats have a magnitude of at most 1.8e308")),
+        None => {
+            Err(format!("an increment requires a number, but the value has the type {}", stored.type_name()))
+        }
+    }
+}
+
+fn elements(list: Option<&Value>) -> &[Value] {
+    if let Some(Value::List(items)) = list { items } else { &[] }
+}
+
+fn changed_list(stored: Option<&Value>, added: &[Value], removed: &[Value]) -> Result<Value, String> {
+    if let Some(other) = stored.filter(|value| !matches!(value, Value::List(_))) {
+        return Err(format!(
+            "add and remove require a list, but the value has the type {}",
+            other.type_name()
+        ));
+    }
+    let removed: BTreeSet<Vec<u8>> = removed.iter().map(identity).collect();
+    let mut present = BTreeSet::new();
+    let mut list = Vec::new();
+    for element in elements(stored) {
+        let identity = identity(element);
+        if !removed.contains(&identity) {
+            present.insert(identity);
+            list.push(element.clone());
+        }
+    }
+    list.extend(added.iter().filter(|element| present.insert(identity(element))).cloned());
+    Ok(Value::List(list))
+}
+
+/// Returns bytes that are equal for equal elements. As in filters, 2 equals 2.0.
+fn identity(element: &Value) -> Vec<u8> {
+    let integer = match element {
+        Value::Float(float) if float.fract() == 0.0 => Value::from_integer(*float as i128),
+        _ => None,
+    };
+    let bytes = postcard::to_allocvec(integer.as_ref().unwrap_or(element)).unwrap_or_default();
+    meter::charge(200 + bytes.len());
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::patch::Patch;
+    use crate::schema::CollectionSpec;
+
+    fn patch() -> Patch {
+        Patch::new(1)
+    }
+
+    fn list(elements: &[Value]) -> Value {
+        Value::List(elements.to_vec())
+    }
+
+    /// Returns the field `a` after the patch, or the error.
+    fn applied(stored: Option<Value>, patch: Patch) -> Result<Option<Value>, String> {
+        let mut payload: Payload = stored.map(|value| ("a".to_owned(), value)).into_iter().collect();
+        patch.check("patch", &CollectionSpec::default()).map_err(|error| error.to_string())?;
+        patch.updates.apply(&mut payload).map_err(|error| error.to_string())?;
+        Ok(payload.remove("a"))
+    }
+
+    #[test]
+    fn increments_are_exact_for_integers() {
+        for (stored, amount, expected) in [
+            (None, Value::Int(-2), Value::Int(-2)),
+            (Some(Value::Null), Value::Float(0.5), Value::Float(0.5)),
+            (Some(Value::Int(i64::MAX)), Value::Int(1), Value::Unsigned(1 << 63)),
+            (Some(Value::Unsigned(1 << 63)), Value::Int(-1), Value::Int(i64::MAX)),
+            (Some(Value::Float(1.5)), Value::Int(1), Value::Float(2.5)),
+        ] {
+            assert_eq!(applied(stored, patch().increment("a", amount)), Ok(Some(expected)));
+        }
+        let nested = |n: i64| Some(Value::Map(Payload::from([("b".to_owned(), n.into())])));
+        assert_eq!(applied(nested(4), patch().increment("a.b", 1)), Ok(nested(5)));
+        assert_eq!(applied(None, patch().increment("a.b", 1)), Ok(nested(1)));
+    }
+
+    #[test]
+    fn lists_lose_elements_before_they_gain_the_missing_ones() {
+        let [x, y, z] = ["x", "y", "z"].map(Value::from);
+        let stored = list(&[x.clone(), 2.into(), y.clone(), x.clone(), y.clone()]);
+        let change = patch().remove("a", [x.clone(), 2.0.into()]).add("a", ["y", "z", "z", "x"]);
+        assert_eq!(applied(Some(stored), change), Ok(Some(list(&[y.clone(), y, z, x.clone()]))));
+        assert_eq!(applied(None, patch().add("a", ["x"])), Ok(Some(list(&[x]))));
+        assert_eq!(applied(None, patch().remove("a", ["x"])), Ok(None));
+    }
+
+    #[test]
+    fn errors_name_the_field_and_the_reason() {
+        let mut no_list = patch();
+        no_list.updates.add.insert("a".to_owned(), "x".into());
+        for (stored, change, expected) in [
+            (Value::Unsigned(u64::MAX), patch().increment("a", 1), "a: 18446744073709551615 + 1 overflows"),
+            (Value::Int(i64::MIN), patch().increment("a", -1), "a: -9223372036854775808 + -1 overflows"),
+            (Value::Float(1e308), patch().increment("a", 1e308), "a: 1e308 + 1e308 overflows"),
+            ("7".into(), patch().increment("a", 1), "a: an increment requires a number"),
+            (7.into(), patch().increment("a.b", 1), "a.b: path `a.b` steps through"),
+            (7.into(), patch().remove("a", [7]), "a: add and remove require a list"),
+            (7.into(), patch().increment("a", "1"), "patch.increment.a: must be a number"),
+            (7.into(), patch().increment("a", f64::NAN), "patch.increment.a: the value is NaN"),
+            (7.into(), no_list, "patch.add.a: must be a list"),
+            (7.into(), patch().increment("a", 1).set("a", 2), "patch: `a` lies within `a`"),
+            (7.into(), patch().increment("a", 1).add("a", [2]), "patch: `a` lies within `a`"),
+        ] {
+            let error = applied(Some(stored), change).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}
