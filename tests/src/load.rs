@@ -3,7 +3,7 @@
 //! A client numbers its writes, so that the router can retry them. It sends its commit tokens with its
 //! session reads, and switches to another router when its own does not answer. It never repeats a call by
 //! itself, so that the history contains each failure. The value of an upsert determines the whole record, so
-//! a record that mixes two writes is detected. A patch replaces only the value.
+//! a record that mixes two writes is detected. A patch replaces the value, and counts itself.
 //!
 //! Submodules contain the conditional writes and patches, records that expire, groups that are replaced at
 //! once, and reads of the whole collection (scan, exact search, count, aggregation).
@@ -30,7 +30,7 @@ pub use self::groups::group_collection;
 use self::key_writes::{IntendedWrite, SentWrite, WriteRequest};
 pub use self::owners::KeyOwners;
 use self::response::{coverage_indexes, outcome, positions, token};
-use crate::api::{self, Api, int_of, vector_of};
+use crate::api::{self, Api};
 use crate::history::{Call, Freshness, Key, NEVER, Operation, OperationKind, Outcome, Position, Recorder};
 use crate::seed::{Seed, unit_vector};
 use crate::wait::eventually;
@@ -78,6 +78,8 @@ pub struct WorkloadOptions {
     pub deadline: Duration,
     /// Whether clients also read from replicas, with commit tokens and with a bounded lag.
     pub has_replica_reads: bool,
+    /// Whether patches also increment counters. Release 0.2.0 cannot.
+    pub has_increments: bool,
     /// Maximum error of a server's wall clock.
     pub clock_error_max: Duration,
     /// A collection in which the clients replace groups of records; see [`groups`].
@@ -96,6 +98,7 @@ impl WorkloadOptions {
             pause: Duration::from_millis(6),
             deadline: Duration::from_secs(5),
             has_replica_reads: true,
+            has_increments: true,
             clock_error_max: Duration::ZERO,
             groups: None,
             hides_missing_partitions: false,
@@ -512,25 +515,6 @@ impl Client {
             ));
         }
         touched
-    }
-
-    /// Returns the value and the base of a record. Reports the record if no write can have created it.
-    fn check_record(&self, key: Key, found: &v1::Record) -> (u64, u64) {
-        let number = |field| int_of(found, field).unwrap_or(0) as u64;
-        let value = number("value");
-        let base = number("base");
-        let written = patched_record(key, base, value);
-        let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-4;
-        let actual = vector_of(found);
-        let expected = vector_of(&written);
-        let is_same_vector = actual.len() == expected.len() && actual.iter().zip(expected).all(is_close);
-        let expires = self.time_to_live(key, base).is_some();
-        if found.payload != written.payload || !is_same_vector || found.expires_at_ms.is_some() != expires {
-            self.report_invalid_answer(format!(
-                "key {key}: no write of {base:x} and {value:x} creates this: {found:?}"
-            ));
-        }
-        (value, base)
     }
 
     fn report_invalid_answer(&self, message: String) {

@@ -58,6 +58,7 @@ async fn rolling_restart_fails_no_call() {
     let is_upgrade = options.first_binary.is_some();
     let mut test = ClusterTest::start("cluster::rolling::", options).await;
     assert_eq!(test.cluster.add_router().await.unwrap(), NEW_ROUTER);
+    test.work.has_increments = !is_upgrade;
     let load = test.load().await;
     let mut collections = Vec::new();
     // The learner is the last one, so it receives writes while all voters support newer commands.

@@ -12,9 +12,15 @@ use flotilla_proto::v1::patch_request::Target;
 use rand::Rng as _;
 use tonic::Status;
 
-use super::{CallAnswer, Client, KeyEffect, coverage_indexes, filter_by_keys, outcome, record, wire_key};
-use crate::api;
+use super::{
+    CallAnswer, Client, KeyEffect, coverage_indexes, filter_by_keys, outcome, patched_record, record,
+    wire_key,
+};
+use crate::api::{self, int_of, vector_of};
 use crate::history::{Key, Operation, OperationKind, Outcome, Precondition};
+
+/// Some patches increment a field of their own with this prefix. One that is applied twice leaves a 2.
+const COUNTER_PREFIX: &str = "count-";
 
 /// A write request that names its records.
 #[derive(Clone, Debug)]
@@ -141,10 +147,13 @@ impl Client {
             }
         };
         let mut intended_writes: Vec<IntendedWrite> = keys.iter().map(intended).collect();
+        let counter =
+            (self.work.has_increments && variant % 2 == 1).then(|| format!("{COUNTER_PREFIX}{value:x}"));
         let patch = |intended: &IntendedWrite| v1::Patch {
             key: Some(wire_key(intended.key)),
             set: set.clone(),
             if_version: intended.version,
+            increment: counter.iter().map(|name| (name.clone(), api::int(1))).collect(),
             ..Default::default()
         };
         let is_matching = variant == 2;
@@ -167,6 +176,27 @@ impl Client {
             WriteRequest::Patch(request)
         };
         self.send_and_record("patch", write, intended_writes).await;
+    }
+
+    /// Returns the value and the base of a record. Reports the record if no write can have created it.
+    pub(super) fn check_record(&self, key: Key, found: &v1::Record) -> (u64, u64) {
+        let number = |field| int_of(found, field).unwrap_or(0) as u64;
+        let value = number("value");
+        let base = number("base");
+        let mut written = patched_record(key, base, value);
+        let counters = found.payload.keys().filter(|name| name.starts_with(COUNTER_PREFIX));
+        written.payload.extend(counters.map(|name| (name.clone(), api::int(1))));
+        let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-4;
+        let actual = vector_of(found);
+        let expected = vector_of(&written);
+        let is_same_vector = actual.len() == expected.len() && actual.iter().zip(expected).all(is_close);
+        let expires = self.time_to_live(key, base).is_some();
+        if found.payload != written.payload || !is_same_vector || found.expires_at_ms.is_some() != expires {
+            self.report_invalid_answer(format!(
+                "key {key}: no write of {base:x} and {value:x} creates this: {found:?}"
+            ));
+        }
+        (value, base)
     }
 
     /// Repeats the last write, like a client that did not receive the response. The repeat must change
