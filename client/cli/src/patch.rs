@@ -45,7 +45,7 @@ pub struct PatchArgs {
     #[arg(long, value_name = "PATH", value_parser = field_arg::parse)]
     unset: Vec<String>,
     /// Add a number to a field, in which a missing value counts as 0; repeatable
-    #[arg(long, value_name = "PATH=NUMBER", value_parser = assignment, conflicts_with = "filter")]
+    #[arg(long, value_name = "PATH=NUMBER", value_parser = amount, conflicts_with = "filter")]
     increment: Vec<(String, Value)>,
     /// Append the elements that a list lacks; repeatable
     #[arg(long, value_name = "PATH=LIST", value_parser = assignment, conflicts_with = "filter")]
@@ -76,6 +76,16 @@ fn assignment(argument: &str) -> Result<(String, Value), String> {
     })?;
     json::check_numbers(&value, text.as_bytes())?;
     Ok((path, json::value_from(value)))
+}
+
+/// Parses `PATH=NUMBER`.
+fn amount(argument: &str) -> Result<(String, Value), String> {
+    match field_arg::split_once(argument, '=') {
+        Some((_, text)) if text.trim().parse::<f64>().is_ok_and(|number| !number.is_nan()) => {
+            assignment(argument)
+        }
+        _ => Err("must be PATH=NUMBER".to_owned()),
+    }
 }
 
 /// Returns the values of an option by their paths.
@@ -163,6 +173,8 @@ mod tests {
         assert_eq!(assignment("cpu = 8"), Ok(("cpu".to_owned(), 8.into())));
         assert_eq!(assignment("gone=null"), Ok(("gone".to_owned(), Value::Null)));
         assert!(assignment("state=on").unwrap_err().contains("quote text"));
+        assert_eq!(amount("cpu=-2"), Ok(("cpu".to_owned(), (-2).into())));
+        assert_eq!(amount("cpu=x").unwrap_err(), "must be PATH=NUMBER");
         assert!(assignment("state").unwrap_err().contains("PATH=JSON"));
         assert_eq!(assignment("x=18446744073709551615"), Ok(("x".to_owned(), Value::Unsigned(u64::MAX))));
         let error = assignment("x=[36893488147419103233]").unwrap_err();

@@ -165,7 +165,7 @@ def query_stage(request):
 
 
 def write_result(result, count_name):
-    conflicts = [{"key": conflict.key, "index": conflict.row} for conflict in result.conflicts]
+    conflicts = [{"key": conflict.key, "index": conflict.row, "reason": conflict.reason} for conflict in result.conflicts]
     return {count_name: result.written, "inserted": result.inserted, "conflicts": conflicts}
 
 

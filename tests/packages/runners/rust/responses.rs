@@ -63,7 +63,7 @@ pub fn record(record: &Record) -> Json {
 }
 
 pub fn conflict(conflict: &Conflict) -> Json {
-    json!({"key": key(&conflict.key), "index": conflict.index})
+    json!({"key": key(&conflict.key), "index": conflict.index, "reason": conflict.reason})
 }
 
 pub fn upsert(result: &UpsertResult) -> Json {
