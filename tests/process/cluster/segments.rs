@@ -7,10 +7,11 @@ use flotilla_proto::v1;
 use flotilla_tests::api;
 use flotilla_tests::cluster::{Cluster, ClusterOptions, SETTLE_TIMEOUT};
 use flotilla_tests::http;
+use flotilla_tests::seed::unit_vector;
 use flotilla_tests::wait::eventually;
 
 use super::ClusterTest;
-use super::snapshot::{BULK, DIMS, write_rows};
+use super::snapshot::{BULK, DIMS};
 
 const BATCH: u64 = 100;
 const BATCHES: u64 = 15;
@@ -26,8 +27,14 @@ async fn all_replicas_get_the_files_of_one_build() {
     let partition = test.cluster.placement(BULK).await.unwrap().partitions[0].id;
     let client = test.cluster.client().await.unwrap();
     let write = async |batches: std::ops::Range<u64>| {
-        for batch in batches {
-            write_rows(&client, batch * BATCH..(batch + 1) * BATCH).await;
+        // A write with the stored vector would patch its row instead of replacing it.
+        let record = |row: u64| {
+            let payload = vec![("row", api::int(row as i64)), ("text", api::text("filler ".repeat(40)))];
+            api::record(api::number_key(row), unit_vector(row + (batches.start << 32), DIMS), payload)
+        };
+        for batch in batches.clone() {
+            let records = (batch * BATCH..(batch + 1) * BATCH).map(record).collect();
+            client.upsert_records(BULK, records).await.unwrap();
         }
     };
     write(0..BATCHES).await;

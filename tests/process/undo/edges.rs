@@ -296,9 +296,11 @@ fn largest_history_ends_first() {
         format!("{name}@{}", database.delete(name, &Vec::from_iter(0..90)))
     });
     database.call("collections/delete", json!({"name": "deleted"}));
-    let records =
-        Value::from_iter((0..100).map(|n| json!({"key": n, "payload": {"text": "y".repeat(10_000)}})));
+    // A write of the stored text would add almost nothing to the history.
+    let mut texts = ["y", "z"].into_iter().cycle().map(|letter| letter.repeat(10_000));
     let overwrite = || {
+        let text = texts.next();
+        let records = Value::from_iter((0..100).map(|n| json!({"key": n, "payload": {"text": text}})));
         // A full disk can reject the write.
         let _ = database.call_as(ADMIN, "records/upsert", json!({"collection": "busy", "records": records}));
         database.read_as(ADMIN, &moments[2]).err()
