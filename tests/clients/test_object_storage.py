@@ -263,7 +263,8 @@ def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
         with pytest.raises(flotilla_db.FlotillaError, match=r"object partitions/\S+ is damaged"):
             docs.get([5])
         store.proxy.reset()
-        assert docs.get([5])[0].payload["n"] == 5
+        assert docs.get([5])[0].payload["n"] == 5 and docs.get([9])[0].payload["odd"] == 3
+        assert docs.get([2_995])[0].payload["odd"] == 4 and docs.get([10])[0].payload["text"] == TEXTS[10]
 
 
 def test_outage_affects_only_cold_data(store):
