@@ -40,7 +40,8 @@ use super::request_id::RequestId;
 
 /// The first version. Versions 5 and 6 have the same layout, but [`long_words`] count in all their filters.
 const VERSION: u8 = 4;
-const NEWEST_VERSION: u8 = 7;
+/// The version with the layout of [`Command`].
+const COMMAND_VERSION: u8 = 7;
 /// The same layout with more parts after the command. Only entries that need them have this version.
 const PATCHES_VERSION: u8 = 8;
 
@@ -144,10 +145,10 @@ impl Command {
         }
         match &self.stamp {
             Some(stamp) => match derived {
-                Some(derived) => encode_entry(&(NEWEST_VERSION, self, derived, stamp), None),
-                None => encode_entry(&(NEWEST_VERSION, self, stamp), None),
+                Some(derived) => encode_entry(&(COMMAND_VERSION, self, derived, stamp), None),
+                None => encode_entry(&(COMMAND_VERSION, self, stamp), None),
             },
-            None => encode_entry(&(NEWEST_VERSION, self), derived),
+            None => encode_entry(&(COMMAND_VERSION, self), derived),
         }
     }
 
@@ -183,23 +184,23 @@ pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
 pub(super) fn is_unbounded(entry: &[u8]) -> bool {
     // The last two numbers are the variants of `LogOperation` and of `ReplacementStep`.
     let head = postcard::from_bytes::<(u8, CollectionId, Option<RequestId>, (u8, u8))>(entry);
-    matches!(head, Ok((VERSION..NEWEST_VERSION, _, _, (3 | 6 | 7 | 11..=14, _) | (9, 2))))
+    matches!(head, Ok((VERSION..COMMAND_VERSION, _, _, (3 | 6 | 7 | 11..=14, _) | (9, 2))))
 }
 
 /// Whether an entry has an evaluation, so that it may read stored records. Reads only its first bytes.
 pub(super) fn is_evaluated(entry: &[u8]) -> bool {
-    matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 1, ..])
+    matches!(entry, [COMMAND_VERSION | PATCHES_VERSION, 1, ..])
 }
 
 /// Whether an entry [is unbounded](is_unbounded), or its evaluation marks it as long.
 pub(super) fn is_deferrable(entry: &[u8]) -> bool {
-    matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 1, 1, ..]) || is_unbounded(entry)
+    matches!(entry, [COMMAND_VERSION | PATCHES_VERSION, 1, 1, ..]) || is_unbounded(entry)
 }
 
 /// Estimates the work to decode an entry and to store its rows. Reads only its first bytes.
 pub(super) fn linear_work(entry: &[u8]) -> usize {
     // Rows are only copied, but the filters and edits of evaluated commands consist of many small values.
-    entry.len() * if matches!(entry, [NEWEST_VERSION | PATCHES_VERSION, 0, ..]) { 1 } else { 16 }
+    entry.len() * if matches!(entry, [COMMAND_VERSION | PATCHES_VERSION, 0, ..]) { 1 } else { 16 }
 }
 
 fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
@@ -210,7 +211,7 @@ fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
         }
         return Ok(Command { stamp, in_place, ..command });
     }
-    let (mut command, mut rest) = if version == NEWEST_VERSION {
+    let (mut command, mut rest) = if version == COMMAND_VERSION {
         postcard::take_from_bytes::<Command>(entry)?
     } else {
         let ((collection, request, mut body, vectors), rest) = postcard::take_from_bytes(entry)?;
@@ -224,7 +225,7 @@ fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
     {
         (rules.derived, rest) = postcard::take_from_bytes(rest)?;
     }
-    if version == NEWEST_VERSION && !rest.is_empty() {
+    if version == COMMAND_VERSION && !rest.is_empty() {
         command.stamp = Some(postcard::from_bytes(rest)?);
     }
     Ok(command)
