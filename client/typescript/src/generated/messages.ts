@@ -2607,15 +2607,31 @@ export type PassageOptions = {
   limit?: number;
 };
 
-/** Changes parts of one record. `set` and `unset` contain at most 256 dotted paths, which step through maps; no path may lie
- * within another one. The record stays unchanged, and the response returns it as a conflict, if it does not exist, if a list or
- * a scalar lies on a path, or if the result would not fit the collection. */
+/** Changes parts of one record. A patch contains at most 256 dotted paths, which step through maps; no path may lie
+ * within another one, except that `add` and `remove` can name the same list. The record stays unchanged, and the response
+ * returns it as a conflict, if it does not exist, if a list or a scalar lies on a path, if a value has another type than its
+ * change requires, or if the result would not fit the collection. */
 export type Patch = {
+  /** lists by path: appends the elements that the stored list lacks; creates a missing list */
+  add?: {
+    [key: string]: ValueInput;
+  };
   /**
    * apply the patch only if the stored version equals this one
    */
   if_version?: Int64;
+  /**
+   * Numbers to add to the stored ones, by path. A missing value or null counts as 0. The sum of two integers is exact, and must
+   * lie between -2^63 and 2^64 - 1. Any other sum is a float, and must be finite.
+   */
+  increment?: {
+    [key: string]: ValueInput;
+  };
   key?: KeyInput;
+  /** lists by path: removes all equal elements from the stored list, before `add` */
+  remove?: {
+    [key: string]: ValueInput;
+  };
   /** values by path; replaces the present value and creates missing maps on the path */
   set?: {
     [key: string]: ValueInput;
