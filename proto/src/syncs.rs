@@ -2,15 +2,17 @@
 
 use flotilla_model::Violation;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
-use flotilla_model::schema::check_range;
+use flotilla_model::schema::{check_max, check_range};
 use prost::Message as _;
 
 use crate::v1;
 
 /// Precedes the name of a sync in its entry of the map.
 pub const SYNC_ENTRY_PREFIX: &str = "syncs/";
-/// Maximum number of syncs of a cluster, and of tables of a sync.
+/// Maximum number of syncs of a cluster.
 pub const SYNCS_MAX: usize = 64;
+/// Maximum number of tables of a sync, and of its schemas.
+pub const SYNC_TABLES_MAX: usize = 256;
 /// Maximum size of an encoded sync.
 pub const SYNC_BYTES_MAX: usize = 1 << 20;
 /// The name of a slot contains that of its sync, and has at most 63 bytes.
@@ -24,6 +26,12 @@ pub fn stored_syncs(map: &PlacementMap) -> impl Iterator<Item = v1::TableSync> {
 /// Returns the sync that writes to a collection.
 pub fn sync_of(map: &PlacementMap, collection: &CollectionPlacement) -> Option<v1::TableSync> {
     stored_syncs(map).find(|sync| sync.collections().any(|name| name == collection.spec.name))
+}
+
+/// Returns the name for a new slot. It has a `random` part, because another cluster can follow the same
+/// tables.
+pub fn slot_name(sync: &str, random: u32) -> String {
+    format!("flotilla_{sync}_{random:08x}")
 }
 
 /// Rejects a name that PostgreSQL does not accept for a replication slot.
@@ -64,7 +72,14 @@ impl v1::SyncSpec {
     pub fn check(&self) -> Result<(), Violation> {
         check_source(&self.source)?;
         check_slot_name("slot", &self.slot, 63)?;
-        check_range("tables", 1, SYNCS_MAX, self.tables.len()).map(drop)
+        check_max("schemas", "schemas", SYNC_TABLES_MAX, self.schemas.len())?;
+        check_range("tables", self.schemas.is_empty().into(), SYNC_TABLES_MAX, self.tables.len()).map(drop)
+    }
+
+    /// Whether a table follows logical replication, or a later one can.
+    pub fn needs_slot(&self) -> bool {
+        self.tables.iter().any(|table| table.every_seconds == 0)
+            || self.schemas.iter().any(|schema| schema.every_seconds == 0)
     }
 }
 
@@ -81,6 +96,11 @@ impl v1::TableSync {
 }
 
 impl v1::SyncTableStatus {
+    /// Whether a claim with this status gives the table its term.
+    pub fn is_claimed(&self) -> bool {
+        self.term == 0 && self.error.is_empty()
+    }
+
     /// Beyond the listed rows, a row counts again with each change until the next comparison.
     pub fn rejected_rows(&self) -> u64 {
         self.unlisted_rejections.min(u32::MAX.into()) + self.rejected.len() as u64

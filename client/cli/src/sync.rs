@@ -6,6 +6,7 @@
 mod pages;
 #[cfg(feature = "postgres")]
 mod remove;
+mod restore;
 #[cfg(feature = "postgres")]
 mod start;
 mod status;
@@ -22,6 +23,8 @@ use crate::field_arg::{self, FieldList};
 use crate::models::EmbeddingArgs;
 use crate::output::OutputFormat;
 use crate::target::Target;
+
+pub use restore::restore;
 
 /// The error of a build without the feature.
 pub const NOT_BUILT: &str =

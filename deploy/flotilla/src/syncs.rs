@@ -19,9 +19,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The name, the description and the value of a gauge.
 type SyncGauge = (&'static str, &'static str, fn(&v1::SyncStatus) -> f64);
 
-const GAUGES: [SyncGauge; 5] = [
+const GAUGES: [SyncGauge; 6] = [
     ("flotilla_sync_running", "Whether the sync has a runner without an error", |status| {
         status.running.into()
+    }),
+    ("flotilla_sync_stopped_tables", "Tables that an error has stopped", |status| {
+        status.tables.iter().filter(|table| !table.error.is_empty()).count() as f64
     }),
     ("flotilla_sync_lag_seconds", "Age of the oldest commit that is not applied", |status| {
         status.lag_ms as f64 / 1e3

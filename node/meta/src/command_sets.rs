@@ -22,6 +22,8 @@ pub const STEPS_COMMAND_SET: u32 = 14;
 pub const LEARNERS_COMMAND_SET: u32 = 15;
 /// The first command set in which rows are patched in place, and in which patches change counters and lists.
 pub const PATCHES_COMMAND_SET: u32 = 16;
+/// The first command set in which syncs have schemas, keys and intervals. Earlier leaders would drop them.
+pub(crate) const SYNC_SCHEMAS_COMMAND_SET: u32 = 16;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;

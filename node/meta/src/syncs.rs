@@ -11,7 +11,8 @@ use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::syncs::{
-    SYNC_BYTES_MAX, SYNC_ENTRY_PREFIX, SYNC_NAME_BYTES_MAX, SYNCS_MAX, check_slot_name, stored_syncs,
+    SYNC_BYTES_MAX, SYNC_ENTRY_PREFIX, SYNC_NAME_BYTES_MAX, SYNC_TABLES_MAX, SYNCS_MAX, check_slot_name,
+    stored_syncs,
 };
 use flotilla_proto::v1::update_sync_request::Action;
 use flotilla_proto::{shard, v1};
@@ -20,6 +21,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::MetaGroup;
 use crate::catalogue::Change;
+use crate::command_sets::SYNC_SCHEMAS_COMMAND_SET;
 
 /// A runner counts as stopped after this time without a report.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -79,19 +81,29 @@ impl MetaGroup {
         match action {
             Action::Unspecified => return Err(Violation::new("action", "is missing").into()),
             Action::Define => {
+                let spec = sent.spec.unwrap_or_default();
+                self.check_upgraded(&spec)?;
                 sync = self.with_report(sync);
-                define(&map, &mut sync, sent.spec.unwrap_or_default())?;
+                define(&map, &mut sync, spec)?;
             }
             Action::Remove => {}
             Action::Claim | Action::Save | Action::Report => {
                 let status = v1::SyncStatus { running: false, ..sent.status.unwrap_or_default() };
                 check_collection_ids(&map, &status)?;
                 sync.status = Some(status);
+                if let Some(spec) = sent.spec.filter(|_| action == Action::Claim) {
+                    add_tables(&map, &mut sync, spec.tables)?;
+                }
             }
         }
         if matches!(action, Action::Define | Action::Claim) {
             // Unlike a counter, the epoch does not start again after a removal.
             sync.term = map.epoch.0 + 1;
+        }
+        if let Some(status) = sync.status.as_mut().filter(|_| action == Action::Claim) {
+            for table in status.tables.iter_mut().filter(|table| table.is_claimed()) {
+                table.term = sync.term;
+            }
         }
         if action != Action::Report {
             let name = format!("{SYNC_ENTRY_PREFIX}{}", sync.name);
@@ -114,6 +126,16 @@ impl MetaGroup {
             };
         });
         Ok(term)
+    }
+
+    fn check_upgraded(&self, spec: &v1::SyncSpec) -> Result<(), ApiError> {
+        let has_new_options = !spec.schemas.is_empty()
+            || spec.tables.iter().any(|table| !table.key.is_empty() || table.every_seconds > 0);
+        if has_new_options && !self.node_context.peers.version().is_active(SYNC_SCHEMAS_COMMAND_SET) {
+            let reason = "schemas, keys and intervals require that all nodes are upgraded; retry afterwards";
+            return Err(ApiError::Unavailable(reason.to_owned()));
+        }
+        Ok(())
     }
 
     /// See `Meta.AwaitPosition`.
@@ -152,9 +174,29 @@ fn define(map: &PlacementMap, sync: &mut v1::TableSync, spec: v1::SyncSpec) -> R
     if let Some(status) = &mut sync.status {
         status.error.clear();
         status.running = false;
-        // The collections can differ from the new definition.
-        status.tables.iter_mut().for_each(|table| table.position = 0);
+        for table in &mut status.tables {
+            // The collections can differ from the new definition.
+            table.position = 0;
+            table.term = 0;
+            table.error.clear();
+        }
     }
+    check_collections(map, sync)
+}
+
+/// Adds the tables that a runner has found in its schemas. It cannot change the other ones.
+fn add_tables(
+    map: &PlacementMap,
+    sync: &mut v1::TableSync,
+    sent: Vec<v1::SyncTable>,
+) -> Result<(), Violation> {
+    let tables = &mut sync.spec.get_or_insert_default().tables;
+    check_max("tables", "tables", SYNC_TABLES_MAX, sent.len())?;
+    tables.extend(sent.into_iter().skip(tables.len()));
+    check_collections(map, sync)
+}
+
+fn check_collections(map: &PlacementMap, sync: &v1::TableSync) -> Result<(), Violation> {
     let others: Vec<_> = stored_syncs(map).filter(|other| other.name != sync.name).collect();
     check_max("sync", "syncs", SYNCS_MAX, others.len() + 1)?;
     let mut used: BTreeSet<&str> = others.iter().flat_map(v1::TableSync::collections).collect();
@@ -168,7 +210,7 @@ fn define(map: &PlacementMap, sync: &mut v1::TableSync, spec: v1::SyncSpec) -> R
 
 /// Lets a runner notice an undo, a promotion or a restore, even if it has nothing to write.
 fn check_collection_ids(map: &PlacementMap, status: &v1::SyncStatus) -> Result<(), ApiError> {
-    let replaced = status.tables.iter().find(|table| {
+    let replaced = status.tables.iter().filter(|table| table.error.is_empty()).find(|table| {
         map.collection(&table.collection).is_none_or(|found| found.id.to_string() != table.collection_id)
     });
     match replaced {

@@ -4753,7 +4753,7 @@ pub struct SyncSpec {
     /// postgres://USER@HOST:PORT/DATABASE, without a password
     #[prost(string, tag = "1")]
     pub source: ::prost::alloc::string::String,
-    /// 1 to 64
+    /// at most 256; at least 1, unless there is a schema
     #[prost(message, repeated, tag = "2")]
     pub tables: ::prost::alloc::vec::Vec<SyncTable>,
     /// the name of the replication slot
@@ -4771,10 +4771,26 @@ pub struct SyncSpec {
     /// runners end, so that the slot can be dropped
     #[prost(bool, tag = "7")]
     pub removing: bool,
+    /// at most 256
+    #[prost(message, repeated, tag = "8")]
+    pub schemas: ::prost::alloc::vec::Vec<SyncSchema>,
+}
+/// The runner adds each table of this schema to SyncSpec.tables, also a later one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncSchema {
+    /// as in SQL
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    /// that of the added tables
+    #[prost(uint64, tag = "2")]
+    pub every_seconds: u64,
+    /// as in SyncTable.table
+    #[prost(string, repeated, tag = "3")]
+    pub excluded_tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncTable {
-    /// as in SQL, such as shop."Items"
+    /// a table or a view as in SQL, such as shop."Items"
     #[prost(string, tag = "1")]
     pub table: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -4797,13 +4813,19 @@ pub struct SyncTable {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// unique columns; empty: the key of the table, or of the root table of the view
+    #[prost(string, repeated, tag = "7")]
+    pub key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// interval at which the runner reads all rows and writes the differences; 0: it uses the slot
+    #[prost(uint64, tag = "8")]
+    pub every_seconds: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncStatus {
     /// output only: a runner has reported within 15 s, without an error
     #[prost(bool, tag = "1")]
     pub running: bool,
-    /// why the last attempt has failed; empty: no problem is known
+    /// why no table is followed; empty: at least one is, or no problem is known
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
     /// describes the process
@@ -4822,6 +4844,12 @@ pub struct SyncStatus {
     pub tables: ::prost::alloc::vec::Vec<SyncTableStatus>,
     #[prost(uint32, tag = "8")]
     pub publication_oid: u32,
+    /// why a table of SyncSpec.schemas has no collection, by its name; at most 100
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub omitted: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncTableStatus {
@@ -4860,6 +4888,12 @@ pub struct SyncTableStatus {
     /// the definition of the key, and its values in the last copied row
     #[prost(string, repeated, tag = "12")]
     pub copy_cursor: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// why this table is not followed now; the other ones continue
+    #[prost(string, tag = "13")]
+    pub error: ::prost::alloc::string::String,
+    /// that of the claim of this table, which its writes must have; 0: that of the sync
+    #[prost(uint64, tag = "14")]
+    pub term: u64,
 }
 /// Nested message and enum types in `SyncTableStatus`.
 pub mod sync_table_status {
@@ -4941,7 +4975,8 @@ pub mod update_sync_request {
         Unspecified = 0,
         /// creates the sync or replaces its spec, and begins a term
         Define = 1,
-        /// stores the status, and begins a term: no write of an earlier one is applied afterwards
+        /// Stores the status, adds new tables of the spec, and begins a term. The tables with neither a term nor an error get this one:
+        /// no write of an earlier term is applied to them afterwards.
         Claim = 2,
         /// stores the status
         Save = 3,
@@ -6959,6 +6994,9 @@ pub struct ConsistentCut {
     /// closed collections that still have the fingerprints of the request; without partitions
     #[prost(message, repeated, tag = "9")]
     pub unchanged: ::prost::alloc::vec::Vec<CutCollection>,
+    /// with `server_files`: the names and the specs of the stored syncs
+    #[prost(message, repeated, tag = "10")]
+    pub syncs: ::prost::alloc::vec::Vec<TableSync>,
 }
 /// A collection that was not available at the time of a cut.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

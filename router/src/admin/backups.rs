@@ -25,6 +25,7 @@ use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{schema_to_wire, tenancy_to_wire};
 use flotilla_proto::shard::backups_client::BackupsClient;
+use flotilla_proto::syncs::stored_syncs;
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::BoxFuture;
 use tonic::{Request, Response, Status};
@@ -94,6 +95,14 @@ where
     }
 }
 
+/// The specs contain no passwords.
+fn sync_definitions(map: &PlacementMap) -> Vec<v1::TableSync> {
+    stored_syncs(map)
+        .filter(|sync| sync.spec.as_ref().is_some_and(|spec| spec.stored && !spec.removing))
+        .map(|sync| v1::TableSync { status: None, term: 0, ..sync })
+        .collect()
+}
+
 /// Takes a cut: see the module.
 pub(crate) async fn cut(
     router: &Router,
@@ -137,6 +146,7 @@ pub(crate) async fn cut(
                     unchanged.iter().map(|c| cut_collection(c, true, std::iter::empty())).collect();
                 return Ok(v1::ConsistentCut {
                     server_files,
+                    syncs: if request.with_server_files { sync_definitions(&map) } else { Vec::new() },
                     cluster,
                     omitted,
                     next_page_after,

@@ -3,7 +3,7 @@
 use flotilla_model::Violation;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::syncs::{SYNC_BYTES_MAX, SYNC_NAME_BYTES_MAX, SYNCS_MAX};
+use flotilla_proto::syncs::{SYNC_BYTES_MAX, SYNC_NAME_BYTES_MAX, SYNC_TABLES_MAX};
 use flotilla_proto::v1;
 use flotilla_proto::v1::update_sync_request::Action;
 use prost::Message as _;
@@ -43,7 +43,7 @@ pub(crate) async fn update(
     let response =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request.clone(), rpc!(update_sync)).await?;
     current_map(router, deadline).await?;
-    for table in tables.iter().filter(|_| request.action() == Action::Claim) {
+    for table in tables.iter().filter(|table| request.action() == Action::Claim && table.is_claimed()) {
         branches::end_epoch(router, &table.collection, deadline).await?;
     }
     Ok(response)
@@ -53,10 +53,16 @@ pub(crate) async fn update(
 fn check_size(sync: &v1::TableSync) -> Result<(), Violation> {
     let tables = sync.spec.as_ref().map_or(&[][..], |spec| &spec.tables);
     let statuses = sync.table_statuses();
-    check_max("sync.spec.tables", "tables", SYNCS_MAX, tables.len())?;
-    check_max("sync.status.tables", "tables", SYNCS_MAX, statuses.len())?;
-    let options = tables.iter().map(|table| table.columns.len() + table.fields.len() + table.distances.len());
-    check_max("sync.spec.tables", "columns, fields and distances", ITEMS_MAX, options.sum())?;
+    check_max("sync.spec.tables", "tables", SYNC_TABLES_MAX, tables.len())?;
+    check_max("sync.status.tables", "tables", SYNC_TABLES_MAX, statuses.len())?;
+    let schemas = sync.spec.as_ref().map_or(&[][..], |spec| &spec.schemas);
+    let options = tables
+        .iter()
+        .map(|table| table.columns.len() + table.fields.len() + table.distances.len() + table.key.len())
+        .chain(schemas.iter().map(|schema| 1 + schema.excluded_tables.len()));
+    check_max("sync.spec", "columns, fields, distances and schemas", ITEMS_MAX, options.sum())?;
+    let omitted = sync.status.as_ref().map_or(0, |status| status.omitted.len());
+    check_max("sync.status.omitted", "tables", ITEMS_MAX, omitted)?;
     let keys = statuses.iter().map(|table| table.rejected.len() + table.copy_cursor.len());
     check_max("sync.status.tables", "keys", ITEMS_MAX, keys.sum())?;
     check_max("sync", "bytes", SYNC_BYTES_MAX, sync.encoded_len())

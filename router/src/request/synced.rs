@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::shard;
 use flotilla_proto::syncs::{format_lsn, sync_of};
+use flotilla_proto::{shard, v1};
 use tonic::Status;
 
 use crate::Router;
@@ -52,7 +52,7 @@ impl Router {
 
     /// Rejects the write of a former runner.
     ///
-    /// Each claim ends the epoch of the collection after it has changed the term. So if a partition accepts
+    /// Each claim ends the epoch of a collection after it has changed its term. So if a partition accepts
     /// this placement after a claim, the map of the same epoch contains the new term.
     pub(crate) async fn check_sync_term(
         &self,
@@ -63,11 +63,16 @@ impl Router {
         self.placement.wait_for(placement.epoch, deadline).await?;
         let sync = self.placement.map().and_then(|map| sync_of(&map, placement)).unwrap_or_default();
         let id = placement.id.to_string();
-        if sync.term == term && sync.table_statuses().iter().any(|table| table.collection_id == id) {
-            return Ok(());
-        }
-        let reason =
-            format!("sync_term: collection `{}` is not in term {term} of a sync", placement.spec.name);
+        let name = &placement.spec.name;
+        let table = sync.table_statuses().iter().find(|table| table.collection == *name);
+        let has_term =
+            |table: &&v1::SyncTableStatus| term == if table.term == 0 { sync.term } else { table.term };
+        let reason = match table.filter(has_term) {
+            Some(table) if table.collection_id == id => return Ok(()),
+            Some(_) => format!("collection `{name}` was deleted or replaced"),
+            // A runner recognizes this start, and then stops all of its tables.
+            None => format!("sync_term: collection `{name}` is not in term {term} of a sync"),
+        };
         Err(ApiError::FailedPrecondition(reason).into())
     }
 }

@@ -918,6 +918,8 @@ export type ConsistentCut = {
   server_files: {
     [key: string]: string;
   };
+  /** with `server_files`: the names and the specs of the stored syncs */
+  syncs: TableSync[];
   /**
    * the instant, in milliseconds since 1970, by the clocks of the nodes
    */
@@ -3983,6 +3985,30 @@ export type SummaryResponse = {
   version: string;
 };
 
+/** The runner adds each table of this schema to SyncSpec.tables, also a later one. */
+export type SyncSchema = {
+  /**
+   * that of the added tables
+   */
+  every_seconds: Int64;
+  /** as in SyncTable.table */
+  excluded_tables: string[];
+  /** as in SQL */
+  schema: string;
+};
+
+/** The runner adds each table of this schema to SyncSpec.tables, also a later one. */
+export type SyncSchemaInput = {
+  /**
+   * that of the added tables
+   */
+  every_seconds?: Int64;
+  /** as in SyncTable.table */
+  excluded_tables?: string[];
+  /** as in SQL */
+  schema?: string;
+};
+
 export type SyncSpec = {
   /** runners end, so that the slot can be dropped */
   removing: boolean;
@@ -3990,13 +4016,15 @@ export type SyncSpec = {
    * another value makes the runner compare and repair all tables
    */
   repairs: Int64;
+  /** at most 256 */
+  schemas: SyncSchema[];
   /** the name of the replication slot */
   slot: string;
   /** postgres://USER@HOST:PORT/DATABASE, without a password */
   source: string;
   /** the leader of the meta group is the runner */
   stored: boolean;
-  /** 1 to 64 */
+  /** at most 256; at least 1, unless there is a schema */
   tables: SyncTable[];
   /**
    * interval of the automatic comparisons; 0: none
@@ -4011,13 +4039,15 @@ export type SyncSpecInput = {
    * another value makes the runner compare and repair all tables
    */
   repairs?: Int64;
+  /** at most 256 */
+  schemas?: SyncSchemaInput[];
   /** the name of the replication slot */
   slot?: string;
   /** postgres://USER@HOST:PORT/DATABASE, without a password */
   source?: string;
   /** the leader of the meta group is the runner */
   stored?: boolean;
-  /** 1 to 64 */
+  /** at most 256; at least 1, unless there is a schema */
   tables?: SyncTableInput[];
   /**
    * interval of the automatic comparisons; 0: none
@@ -4026,12 +4056,16 @@ export type SyncSpecInput = {
 };
 
 export type SyncStatus = {
-  /** why the last attempt has failed; empty: no problem is known */
+  /** why no table is followed; empty: at least one is, or no problem is known */
   error: string;
   /**
    * age of the oldest commit that is not applied
    */
   lag_ms: Int64;
+  /** why a table of SyncSpec.schemas has no collection, by its name; at most 100 */
+  omitted: {
+    [key: string]: string;
+  };
   /**
    * the changes up to this LSN are applied, or left to a copy or a repair
    */
@@ -4049,12 +4083,16 @@ export type SyncStatus = {
 };
 
 export type SyncStatusInput = {
-  /** why the last attempt has failed; empty: no problem is known */
+  /** why no table is followed; empty: at least one is, or no problem is known */
   error?: string;
   /**
    * age of the oldest commit that is not applied
    */
   lag_ms?: Int64;
+  /** why a table of SyncSpec.schemas has no collection, by its name; at most 100 */
+  omitted?: {
+    [key: string]: string;
+  };
   /**
    * the changes up to this LSN are applied, or left to a copy or a repair
    */
@@ -4081,11 +4119,17 @@ export type SyncTable = {
   distances: {
     [key: string]: string;
   };
+  /**
+   * interval at which the runner reads all rows and writes the differences; 0: it uses the slot
+   */
+  every_seconds: Int64;
   /** types such as text:english, by path; override those of the table's indexes */
   fields: {
     [key: string]: string;
   };
-  /** as in SQL, such as shop."Items" */
+  /** unique columns; empty: the key of the table, or of the root table of the view */
+  key: string[];
+  /** a table or a view as in SQL, such as shop."Items" */
   table: string;
 };
 
@@ -4099,11 +4143,17 @@ export type SyncTableInput = {
   distances?: {
     [key: string]: string;
   };
+  /**
+   * interval at which the runner reads all rows and writes the differences; 0: it uses the slot
+   */
+  every_seconds?: Int64;
   /** types such as text:english, by path; override those of the table's indexes */
   fields?: {
     [key: string]: string;
   };
-  /** as in SQL, such as shop."Items" */
+  /** unique columns; empty: the key of the table, or of the root table of the view */
+  key?: string[];
+  /** a table or a view as in SQL, such as shop."Items" */
   table?: string;
 };
 
@@ -4117,6 +4167,8 @@ export type SyncTableStatus = {
    * rows that the last automatic comparison had to repair
    */
   differing_rows: Int64;
+  /** why this table is not followed now; the other ones continue */
+  error: string;
   /**
    * from the statistics of PostgreSQL; 0: unknown
    */
@@ -4132,6 +4184,10 @@ export type SyncTableStatus = {
   rejected: {
     [key: string]: string;
   };
+  /**
+   * that of the claim of this table, which its writes must have; 0: that of the sync
+   */
+  term: Int64;
   /**
    * further rejections since the last comparison
    */
@@ -4155,6 +4211,8 @@ export type SyncTableStatusInput = {
    * rows that the last automatic comparison had to repair
    */
   differing_rows?: Int64;
+  /** why this table is not followed now; the other ones continue */
+  error?: string;
   /**
    * from the statistics of PostgreSQL; 0: unknown
    */
@@ -4170,6 +4228,10 @@ export type SyncTableStatusInput = {
   rejected?: {
     [key: string]: string;
   };
+  /**
+   * that of the claim of this table, which its writes must have; 0: that of the sync
+   */
+  term?: Int64;
   /**
    * further rejections since the last comparison
    */
@@ -4556,7 +4618,8 @@ export type UpdateSyncRequest = {
 
 /** - `unspecified`: invalid
  * - `define`: creates the sync or replaces its spec, and begins a term
- * - `claim`: stores the status, and begins a term: no write of an earlier one is applied afterwards
+ * - `claim`: Stores the status, adds new tables of the spec, and begins a term. The tables with neither a term nor an error get this one:
+ * no write of an earlier term is applied to them afterwards.
  * - `save`: stores the status
  * - `report`: keeps the status in memory
  * - `remove`: keeps the collections, and does not drop the slot */

@@ -58,6 +58,9 @@ pub struct RestoreArgs {
     no_wait: bool,
     #[command(flatten)]
     files: ApplyFilesArgs,
+    /// Let the server run the stored syncs from PostgreSQL again for the restored collections, with new slots
+    #[arg(long, conflicts_with_all = ["name", "no_collections"])]
+    apply_syncs: bool,
     /// Only apply the keys or the settings, without a server
     #[arg(long, requires = "files", conflicts_with_all = [GROUP_ID, "name", "partitions", "replication_factor", "data"])]
     no_collections: bool,
@@ -84,8 +87,14 @@ impl RestoreArgs {
             let mut restored = Vec::new();
             if !self.no_collections {
                 let client = self.target.client_with_models(&[]).await?;
-                let server = Connection::new(client, self.source.repository.timeout);
+                let server = Connection::new(client.clone(), self.source.repository.timeout);
                 restored = self.restore(&server, &repository, &point).await?;
+                if self.apply_syncs {
+                    let names: Vec<&str> = restored.iter().map(|restored| restored.name.as_str()).collect();
+                    flotilla_cli::sync::restore(&client, &cut.syncs, &names).await?;
+                } else if !cut.syncs.is_empty() {
+                    eprintln!("note: the backup also contains syncs, which only --apply-syncs restores");
+                }
             }
             self.finish(&point, &cut, &restored)
         })

@@ -101,8 +101,15 @@ pub(super) fn sync_notice(sync: &v1::TableSync) -> Option<Notice> {
     let name = &sync.name;
     let remedy = format!("Run `flotilla sync status {name}`.");
     if !sync.status.as_ref().is_some_and(|status| status.running) {
-        let text = format!("The sync `{name}` does not run, and PostgreSQL keeps its WAL until it does.");
+        let keeps_wal = sync.spec.as_ref().is_none_or(v1::SyncSpec::needs_slot);
+        let effect = if keeps_wal { ", and PostgreSQL keeps its WAL until it does" } else { "" };
+        let text = format!("The sync `{name}` does not run{effect}.");
         return Some(notice(Warning, "sync_stopped", &text, &remedy));
+    }
+    if let Some(table) = sync.table_statuses().iter().find(|table| !table.error.is_empty()) {
+        let text =
+            format!("Collection `{}` does not follow its table, because of an error.", table.collection);
+        return Some(notice(Warning, "sync_table_stopped", &text, &remedy));
     }
     let table = sync.table_statuses().iter().find(|table| table.rejected_rows() > 0)?;
     let text = format!("Collection `{}` cannot store some rows of its table.", table.collection);
