@@ -37,6 +37,8 @@ pub const NOT_BUILT: &str =
     after_help = "Examples:
   flotilla sync postgres://app@db/shop --table products
   flotilla sync postgres://app@db/shop --table products --embed title,description --model small --store
+  flotilla sync postgres://app@db/shop --table 'public.*'
+  flotilla sync postgres://app@standby/shop --table bestsellers --key id --every 5m
   flotilla sync status
 
 The password is PGPASSWORD, or a line in the file PGPASSFILE or ~/.pgpass. Repeat the command to continue a sync, to change the
@@ -60,10 +62,10 @@ struct SyncStartArgs {
     /// The database, as postgres://USER@HOST:PORT/DATABASE
     #[arg(required = true, value_name = "URL")]
     source: Option<String>,
-    /// A table, written as in SQL; can be repeated
+    /// A table or a view, written as in SQL, or all tables of a schema, such as 'public.*'; can be repeated
     #[arg(long = "table", value_name = "TABLE", required = true)]
     tables: Vec<String>,
-    /// Name of the sync [default: that of the first collection]
+    /// Name of the sync [default: that of the first collection or schema]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -71,9 +73,15 @@ struct SyncStartArgs {
     /// Copy only these columns and the key, separated by commas [default: all, including later ones]
     #[arg(long, value_parser = field_arg::list)]
     columns: Vec<FieldList>,
-    /// Copy only the rows that satisfy this SQL condition. It must not depend on the time or on other tables
+    /// Copy only the rows that satisfy this SQL condition. Only --every allows one that depends on the time
     #[arg(long = "where", value_name = "SQL")]
     condition: Option<String>,
+    /// Unique columns, separated by commas [default: the primary key of the table, or of the root table of a view]
+    #[arg(long, value_name = "COLUMNS", value_parser = field_arg::list)]
+    key: Vec<FieldList>,
+    /// Compare all rows at this interval and write the differences, instead of using logical replication
+    #[arg(long, value_name = "DURATION", value_parser = crate::datetime::span)]
+    every: Option<Duration>,
     /// Declares a field, such as description:text; can be repeated [default: from the indexes of the table]
     #[arg(long = "field", value_name = "PATH:TYPE", value_parser = field_arg::parse_declaration)]
     fields: Vec<(String, FieldType)>,

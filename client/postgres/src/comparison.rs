@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_client::{Client, Get, Key, ReadOptions, Record, RecordParts, Scan};
-use flotilla_model::components::rounded;
 use flotilla_model::limits::BATCH_MAX;
-use flotilla_proto::convert::record_to_encoded;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connection::Connection;
-use crate::mirror::Mirror;
+use crate::mirror::{CheckedRows, Mirror};
+use crate::reader::SourceRow;
 
 /// Their sums need 4 MiB.
 const RANGES: usize = 1 << 18;
@@ -68,8 +67,17 @@ struct RangeSums {
 /// The side on which the second step lists keys, with the end of its last page.
 enum Listing {
     Table(Option<Key>),
+    /// For a polled table: the number of rows that were read from its stored result.
+    Held(u64),
     Collection(String),
     Done,
+}
+
+/// Some keys in the ranges that differ.
+pub(crate) enum Candidates {
+    Keys(Vec<Key>),
+    /// With the rows of the first step.
+    Rows(CheckedRows),
 }
 
 /// See the module.
@@ -109,22 +117,27 @@ impl<'a> Comparison<'a> {
             range.records = range.records.wrapping_sub(stored.records);
             range.keys = range.keys.wrapping_sub(stored.keys);
             if range.records != 0 {
-                comparison.listing = Listing::Table(None);
+                let is_polled = mirror.reader.table.is_polled;
+                comparison.listing = if is_polled { Listing::Held(0) } else { Listing::Table(None) };
             }
         }
         Ok(comparison)
     }
 
     async fn sum_table(&mut self) -> anyhow::Result<()> {
+        let reader = &self.mirror.reader;
+        if reader.table.is_polled {
+            reader.hold(&mut self.connection).await?;
+            while let Some(rows) = reader.held_page(&mut self.connection, self.rows).await? {
+                self.add_rows(rows)?;
+            }
+            return Ok(());
+        }
         self.connection.begin_snapshot().await?;
         let mut cursor = None;
         let mut checked_at = Instant::now();
-        while let Some(rows) = self.mirror.reader.page(&mut self.connection, &mut cursor).await? {
-            self.rows += rows.len() as u64;
-            for (key, record) in self.mirror.check_rows(rows)? {
-                // A rejected row makes its range differ, so that the next step names it.
-                add(&mut self.ranges, &key, record.map_or(1, |record| row_hash(self.mirror, record)));
-            }
+        while let Some(rows) = reader.page(&mut self.connection, &mut cursor).await? {
+            self.add_rows(rows)?;
             if checked_at.elapsed() > YIELD_INTERVAL {
                 checked_at = Instant::now();
                 // The queries of the application would queue behind a waiting `ALTER TABLE`.
@@ -138,11 +151,25 @@ impl<'a> Comparison<'a> {
         self.connection.query("commit").await.map(drop)
     }
 
+    fn add_rows(&mut self, rows: Vec<SourceRow>) -> anyhow::Result<()> {
+        self.rows += rows.len() as u64;
+        for (key, record) in self.mirror.check_rows(rows)? {
+            // A rejected row makes its range differ, so that the next step names it.
+            add(&mut self.ranges, &key, record.map_or(1, |record| row_hash(self.mirror, record)));
+        }
+        Ok(())
+    }
+
     /// Returns further differences, or `None` at the end.
     pub async fn next(&mut self) -> anyhow::Result<Option<Vec<Difference>>> {
-        let is_table = matches!(self.listing, Listing::Table(_));
-        let Some(keys) = self.next_keys().await? else { return Ok(None) };
-        let mut differences = self.compare(&keys).await?;
+        let is_table = matches!(self.listing, Listing::Table(_) | Listing::Held(_));
+        let mut differences = match self.next_candidates().await? {
+            None => return Ok(None),
+            Some(Candidates::Keys(keys)) => self.compare(&keys).await?,
+            Some(Candidates::Rows(rows)) => {
+                self.compare_rows(&Vec::from_iter(rows.keys().cloned()), rows).await?
+            }
+        };
         // The listing of the table has returned the other keys.
         differences.retain(|difference| {
             is_table != (difference.kind == DifferenceKind::Surplus && difference.row_hash.is_none())
@@ -157,8 +184,8 @@ impl<'a> Comparison<'a> {
         Ok(Some(Vec::from_iter(differences)))
     }
 
-    /// Returns further keys of one side in the ranges that differ.
-    async fn next_keys(&mut self) -> anyhow::Result<Option<Vec<Key>>> {
+    /// Returns first those of the table, and then those of the collection.
+    pub(crate) async fn next_candidates(&mut self) -> anyhow::Result<Option<Candidates>> {
         let mut keys = Vec::new();
         let side = std::mem::discriminant(&self.listing);
         while keys.len() < BATCH_MAX && std::mem::discriminant(&self.listing) == side {
@@ -166,14 +193,18 @@ impl<'a> Comparison<'a> {
                 Listing::Table(after) => {
                     let page = self.mirror.reader.key_page(&mut self.connection, after.as_ref()).await?;
                     keys.extend(page.iter().filter(|key| self.ranges[range_of(key)].records != 0).cloned());
-                    match page.last() {
-                        Some(last) => Listing::Table(Some(last.clone())),
-                        None if self.ranges.iter().any(|range| range.keys != 0) => {
-                            Listing::Collection(String::new())
-                        }
-                        None => Listing::Done,
-                    }
+                    page.last()
+                        .map_or_else(|| self.listing_after_table(), |last| Listing::Table(Some(last.clone())))
                 }
+                &Listing::Held(read) => match self.mirror.reader.held_page(&mut self.connection, read).await?
+                {
+                    Some(mut rows) => {
+                        self.listing = Listing::Held(read + rows.len() as u64);
+                        rows.retain(|row| self.ranges[range_of(&row.key)].records != 0);
+                        return Ok(Some(Candidates::Rows(self.mirror.check_rows(rows)?)));
+                    }
+                    None => self.listing_after_table(),
+                },
                 Listing::Collection(next) => {
                     let page =
                         self.mirror.client.scan(&self.mirror.spec.name, scan(RecordParts::KEY, next)).await?;
@@ -184,30 +215,45 @@ impl<'a> Comparison<'a> {
                 Listing::Done => return Ok(None),
             };
         }
-        Ok(Some(keys))
+        Ok(Some(Candidates::Keys(keys)))
+    }
+
+    fn listing_after_table(&self) -> Listing {
+        let has_other_keys = self.ranges.iter().any(|range| range.keys != 0);
+        if has_other_keys { Listing::Collection(String::new()) } else { Listing::Done }
     }
 
     async fn compare(&mut self, mut keys: &[Key]) -> anyhow::Result<BTreeSet<Difference>> {
         let mut differences = BTreeSet::new();
         while !keys.is_empty() {
             let (batch, rows) = self.mirror.reader.lookup(&mut self.connection, &mut keys).await?;
-            let mut rows = self.mirror.check_rows(rows)?;
-            let mut records = self.mirror.get(batch.iter()).await?;
-            for key in batch {
-                let row =
-                    rows.remove(&key.canonical()).map(|row| row.map(|record| row_hash(self.mirror, record)));
-                let row_hash = row.as_ref().map(|row| *row.as_ref().unwrap_or(&0));
-                let record = records.remove(&key.canonical());
-                let record_version = record.as_ref().map(|record| record.version);
-                let kind = match (row, record.map(|record| record_hash(self.mirror, record))) {
-                    (Some(Ok(_)), None) => DifferenceKind::Missing,
-                    (Some(Ok(expected)), Some(found)) if expected != found => DifferenceKind::Changed,
-                    (Some(Err(reason)), None) => DifferenceKind::Rejected(reason),
-                    (Some(Err(_)) | None, Some(_)) => DifferenceKind::Surplus,
-                    (Some(Ok(_)), Some(_)) | (None, None) => continue,
-                };
-                differences.insert(Difference { key: key.clone(), kind, row_hash, record_version });
-            }
+            differences.extend(self.compare_rows(batch, self.mirror.check_rows(rows)?).await?);
+        }
+        Ok(differences)
+    }
+
+    /// `rows` are those of the `keys` that exist.
+    async fn compare_rows(
+        &mut self,
+        keys: &[Key],
+        mut rows: CheckedRows,
+    ) -> anyhow::Result<BTreeSet<Difference>> {
+        let mut differences = BTreeSet::new();
+        let mut records = self.mirror.get(keys.iter(), self.mirror.compared_parts()).await?;
+        for key in keys {
+            let row =
+                rows.remove(&key.canonical()).map(|row| row.map(|record| row_hash(self.mirror, record)));
+            let row_hash = row.as_ref().map(|row| *row.as_ref().unwrap_or(&0));
+            let record = records.remove(&key.canonical());
+            let record_version = record.as_ref().map(|record| record.version);
+            let kind = match (row, record.map(|record| record_hash(self.mirror, record))) {
+                (Some(Ok(_)), None) => DifferenceKind::Missing,
+                (Some(Ok(expected)), Some(found)) if expected != found => DifferenceKind::Changed,
+                (Some(Err(reason)), None) => DifferenceKind::Rejected(reason),
+                (Some(Err(_)) | None, Some(_)) => DifferenceKind::Surplus,
+                (Some(Ok(_)), Some(_)) | (None, None) => continue,
+            };
+            differences.insert(Difference { key: key.clone(), kind, row_hash, record_version });
         }
         Ok(differences)
     }
@@ -236,7 +282,7 @@ impl<'a> Comparison<'a> {
 async fn sum_collection(mirror: &Mirror, ranges: &mut [RangeSums]) -> anyhow::Result<()> {
     let mut next = Some(String::new());
     while let Some(token) = next {
-        let page = mirror.client.scan(&mirror.spec.name, scan(RecordParts::ALL, &token)).await?;
+        let page = mirror.client.scan(&mirror.spec.name, scan(mirror.compared_parts(), &token)).await?;
         for record in page.records {
             add(ranges, &record.key.clone(), record_hash(mirror, record));
         }
@@ -263,20 +309,10 @@ fn range_of(key: &Key) -> usize {
     (key_hash(key) >> (u64::BITS - RANGES.ilog2())) as usize
 }
 
-/// Rounds the vectors as the server does.
-fn row_hash(mirror: &Mirror, mut record: Record) -> u64 {
-    for (name, spec) in &mirror.spec.vectors {
-        if let Some(vector) = record.vectors.get_mut(name) {
-            *vector = rounded(spec, vector.clone());
-        }
-    }
-    record_hash(mirror, record)
+fn row_hash(mirror: &Mirror, record: Record) -> u64 {
+    xxh3_64(mirror.row_bytes(record).as_ref())
 }
 
-/// Ignores the version and the derived vectors.
-fn record_hash(mirror: &Mirror, mut record: Record) -> u64 {
-    record.vectors.retain(|name, _| {
-        mirror.spec.vectors.contains_key(name) && !mirror.spec.embeddings.contains_key(name)
-    });
-    xxh3_64(&record_to_encoded(&Record { key: record.key.canonical(), version: 0, ..record }))
+fn record_hash(mirror: &Mirror, record: Record) -> u64 {
+    xxh3_64(mirror.record_bytes(record).as_ref())
 }

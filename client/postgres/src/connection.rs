@@ -27,9 +27,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const SELECT_TREE_START: &[u8] = b"{QUERY :commandType 1 ";
 const COPY_BOTH_TAG: u8 = b'W';
+/// The class of the SQLSTATEs of invalid values.
+pub(crate) const DATA_EXCEPTION: &str = "22";
 pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// After this time, the wait for a lock becomes the error of the sync.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// PostgreSQL logs each failed attempt.
 pub(crate) const LOCK_PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -84,6 +86,20 @@ pub(crate) fn has_sqlstate(error: &anyhow::Error, prefix: &str) -> bool {
     error.downcast_ref::<ServerError>().is_some_and(|error| error.code.starts_with(prefix))
 }
 
+/// Pauses and returns true if a table was locked, unless the attempts since `started` have lasted `wait_max`.
+pub(crate) async fn waits_for_lock(
+    error: Option<&anyhow::Error>,
+    started: Instant,
+    wait_max: Duration,
+) -> bool {
+    let waits =
+        error.is_some_and(|error| has_sqlstate(error, LOCK_NOT_AVAILABLE)) && started.elapsed() < wait_max;
+    if waits {
+        tokio::time::sleep(LOCK_PAUSE_MAX.min(started.elapsed() / 2)).await;
+    }
+    waits
+}
+
 /// The connection remains usable after this error.
 #[derive(Debug, thiserror::Error)]
 #[error("its text exceeds the limit of {RESULT_BYTES_MAX} bytes")]
@@ -133,6 +149,10 @@ pub struct Connection {
     is_aborted: bool,
     /// That of the first `SELECT`. Later ones belong to the functions that it calls.
     parse_tree: Option<String>,
+    /// How long a query is repeated while a table is locked.
+    pub(crate) lock_wait: Duration,
+    /// Whether the last query has ended without its result.
+    pub(crate) is_broken: bool,
 }
 
 impl Connection {
@@ -170,6 +190,8 @@ impl Connection {
                 skipped_bytes: 0,
                 is_aborted: false,
                 parse_tree: None,
+                lock_wait: LOCK_WAIT_MAX,
+                is_broken: false,
             };
             let own = [
                 ("user", address.get("user")),
@@ -224,13 +246,9 @@ impl Connection {
     pub(crate) async fn query(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
         let started = Instant::now();
         loop {
-            match self.query_once(sql).await {
-                Err(error)
-                    if has_sqlstate(&error, LOCK_NOT_AVAILABLE) && started.elapsed() < LOCK_WAIT_MAX =>
-                {
-                    tokio::time::sleep(LOCK_PAUSE_MAX.min(started.elapsed() / 2)).await;
-                }
-                result => return result,
+            let result = self.query_once(sql).await;
+            if !waits_for_lock(result.as_ref().err(), started, self.lock_wait).await {
+                return result;
             }
         }
     }
@@ -247,6 +265,7 @@ impl Connection {
 
     async fn exchange(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
         frontend::query(sql, &mut self.output)?;
+        self.is_broken = true;
         self.flush().await?;
         self.read_result().await
     }
@@ -298,6 +317,7 @@ impl Connection {
                 }
                 Ok(Received::Message(Message::ReadyForQuery(body))) => {
                     self.is_aborted = body.status() == b'E';
+                    self.is_broken = false;
                     return result;
                 }
                 Ok(Received::Message(Message::NoticeResponse(body))) => {

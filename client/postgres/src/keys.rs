@@ -11,6 +11,11 @@ pub(crate) fn join_key(values: &[&str]) -> Key {
     }
 }
 
+/// A NULL becomes an empty text.
+pub(crate) fn key_of(cells: &[Option<&str>]) -> Key {
+    join_key(&cells.iter().map(|cell| cell.unwrap_or_default()).collect_vec())
+}
+
 /// The inverse of [`join_key`]. A key of another origin can have another number of values.
 pub(crate) fn split_key(key: &Key, columns: usize) -> Vec<String> {
     if columns == 1 { vec![key.to_string()] } else { split_escaped(&key.to_string()) }

@@ -1,100 +1,31 @@
-//! A table with its collection: adapts the schema, and makes records equal to rows.
+//! A table with its collection: makes records equal to rows.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::ensure;
 use flotilla_client::{
-    Client, Collection, CollectionChange, CollectionSpec, Distance, ErrorKind, FieldType, Get, IndexKind,
-    Key, Record, RecordParts, VectorSpec, WriteMode,
+    Client, Collection, CollectionSpec, Distance, ErrorKind, Get, Key, Record, RecordParts, WriteMode,
 };
-use flotilla_model::limits::FIELDS_MAX;
+use flotilla_model::components::rounded;
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Vector;
-use flotilla_model::schema::{VectorForm, check_key, check_path};
+use flotilla_model::schema::check_key;
+use flotilla_proto::convert::record_to_encoded;
 use flotilla_proto::v1;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 
-use crate::reader::{SourceRow, TableChanged, TableReader};
-use crate::table::Table;
+use crate::collections::stored_name;
+use crate::reader::{REPEATED_KEY, SourceRow, TableReader};
+use crate::table::{Table, TableChanged};
 
-/// The annotation with [`Table::origin`]. A sync never writes to a collection without it.
-pub const SOURCE_ANNOTATION: &str = "flotilla.source";
 /// A local model embeds only about 20 long texts per second, and changes wait for the running batch.
 const EMBEDDED_ROWS_MAX: usize = 64;
 const EMBEDDING_TIMEOUT: Duration = Duration::from_secs(600);
 /// After this time, an overloaded server becomes the error of the sync.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(60);
 const CONCURRENT_WRITES_MAX: usize = 16;
-const DISTANCES: [Distance; 5] =
-    [Distance::Cosine, Distance::Dot, Distance::Euclidean, Distance::Manhattan, Distance::Hamming];
-
-/// Replaces the characters that the name of a collection or a vector cannot contain.
-pub fn stored_name(name: &str) -> String {
-    name.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-', "_")
-}
-
-/// Returns the change that lets a collection store a table. Only `options` override the present distances and
-/// types of fields.
-pub fn schema_change(
-    table: &Table,
-    options: &v1::SyncTable,
-    spec: &CollectionSpec,
-) -> anyhow::Result<CollectionChange> {
-    let mut change = CollectionChange { is_lenient: true, ..Default::default() };
-    let vectors =
-        table.columns.iter().filter_map(|column| Some((stored_name(&column.name), column, column.form?)));
-    let names = vectors.clone().map(|(name, ..)| name).chain(spec.embeddings.keys().cloned()).collect_vec();
-    if let Some(name) = names.iter().duplicates().next() {
-        bail!("two vectors of {} would have the name `{name}`: omit one with --columns", table.name);
-    }
-    for (name, embedding) in &spec.embeddings {
-        // Without their texts, all records would lose the vector.
-        embedding.fields.iter().try_for_each(|path| table.column("its field", path).map(drop)).with_context(|| {
-            format!("vector `{name}` needs its column, or `flotilla collections update {} --drop-vector {name}`", spec.name)
-        })?;
-    }
-    change.drop_vectors.extend(spec.vectors.keys().filter(|name| !names.contains(name)).cloned());
-    for (name, column, form) in vectors {
-        let existing = spec.vectors.get(&name);
-        let similar = existing.filter(|old| old.form.distance() == form.distance());
-        let distance = match options.distances.get(&column.name) {
-            Some(text) => {
-                DISTANCES.into_iter().find(|distance| distance.to_string() == *text).with_context(|| {
-                    format!("distance: must be one of {}, got `{text}`", DISTANCES.iter().join(", "))
-                })?
-            }
-            None => similar.map(|old| old.distance).or(column.distance()).unwrap_or(form.distance()),
-        };
-        let dims = similar.filter(|_| column.has_sampled_dims).map_or(column.dims, |old| old.dims);
-        if existing.is_some_and(|old| old.dims == dims && old.form == form && old.distance == distance) {
-            continue;
-        }
-        change.drop_vectors.extend(existing.map(|_| name.clone()));
-        if dims > 0 || form == VectorForm::Sparse {
-            let index = if matches!(form, VectorForm::Dense(_)) {
-                IndexKind::SERVER_DEFAULT
-            } else {
-                IndexKind::Flat
-            };
-            change.add_vectors.insert(name, VectorSpec { dims, distance, index, form });
-        }
-    }
-    for (path, name) in &options.fields {
-        let kind = FieldType::from_name(name).with_context(|| format!("field: `{name}` is not a type"))?;
-        if spec.fields.get(path) != Some(&kind) {
-            change.drop_fields.extend(spec.fields.get(path).map(|_| path.clone()));
-            change.add_fields.insert(path.clone(), kind);
-        }
-    }
-    for (path, kind) in &table.fields {
-        let has_room = spec.fields.len() + change.add_fields.len() < FIELDS_MAX;
-        if has_room && !spec.fields.contains_key(path) && check_path("", path).is_ok() {
-            change.add_fields.entry(path.clone()).or_insert_with(|| kind.clone());
-        }
-    }
-    Ok(change)
-}
 
 /// The record of each row or the reason for its rejection, by the key of the record.
 pub(crate) type CheckedRows = BTreeMap<Key, Result<Record, String>>;
@@ -108,27 +39,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Returns the collection of a table.
-    ///
-    /// # Errors
-    /// If it is missing, or was not created for this table.
-    pub async fn find_collection(client: &Client, name: &str, table: &Table) -> anyhow::Result<Collection> {
-        let advice = "bring it back with `flotilla undo`, or repeat the command `flotilla sync`";
-        let (collection, _) = match client.get_collection(name).await {
-            Err(error) if *error.kind() == ErrorKind::NotFound => bail!("{error}: {advice}"),
-            found => found?,
-        };
-        let is_own = collection.spec.name == name
-            && collection.spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.origin);
-        ensure!(
-            is_own,
-            "collection `{name}` is not a copy of {}: to make it one, repeat `flotilla sync` with --overwrite",
-            table.origin
-        );
-        Ok(collection)
-    }
-
-    /// `spec` must need no [`schema_change`].
+    /// `spec` must need no [`schema_change`](crate::schema_change).
     pub fn new(mut client: Client, table: Table, spec: CollectionSpec) -> anyhow::Result<Mirror> {
         let mut reader = TableReader::new(table)?;
         if !spec.embeddings.is_empty() {
@@ -163,7 +74,7 @@ impl Mirror {
             }
             let stored_key = key.canonical();
             let problem = if checked.contains_key(&stored_key) {
-                Some("key: several rows have notations of this UUID".to_owned())
+                Some(REPEATED_KEY.to_owned())
             } else if key != stored_key && !stored_key.notations().contains(&key) {
                 Some(format!("key: `{key}` is a UUID in an unusual notation, such as mixed case"))
             } else {
@@ -197,14 +108,43 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns the records that exist, by key.
-    pub(crate) async fn get(&self, keys: impl Iterator<Item = &Key>) -> anyhow::Result<HashMap<Key, Record>> {
-        let keys = keys.filter(|key| check_key("", key).is_ok()).map(Key::canonical).unique().collect_vec();
-        if keys.is_empty() {
-            return Ok(HashMap::new());
+    /// Returns the parts of a record that its row determines.
+    pub(crate) fn compared_parts(&self) -> RecordParts {
+        RecordParts { payload: true, vectors: self.spec.vectors.len() > self.spec.embeddings.len() }
+    }
+
+    /// Returns bytes that equal those of the stored record. Rounds the vectors as the server does.
+    pub(crate) fn row_bytes(&self, mut record: Record) -> impl AsRef<[u8]> {
+        for (name, spec) in &self.spec.vectors {
+            if let Some(vector) = record.vectors.get_mut(name) {
+                *vector = rounded(spec, vector.clone());
+            }
         }
-        let found = self.client.get(&self.spec.name, Get::new(keys).with(RecordParts::ALL)).await?;
-        Ok(found.records.into_iter().map(|record| (record.key.canonical(), record)).collect())
+        self.record_bytes(record)
+    }
+
+    /// Ignores the version and the derived vectors.
+    pub(crate) fn record_bytes(&self, mut record: Record) -> impl AsRef<[u8]> {
+        let spec = &self.spec;
+        record
+            .vectors
+            .retain(|name, _| spec.vectors.contains_key(name) && !spec.embeddings.contains_key(name));
+        record_to_encoded(&Record { key: record.key.canonical(), version: 0, ..record })
+    }
+
+    /// Returns the records that exist, by key.
+    pub(crate) async fn get(
+        &self,
+        keys: impl Iterator<Item = &Key>,
+        parts: RecordParts,
+    ) -> anyhow::Result<HashMap<Key, Record>> {
+        let keys = keys.filter(|key| check_key("", key).is_ok()).map(Key::canonical).unique().collect_vec();
+        let mut records = HashMap::new();
+        for keys in keys.chunks(BATCH_MAX) {
+            let found = self.client.get(&self.spec.name, Get::new(keys.to_vec()).with(parts)).await?;
+            records.extend(found.records.into_iter().map(|record| (record.key.canonical(), record)));
+        }
+        Ok(records)
     }
 
     /// Copies the derived vectors to rows with a new key. The server only reuses those of the same key.
@@ -216,7 +156,7 @@ impl Mirror {
         if self.spec.embeddings.is_empty() {
             return Ok(());
         }
-        let stored = self.get(rows.keys().filter_map(|key| former_keys.get(key))).await?;
+        let stored = self.get(rows.keys().filter_map(|key| former_keys.get(key)), RecordParts::ALL).await?;
         for record in rows.values_mut().flatten() {
             let Some(former) = former_keys.get(&record.key).and_then(|key| stored.get(key)) else { continue };
             for (name, embedding) in &self.spec.embeddings {
@@ -228,6 +168,29 @@ impl Mirror {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Mirror::write`]. Omits the records that are equal already, unless each key stands for a write.
+    pub(crate) async fn write_changes(
+        &self,
+        keys: &[Key],
+        mut rows: CheckedRows,
+    ) -> anyhow::Result<Vec<(Key, String)>> {
+        if self.reader.table.is_plain() {
+            return self.write(keys, rows).await;
+        }
+        let mut changed = Vec::new();
+        for (key, stored) in self.get(keys.iter().chain(rows.keys()), self.compared_parts()).await? {
+            match rows.get(&key) {
+                Some(Ok(row))
+                    if self.row_bytes(row.clone()).as_ref() == self.record_bytes(stored).as_ref() =>
+                {
+                    rows.remove(&key);
+                }
+                _ => changed.push(key),
+            }
+        }
+        self.write(&changed, rows).await
     }
 
     /// Stores the rows, and deletes the records of the other `keys` and of rejected rows. Returns these rows.

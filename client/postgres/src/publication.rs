@@ -3,20 +3,23 @@
 //! The publication has neither a row filter nor a list of columns, because both can make an `UPDATE` of the
 //! application fail.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_proto::syncs::{format_lsn, parse_lsn};
 use flotilla_proto::v1;
 use itertools::Itertools as _;
-use postgres_protocol::escape::escape_literal;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connection::{Connection, has_sqlstate};
-use crate::table::{INSUFFICIENT_PRIVILEGE, Table};
+use crate::dependency::Dependency;
+use crate::table::{INSUFFICIENT_PRIVILEGE, TableChanged};
 
 const READ_ONLY: &str = "25006";
+const DUPLICATE_OBJECT: &str = "42710";
 const VERSION_MIN: u32 = 15;
 /// From this version on, an `UPDATE` fails if the replica identity has an unpublished generated column.
 const GENERATED_COLUMNS_VERSION: u32 = 18;
@@ -29,6 +32,8 @@ pub struct Publication {
     /// Depends only on the name of the sync, so that the owner of the tables can create it in advance.
     pub name: String,
     slot: String,
+    /// False if all tables are polled.
+    pub is_needed: bool,
 }
 
 #[derive(Deserialize)]
@@ -55,22 +60,38 @@ struct Relation {
     has_full_identity: bool,
     has_stored_column: bool,
     has_virtual_column: bool,
+    has_published_parent: bool,
+    generated: Vec<String>,
     identity: Vec<String>,
 }
 
 #[derive(Deserialize)]
 struct PublicationState {
-    oid: u32,
     has_all_changes: bool,
     has_generated_columns: bool,
-    tables: Vec<u32>,
-    partial_tables: Vec<u32>,
+    has_all_tables: bool,
+    /// Whether the role may change it.
+    is_own: bool,
+    tables: Vec<PublishedTable>,
+}
+
+#[derive(Deserialize)]
+struct PublishedTable {
+    oid: u32,
+    name: String,
+    /// Whether it has a row filter or a list of columns.
+    is_partial: bool,
+    lacks_identity: bool,
 }
 
 impl Publication {
     /// Requires a checked name and a checked spec.
     pub fn new(sync: &str, spec: &v1::SyncSpec) -> Publication {
-        Publication { name: format!("flotilla_{sync}"), slot: spec.slot.clone() }
+        Publication {
+            name: format!("flotilla_{sync}"),
+            slot: spec.slot.clone(),
+            is_needed: spec.needs_slot(),
+        }
     }
 
     async fn settings(&self, connection: &mut Connection) -> anyhow::Result<ServerSettings> {
@@ -83,7 +104,13 @@ impl Publication {
         let settings = self.settings(connection).await?;
         let ServerSettings { version, role, slots_max, standby_names, .. } = &settings;
         ensure!(*version >= VERSION_MIN, "a sync requires PostgreSQL {VERSION_MIN} or later, got {version}");
-        ensure!(!settings.is_standby, "the server is a standby: connect to the primary");
+        if !self.is_needed {
+            return Ok(Vec::new());
+        }
+        ensure!(
+            !settings.is_standby,
+            "the server is a standby: connect to the primary, or pass --every DURATION"
+        );
         let mut standbys = standby_names.split(['(', ')', ',', ' ', '"']);
         let missing = [
             (!settings.is_logical).then(|| "ALTER SYSTEM SET wal_level = logical;  -- then restart".to_owned()),
@@ -94,7 +121,7 @@ impl Publication {
             }),
         ];
         let missing = missing.iter().flatten().join("\n  ");
-        ensure!(missing.is_empty(), "PostgreSQL is not ready for a sync. Run:\n  {missing}");
+        ensure!(missing.is_empty(), "PostgreSQL is not ready for a sync without --every. Run:\n  {missing}");
         let unused = settings.unused_slots.iter().map(|slot| {
             format!("the slot of another sync is not in use, and keeps WAL. If that sync is gone, run:\n  SELECT pg_drop_replication_slot('{slot}');")
         });
@@ -108,31 +135,39 @@ impl Publication {
         Ok(connection.query_as(&sql).await?.pop())
     }
 
-    /// Checks the tables, and adds the missing ones to the publication. Returns its OID.
-    pub async fn publish(&self, connection: &mut Connection, tables: &[Table]) -> anyhow::Result<u32> {
+    /// Returns 0 if the publication does not exist.
+    pub(crate) async fn oid(&self, connection: &mut Connection) -> anyhow::Result<u32> {
+        let sql = format!("select oid from pg_publication where pubname = '{}'", self.name);
+        Ok(connection.query_text(&sql).await?.map_or(Ok(0), |oid| oid.parse())?)
+    }
+
+    /// Checks the tables, and adds the missing ones to the publication. Returns whether it has changed.
+    pub async fn publish(&self, connection: &mut Connection, tables: &[Dependency]) -> anyhow::Result<bool> {
         let name = &self.name;
         let version = self.settings(connection).await?.version;
         let state = self.state(connection).await?;
-        let is_published =
-            |table: &Table| state.as_ref().is_some_and(|state| state.tables.contains(&table.oid));
+        let published =
+            |oid: u32| state.iter().flat_map(|state| &state.tables).find(|table| table.oid == oid);
         let mut needs_generated_columns = false;
+        let mut problems = Vec::new();
         for table in tables {
-            let sql = include_str!("publication/relations.sql").replace("$1", &format!("{}::oid", table.oid));
+            let sql = include_str!("publication/relations.sql")
+                .replace("$1", &format!("{}::oid", table.oid))
+                .replace("$2", &escape_literal(name));
             let relations: Vec<Relation> = connection.query_as(&sql).await?;
-            if let Some(problem) = relations.iter().find_map(|relation| relation.problem(table)) {
-                if is_published(table) {
-                    // The table has lost its identity, so its updates fail while it is published.
-                    let sql = format!("ALTER PUBLICATION {name} DROP TABLE ONLY {};", table.name);
-                    ensure!(
-                        connection.query(&sql).await.is_ok(),
-                        "{problem}\nIf its updates fail until then, run:\n  {sql}"
-                    );
-                }
-                bail!(problem);
-            }
+            problems.extend(relations.iter().filter_map(|relation| relation.problem(table)));
             needs_generated_columns |= version >= GENERATED_COLUMNS_VERSION
                 && relations.iter().any(|relation| relation.has_full_identity && relation.has_stored_column);
+            let blocks_updates = relations.iter().any(Relation::blocks_updates);
+            if blocks_updates && published(table.oid).is_some() {
+                let sql = format!("ALTER PUBLICATION {name} DROP TABLE ONLY {};", table.name);
+                if connection.query(&sql).await.is_err() && self.is_published(connection, table.oid).await? {
+                    problems.push(format!("If its updates fail until then, run:\n  {sql}"));
+                }
+            }
         }
+        // The later lines are comments, so that the text after the first line is valid SQL.
+        ensure!(problems.is_empty(), problems.iter().unique().join("\n  -- "));
         let mut options = "publish = 'insert, update, delete', publish_via_partition_root = true".to_owned();
         if version >= GENERATED_COLUMNS_VERSION {
             options += ", publish_generated_columns = stored";
@@ -146,23 +181,45 @@ impl Publication {
             }
             Some(_) => vec![format!("ALTER PUBLICATION {name} SET ({options});")],
         };
-        for table in tables.iter().unique_by(|table| table.oid) {
-            if state.as_ref().is_some_and(|state| state.partial_tables.contains(&table.oid)) {
-                statements.push(format!("ALTER PUBLICATION {name} DROP TABLE {};", table.name));
-            } else if is_published(table) {
-                continue;
+        let has_all_tables = state.as_ref().is_some_and(|state| state.has_all_tables);
+        for table in tables.iter().unique_by(|table| table.oid).filter(|_| !has_all_tables) {
+            match published(table.oid) {
+                Some(PublishedTable { is_partial: false, .. }) => continue,
+                Some(_) => statements.push(format!("ALTER PUBLICATION {name} DROP TABLE {};", table.name)),
+                None => {}
             }
             statements.push(format!("ALTER PUBLICATION {name} ADD TABLE {};", table.name));
         }
-        run_as_owner(connection, &statements.join("\n  ")).await?;
-        let state = self.state(connection).await?.context("the publication was dropped")?;
-        match tables.iter().find(|table| !state.tables.contains(&table.oid)) {
-            Some(table) => bail!(
-                "{} is a partition of another published table: give it a sync with another --name",
-                table.name
-            ),
-            None => Ok(state.oid),
+        match run_as_owner(connection, &statements.join("\n  ")).await {
+            // Several views can have the same table.
+            Err(error) if has_sqlstate(&error, DUPLICATE_OBJECT) => {
+                bail!(TableChanged("the publication".to_owned()))
+            }
+            result => result.and(Ok(!statements.is_empty())),
         }
+    }
+
+    async fn is_published(&self, connection: &mut Connection, oid: u32) -> anyhow::Result<bool> {
+        Ok(self.state(connection).await?.iter().flat_map(|state| &state.tables).any(|table| table.oid == oid))
+    }
+
+    /// Removes the tables that cannot be updated while they are published, and all but the `needed` ones. Does
+    /// nothing without the right.
+    pub(crate) async fn prune(
+        &self,
+        connection: &mut Connection,
+        needed: Option<&BTreeSet<u32>>,
+    ) -> anyhow::Result<()> {
+        let Some(state) = self.state(connection).await?.filter(|state| state.is_own) else { return Ok(()) };
+        for table in state.tables {
+            let is_unused = needed.is_some_and(|needed| !needed.contains(&table.oid));
+            if table.lacks_identity || is_unused && !self.is_shared(connection).await? {
+                connection
+                    .query(&format!("ALTER PUBLICATION {} DROP TABLE ONLY {}", self.name, table.name))
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes the lock that only one runner can have, until its connection ends.
@@ -186,7 +243,8 @@ impl Publication {
     }
 
     pub(crate) async fn retained_wal_bytes(&self, connection: &mut Connection) -> anyhow::Result<u64> {
-        let bytes = self.slot_value(connection, "pg_current_wal_lsn() - restart_lsn").await?;
+        let sql = "case when not pg_is_in_recovery() then pg_current_wal_lsn() - restart_lsn end";
+        let bytes = self.slot_value(connection, sql).await?;
         Ok(bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
     }
 
@@ -197,7 +255,7 @@ impl Publication {
         replication: &mut Connection,
         saved_position: Option<u64>,
     ) -> anyhow::Result<u64> {
-        let Publication { name, slot } = self;
+        let Publication { name, slot, .. } = self;
         let is_valid = "wal_status <> 'lost' and to_jsonb(s) ->> 'invalidation_reason' is null and database = current_database()";
         // PostgreSQL cannot decode the changes from before the publication.
         if saved_position.is_none() || self.slot_value(replication, is_valid).await?.as_deref() != Some("t") {
@@ -222,6 +280,15 @@ impl Publication {
         parse_lsn(&position).context("the slot has no position")
     }
 
+    /// Drops the slot and the publication of a sync that only polls now. Requires the lock.
+    pub(crate) async fn release(&self, connection: &mut Connection) -> anyhow::Result<()> {
+        self.slot_value(connection, "pg_drop_replication_slot(slot_name)").await?;
+        if let Err(error) = self.withdraw(connection, None).await {
+            tracing::warn!("the publication remains: {error:#}");
+        }
+        Ok(())
+    }
+
     /// Disconnects the runner, and drops the slot.
     pub async fn drop_slot(&self, connection: &mut Connection) -> anyhow::Result<()> {
         for _ in 0..REMOVAL_ATTEMPTS {
@@ -241,20 +308,37 @@ impl Publication {
         bail!("another program uses the slot `{}`", self.slot)
     }
 
-    /// Removes a table from the publication, or else drops it. Keeps it for the sync of another cluster.
-    pub async fn withdraw(&self, connection: &mut Connection, table: Option<&str>) -> anyhow::Result<()> {
-        let Publication { name, slot } = self;
+    /// Removes all tables but the `needed` ones from the publication, or else drops it. Keeps it for the sync
+    /// of another cluster.
+    pub async fn withdraw(
+        &self,
+        connection: &mut Connection,
+        needed: Option<&[Dependency]>,
+    ) -> anyhow::Result<()> {
+        let name = &self.name;
+        let Some(state) = self.state(connection).await? else { return Ok(()) };
+        let sql = match needed {
+            _ if self.is_shared(connection).await? => return Ok(()),
+            None => format!("DROP PUBLICATION IF EXISTS {name};"),
+            Some(needed) => {
+                let unused =
+                    state.tables.iter().filter(|table| needed.iter().all(|other| other.oid != table.oid));
+                unused
+                    .map(|table| format!("ALTER PUBLICATION {name} DROP TABLE ONLY {};", table.name))
+                    .join("\n  ")
+            }
+        };
+        run_as_owner(connection, &sql).await
+    }
+
+    /// Whether another cluster has a sync with the same name.
+    async fn is_shared(&self, connection: &mut Connection) -> anyhow::Result<bool> {
+        let Publication { name, slot, .. } = self;
         let others = format!(
             "select from pg_replication_slots
             where slot_name ~ '^{name}_[0-9a-f]+$' and slot_name <> '{slot}' and database = current_database()"
         );
-        match table {
-            _ if !connection.query(&others).await?.is_empty() => Ok(()),
-            Some(table) => {
-                run_as_owner(connection, &format!("ALTER PUBLICATION {name} DROP TABLE {table};")).await
-            }
-            None => run_as_owner(connection, &format!("DROP PUBLICATION IF EXISTS {name};")).await,
-        }
+        Ok(!connection.query(&others).await?.is_empty())
     }
 }
 
@@ -269,38 +353,53 @@ async fn run_as_owner(connection: &mut Connection, sql: &str) -> anyhow::Result<
 }
 
 impl Relation {
-    /// Returns why the stream would lack keys of `table`, or why its updates would fail.
-    fn problem(&self, table: &Table) -> Option<String> {
+    /// Whether PostgreSQL refuses its updates while it is published.
+    fn blocks_updates(&self) -> bool {
+        self.kind == 'r'
+            && if self.has_full_identity { self.has_virtual_column } else { self.identity.is_empty() }
+    }
+
+    /// Returns why the stream would lack the columns of `table`, or why its updates would fail.
+    fn problem(&self, table: &Dependency) -> Option<String> {
         let name = &self.name;
+        let missing =
+            table.columns.iter().find(|column| !self.has_full_identity && !self.identity.contains(column));
         Some(if !matches!(self.kind, 'r' | 'p') {
-            format!(
-                "{name} is not a table, so PostgreSQL sends no changes for it; `migrate` can copy it once"
-            )
+            format!("{name} is not a table, so PostgreSQL sends no changes for it: pass --every DURATION")
         } else if self.has_children {
-            format!("other tables inherit from {name}: follow each of them instead")
+            format!("other tables inherit from {name}: follow each of them instead, or pass --every DURATION")
+        } else if self.has_published_parent {
+            format!("{name} is a partition of another published table: give it a sync with another --name")
         } else if !self.is_logged {
             format!("{name} writes no WAL. Run:\n  ALTER TABLE {name} SET LOGGED;")
-        } else if table.key.is_empty() {
+        } else if table.columns.is_empty() {
             format!(
-                "{name} has no primary key. Run with unique columns:\n  ALTER TABLE {name} ADD PRIMARY KEY (...);"
+                "{name} has no primary key. Pass --key and --every, or run with unique columns:\n  ALTER TABLE {name} ADD PRIMARY KEY (...);"
             )
-        } else if let Some(column) = table.key.iter().find(|column| column.generation.is_some()) {
+        } else if let Some(column) = table.columns.iter().find(|column| self.generated.contains(column)) {
             format!(
-                "the key column `{}` is generated. Run with a unique index on other columns:\n  ALTER TABLE {name} REPLICA IDENTITY USING INDEX ...;",
-                column.name
+                "the key or join column `{column}` is generated. Pass --every, or run with a unique index on other columns:\n  ALTER TABLE {name} REPLICA IDENTITY USING INDEX ...;"
             )
         } else if self.has_full_identity && self.has_virtual_column {
             format!(
                 "the replica identity of {name} contains a virtual column. Run:\n  ALTER TABLE {name} REPLICA IDENTITY DEFAULT;"
             )
-        } else if !self.has_full_identity
-            && table.key.iter().any(|column| !self.identity.contains(&column.name))
-        {
+        } else if self.has_virtual_column {
+            // A full identity would make its updates fail.
+            let missing = missing?;
+            let mut columns =
+                table.columns.iter().chain(&self.identity).unique().map(|name| escape_identifier(name));
+            let index = format!("flotilla_identity_{:08x}", xxh3_64(name.as_bytes()) as u32);
             format!(
-                "the replica identity of {name} lacks its key. Run:\n  ALTER TABLE {name} REPLICA IDENTITY FULL;"
+                "the replica identity of {name} lacks the column `{missing}`. Run, if these columns are NOT NULL:\n  \
+                 CREATE UNIQUE INDEX {index} ON {name} ({});\n  ALTER TABLE {name} REPLICA IDENTITY USING INDEX {index};",
+                columns.join(", ")
             )
         } else {
-            return None;
+            format!(
+                "the replica identity of {name} lacks the column `{}`. Run:\n  ALTER TABLE {name} REPLICA IDENTITY FULL;",
+                missing?
+            )
         })
     }
 }

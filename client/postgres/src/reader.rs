@@ -7,21 +7,19 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_client::{Key, Record, Value};
 use flotilla_model::limits::BATCH_MAX;
 use itertools::Itertools as _;
-use postgres_protocol::escape::escape_literal;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 
-use crate::connection::{Connection, LOCK_NOT_AVAILABLE, RESULT_BYTES_MAX, TextRow, TooLarge, has_sqlstate};
-use crate::keys::{join_key, split_key};
-use crate::table::{Column, Table};
+use crate::connection::{
+    Connection, DATA_EXCEPTION, LOCK_NOT_AVAILABLE, RESULT_BYTES_MAX, TextRow, TooLarge, has_sqlstate,
+};
+use crate::keys::{key_of, split_key};
+use crate::table::{Column, Table, TableChanged};
 use crate::values::{ValueType, parse_vector};
 
-/// The class of the SQLSTATEs of invalid values.
-const DATA_EXCEPTION: &str = "22";
+/// The SQLSTATE of a subquery that returns several rows instead of one.
+const CARDINALITY_VIOLATION: &str = "21000";
 const FIRST_BATCH_ROWS: usize = 64;
-
-/// The table differs from its description.
-#[derive(Debug, thiserror::Error)]
-#[error("{0} or its schema has changed meanwhile")]
-pub(crate) struct TableChanged(pub String);
+pub(crate) const REPEATED_KEY: &str = "key: several rows have this key, or notations of this UUID";
 
 /// A row of the table.
 #[derive(Debug)]
@@ -42,6 +40,9 @@ pub struct TableReader {
     /// Follows the size of the rows.
     batch_rows: Cell<usize>,
     key_sql: String,
+    /// A table with an index on the key. For a view, it is the root, which can have further keys.
+    root_name: String,
+    root_key: Vec<String>,
     /// The key, followed by all columns.
     row_sql: String,
 }
@@ -50,12 +51,18 @@ impl TableReader {
     /// # Errors
     /// If the table has no key.
     pub fn new(table: Table) -> anyhow::Result<TableReader> {
-        ensure!(
-            !table.key.is_empty(),
-            "key: must name a unique column, because {} has no primary key",
-            table.name
-        );
-        let key_sql = table.key.iter().map(|column| format!("{}.{}", table.name, column.quoted())).join(", ");
+        table.require_key()?;
+        let key = table.key.iter().map(|column| format!("{}.{}", table.name, column.quoted())).collect_vec();
+        let key_sql = key.join(", ");
+        let (root_name, root_key) = match table.root_of_view() {
+            Some(root) => {
+                let casts = root.columns.iter().zip(&table.key).map(|(name, column)| {
+                    format!("{}.{}::{}", root.name, escape_identifier(name), column.sql_type)
+                });
+                (root.name.clone(), casts.collect())
+            }
+            None => (table.name.clone(), key),
+        };
         let mut values = table.columns.iter().map(|column| {
             if is_read_as_json(column) { format!("to_json({})", column.quoted()) } else { column.quoted() }
         });
@@ -65,13 +72,15 @@ impl TableReader {
             rows_max: BATCH_MAX,
             batch_rows: Cell::new(FIRST_BATCH_ROWS),
             key_sql,
+            root_name,
+            root_key,
             row_sql,
         })
     }
 
     /// Returns the number of selected rows.
     pub async fn count(&self, connection: &mut Connection) -> anyhow::Result<u64> {
-        let rows = self.select(connection, "count(*)", &self.table.condition).await?;
+        let rows = self.query(connection, &self.select_sql("count(*)", "true")).await?;
         Ok(rows.first().context("the count is missing")?.text(0)?.parse()?)
     }
 
@@ -82,14 +91,51 @@ impl TableReader {
         connection: &mut Connection,
         cursor: &mut Option<Key>,
     ) -> anyhow::Result<Option<Vec<SourceRow>>> {
-        match self.read_rows(connection, &self.page_sql(cursor.as_ref(), self.batch_rows())).await {
-            Err(error) if is_caused_by_row(&error) => {
-                let keys = self.key_page(connection, cursor.as_ref()).await?;
-                let (read, rows) = self.lookup(connection, &mut &keys[..]).await?;
-                Ok(read.last().map(|last| *cursor = Some(last.clone())).and(Some(rows)))
+        // For a range of keys, PostgreSQL can evaluate the subqueries of a view completely.
+        if self.table.root_of_view().is_none() {
+            let sql = self.select_sql(&self.row_sql, &self.page_sql(cursor.as_ref(), self.batch_rows()));
+            match self.read_rows(connection, &sql).await {
+                Err(error) if is_caused_by_row(&error) => {}
+                Err(error) => return Err(error),
+                Ok(rows) => {
+                    return Ok(rows.last().map(|last| *cursor = Some(last.key.clone())).and(Some(rows)));
+                }
             }
-            Err(error) => Err(error),
-            Ok(rows) => Ok(rows.last().map(|last| *cursor = Some(last.key.clone())).and(Some(rows))),
+        }
+        let keys = self.key_page(connection, cursor.as_ref()).await?;
+        let (read, rows) = self.lookup(connection, &mut &keys[..]).await?;
+        Ok(read.last().map(|last| *cursor = Some(last.clone())).and(Some(rows)))
+    }
+
+    /// Lets PostgreSQL store all rows for [`TableReader::held_page`], without keeping a snapshot or a lock.
+    /// Unlike pages, this needs no index, and evaluates a view once.
+    pub(crate) async fn hold(&self, connection: &mut Connection) -> anyhow::Result<()> {
+        let TableReader { row_sql, key_sql, .. } = self;
+        let columns =
+            format!("{row_sql}, count(*) over (partition by {key_sql}) > 1, not ({key_sql}) is not null");
+        let select = self.select_sql(&columns, "true");
+        let sql =
+            format!("set local cursor_tuple_fraction = 1; declare held scroll cursor with hold for {select}");
+        self.query(connection, &sql).await.map(drop)
+    }
+
+    /// Returns the rows after the first `offset` ones, or `None` at the end.
+    pub(crate) async fn held_page(
+        &self,
+        connection: &mut Connection,
+        offset: u64,
+    ) -> anyhow::Result<Option<Vec<SourceRow>>> {
+        loop {
+            let count = self.batch_rows();
+            match connection.query(&format!("move absolute {offset} in held; fetch {count} from held")).await
+            {
+                Err(error) if error.is::<TooLarge>() && count > 1 => self.batch_rows.set(count.div_ceil(4)),
+                Err(error) if error.is::<TooLarge>() => {
+                    let record = Err(format!("a row with an unknown key: {error}"));
+                    return Ok(Some(vec![SourceRow { key: Key::from(""), record }]));
+                }
+                rows => return Ok(Some(self.convert(&rows?)?).filter(|rows| !rows.is_empty())),
+            }
         }
     }
 
@@ -99,7 +145,13 @@ impl TableReader {
         connection: &mut Connection,
         after: Option<&Key>,
     ) -> anyhow::Result<Vec<Key>> {
-        let rows = self.select(connection, &self.key_sql, &self.page_sql(after, BATCH_MAX)).await?;
+        let TableReader { root_name, root_key, .. } = self;
+        let sql = format!(
+            "select {} from {root_name} where {}",
+            root_key.join(", "),
+            self.page_sql(after, BATCH_MAX)
+        );
+        let rows = self.query(connection, &sql).await?;
         rows.iter().map(|row| Ok(key_of(&row.cells()?))).collect()
     }
 
@@ -111,8 +163,7 @@ impl TableReader {
     ) -> anyhow::Result<(&'a [Key], Vec<SourceRow>)> {
         loop {
             let (batch, rest) = keys.split_at(self.batch_rows().min(keys.len()));
-            let condition = self.lookup_sql(batch);
-            let rows = match (self.read_rows(connection, &condition).await, batch) {
+            let rows = match (self.read_rows(connection, &self.lookup_sql(batch)).await, batch) {
                 (Ok(rows), _) => rows,
                 (Err(error), _) if !is_caused_by_row(&error) => {
                     return Err(error);
@@ -120,9 +171,8 @@ impl TableReader {
                 (Err(error), []) => return Err(error),
                 (Err(error), [key]) => {
                     // Either the row causes the error, or its key does not have the type of the column.
-                    match connection
-                        .query(&format!("select from {} where {condition}", self.table.name))
-                        .await
+                    let condition = self.key_condition(&self.root_key.join(", "), batch);
+                    match connection.query(&format!("select from {} where {condition}", self.root_name)).await
                     {
                         Err(cause) if !has_sqlstate(&cause, DATA_EXCEPTION) => return Err(cause),
                         Ok(rows) if !rows.is_empty() => {
@@ -162,13 +212,8 @@ impl TableReader {
             None => "is not null".to_owned(),
         };
         // The default order of a type can differ from that of the visible operators.
-        let order = self
-            .table
-            .key
-            .iter()
-            .map(|column| format!("{}.{} using <", self.table.name, column.quoted()))
-            .join(", ");
-        format!("({}) {start} order by {order} limit {rows}", self.key_sql)
+        let order = self.root_key.iter().map(|column| format!("{column} using <")).join(", ");
+        format!("({}) {start} order by {order} limit {rows}", self.root_key.join(", "))
     }
 
     /// Returns `None` for a key that no row can have.
@@ -182,26 +227,56 @@ impl TableReader {
         Some(format!("({})", casts.collect::<Option<Vec<_>>>()?.join(",")))
     }
 
-    fn lookup_sql(&self, keys: &[Key]) -> String {
-        let list = match &self.table.key[..] {
+    /// Returns the values that the rows of these keys can have, as SQL.
+    fn key_values(&self, keys: &[Key]) -> Vec<String> {
+        match &self.table.key[..] {
             // A number of 32 digits is also a notation of a UUID.
             [column] if matches!(column.value_type(), ValueType::Text | ValueType::Numeric) => keys
                 .iter()
                 .flat_map(Key::notations)
                 .filter_map(|key| literal(column, &key.to_string()))
-                .join(","),
+                .collect(),
             [column] if column.value_type() != ValueType::Json => {
-                keys.iter().filter_map(|key| literal(column, &key.to_string())).join(",")
+                keys.iter().filter_map(|key| literal(column, &key.to_string())).collect()
             }
-            _ => keys.iter().filter_map(|key| self.typed_values(key)).join(","),
-        };
-        let keyword = if self.table.key.len() > 1 { "values " } else { "" };
-        if list.is_empty() { "false".to_owned() } else { format!("({}) in ({keyword}{list})", self.key_sql) }
+            _ => keys.iter().filter_map(|key| self.typed_values(key)).collect(),
+        }
     }
 
-    async fn read_rows(&self, connection: &mut Connection, rest: &str) -> anyhow::Result<Vec<SourceRow>> {
-        let rows =
-            self.select(connection, &self.row_sql, &format!("{} and {rest}", self.table.condition)).await?;
+    fn key_condition(&self, key_sql: &str, keys: &[Key]) -> String {
+        let list = self.key_values(keys).join(",");
+        let keyword = if self.table.key.len() > 1 { "values " } else { "" };
+        if list.is_empty() { "false".to_owned() } else { format!("({key_sql}) in ({keyword}{list})") }
+    }
+
+    fn lookup_sql(&self, keys: &[Key]) -> String {
+        let values = if self.table.has_grouped_link { self.key_values(keys) } else { Vec::new() };
+        let list = match &self.table.key[..] {
+            _ if values.is_empty() => {
+                return self.select_sql(&self.row_sql, &self.key_condition(&self.key_sql, keys));
+            }
+            [column] => values.iter().map(|value| format!("({value}::{})", column.sql_type)).join(","),
+            _ => values.join(","),
+        };
+        // PostgreSQL passes a single key through a join into a subquery with groups, but not a list of keys.
+        let wanted =
+            (1..=self.table.key.len()).map(|number| format!("flotilla_keys.column{number}")).join(", ");
+        let select = self.select_sql(&self.row_sql, &format!("({}) = ({wanted}) offset 0", self.key_sql));
+        format!(
+            "select found.* from (select distinct * from (values {list}) list) flotilla_keys, lateral ({select}) found"
+        )
+    }
+
+    /// `rest` follows the condition of the table.
+    fn select_sql(&self, columns: &str, rest: &str) -> String {
+        format!("select {columns} from {} where {} and {rest}", self.table.name, self.table.condition)
+    }
+
+    async fn read_rows(&self, connection: &mut Connection, sql: &str) -> anyhow::Result<Vec<SourceRow>> {
+        self.convert(&self.query(connection, sql).await?)
+    }
+
+    fn convert(&self, rows: &[TextRow]) -> anyhow::Result<Vec<SourceRow>> {
         let row_bytes = rows.iter().map(TextRow::bytes).sum::<usize>() / rows.len().max(1);
         self.batch_rows.set((RESULT_BYTES_MAX / 4 / row_bytes.max(1)).clamp(1, 2 * self.batch_rows()));
         let rows = rows.iter().map(|row| {
@@ -209,7 +284,13 @@ impl TableReader {
             let (key, values) =
                 cells.split_at_checked(self.table.key.len()).context("a row lacks its key")?;
             let key = key_of(key);
-            Ok(SourceRow { record: self.record(key.canonical(), values), key })
+            // Only a held row has these two marks.
+            let record = match values.get(self.table.columns.len()..) {
+                Some([_, Some("t")]) => Err("key: is NULL".to_owned()),
+                Some([Some("t"), _]) => Err(REPEATED_KEY.to_owned()),
+                _ => self.record(key.canonical(), values),
+            };
+            Ok(SourceRow { key, record })
         });
         rows.collect()
     }
@@ -252,20 +333,12 @@ impl TableReader {
         }
     }
 
-    /// `rest` follows the word `where`.
-    async fn select(
-        &self,
-        connection: &mut Connection,
-        columns: &str,
-        rest: &str,
-    ) -> anyhow::Result<Vec<TextRow>> {
-        let Table { name, fingerprint_sql, .. } = &self.table;
-        let sql = format!(
-            "set transaction read only; {fingerprint_sql}; select {columns} from {name} where {rest}"
-        );
+    /// Runs a statement after a check of the fingerprint.
+    async fn query(&self, connection: &mut Connection, sql: &str) -> anyhow::Result<Vec<TextRow>> {
+        let sql = format!("set transaction read only; {}; {sql}", self.table.fingerprint_sql);
         match connection.query(&sql).await {
             // The statement can name a dropped column, or have a key of a former type.
-            Err(error) if has_sqlstate(&error, "") => Err(self
+            Err(error) if has_sqlstate(&error, "") && !has_sqlstate(&error, LOCK_NOT_AVAILABLE) => Err(self
                 .check(connection)
                 .await
                 .err()
@@ -284,15 +357,13 @@ impl TableReader {
 }
 
 fn is_caused_by_row(error: &anyhow::Error) -> bool {
-    error.is::<TooLarge>() || has_sqlstate(error, DATA_EXCEPTION)
+    error.is::<TooLarge>()
+        || has_sqlstate(error, DATA_EXCEPTION)
+        || has_sqlstate(error, CARDINALITY_VIOLATION)
 }
 
 fn is_read_as_json(column: &Column) -> bool {
     column.form.is_none() && (column.is_array || column.value_type() == ValueType::Json)
-}
-
-fn key_of(cells: &[Option<&str>]) -> Key {
-    join_key(&cells.iter().map(|cell| cell.unwrap_or_default()).collect_vec())
 }
 
 /// Omits most values that the column cannot have, because each one would fail its batch.

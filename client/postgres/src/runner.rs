@@ -1,30 +1,33 @@
-//! Starts the sessions of a sync, and decides which tables need a copy or a repair.
+//! Starts the sessions of a sync, and the workers of its tables.
 //!
 //! A lock in PostgreSQL selects one of several runners. A runner can lose it unnoticed, so each session also
 //! claims a new term, and the cluster rejects the writes and the checkpoints of all earlier ones.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use flotilla_client::{Client, Collection, CollectionChange};
+use flotilla_client::Client;
 use flotilla_proto::v1;
-use flotilla_proto::v1::sync_table_status::Phase;
 use flotilla_proto::v1::update_sync_request::Action;
-use prost::Message as _;
+use futures::channel::mpsc;
+use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connection::Connection;
-use crate::mirror::{Mirror, schema_change};
+use crate::discovery::Discovery;
+use crate::plan::TablePlan;
+use crate::pool::Pool;
 use crate::publication::Publication;
-use crate::reader::TableChanged;
-use crate::session::{FollowedTable, Session, require_repair};
-use crate::table::Table;
+use crate::session::{Session, ends_session, error_text, long_task_limits, require_repair};
+use crate::table::TableChanged;
+use crate::worker::{self, PAUSE_MAX, PAUSE_MIN};
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+/// A table that is locked for longer at the start misses changes, and gets a repair.
+const TABLE_LOCK_WAIT: Duration = Duration::from_secs(3);
 /// The lock of an ended session can last for a moment.
 const LOCK_WAIT: Duration = Duration::from_secs(3);
 
@@ -118,82 +121,165 @@ impl Runner {
         publication.check_server(&mut connection).await?;
         let retained_wal_bytes = publication.retained_wal_bytes(&mut connection).await?;
         self.status.send_modify(|status| status.retained_wal_bytes = retained_wal_bytes);
-        let mut replication = open_with_lock(&spec.source, &publication).await?;
+        let mut locked = open_with_lock(&spec.source, &publication).await?;
         // A removal needs the lock too, so no slot is created after it.
         let Some(sync) = self.definition().await? else { return Ok(()) };
         ensure!(sync.spec.as_ref() == Some(&spec), TableChanged("the sync".to_owned()));
-        let former = sync.status.clone().unwrap_or_default();
+        let former = sync.status.unwrap_or_default();
 
-        let tables = describe_tables(&mut connection, &spec, &publication).await?;
-        let publication_oid = publication.publish(&mut connection, &tables).await?;
-        for table in &tables {
-            // Publishing changes the fingerprint. The session must have the one that the checks have seen.
-            let fingerprint = connection.query_text(&table.fingerprint_sql).await?;
-            ensure!(fingerprint.as_ref() == Some(&table.fingerprint), TableChanged(table.name.clone()));
+        let mut server = String::new();
+        let mut publication_oid = 0;
+        if publication.is_needed {
+            publication.publish(&mut connection, &[]).await?;
+            publication_oid = publication.oid(&mut connection).await?;
+            server = identify_server(&mut connection, &mut locked).await?;
+        } else if former.publication_oid != 0 {
+            publication.release(&mut connection).await?;
         }
-        let server = identify_server(&mut connection, &mut replication).await?;
-        let saved_position = (publication_oid == former.publication_oid).then_some(former.position);
-        let position = publication.start_stream(&mut replication, saved_position).await?;
-
+        drop(connection);
         let runner = self
             .node
             .map_or_else(|| format!("process {}", std::process::id()), |node| format!("node {node}"));
-        let mut status =
-            v1::SyncStatus { runner, position, retained_wal_bytes, publication_oid, ..Default::default() };
-        let mut plans = Vec::new();
-        for (table, options) in tables.into_iter().zip(&spec.tables) {
-            let plan =
-                TablePlan::new(&self.client, table, options, &format!("{server} {}", spec.repairs)).await?;
-            status.tables.push(plan.status(&self.client, &former, position).await?);
-            plans.push(plan);
-        }
-        let term = self
-            .client
-            .update_sync(Action::Claim, v1::TableSync { status: Some(status.clone()), ..sync })
-            .await?;
-        self.term.set(term);
-        self.status.send_replace(status);
-
-        let mut tables = Vec::new();
-        for plan in plans {
-            tables.push(plan.apply(self.client.clone().with_sync_term(term), tables.len()).await?);
-        }
+        let tables = spec.tables.iter().map(|options| {
+            let saved = former.tables.iter().find(|saved| saved.collection == options.collection);
+            v1::SyncTableStatus {
+                collection: options.collection.clone(),
+                term: 0,
+                ..saved.cloned().unwrap_or_default()
+            }
+        });
+        let tables = tables.collect();
+        self.status.send_replace(v1::SyncStatus {
+            runner,
+            retained_wal_bytes,
+            publication_oid,
+            tables,
+            ..Default::default()
+        });
         let session = Session {
             client: &self.client,
             name: &self.name,
-            term,
-            spec: &spec,
             publication: &publication,
             status: &self.status,
-            tables,
-            connection: connection.into(),
-            queue: Default::default(),
-            committed_at: Cell::default(),
+            pool: Pool::new(&spec.source, &mut locked).await?,
+            stream: Default::default(),
+            generation: format!("{server} {}", spec.repairs),
+            spec: spec.into(),
+            term: sync.term.into(),
+            claimed_term: &self.term,
+            reported_at: Instant::now().into(),
+            long_tasks: long_task_limits(),
         };
-        session.run(replication).await
+        let mut discovery = Discovery::default();
+        let plans = start(&session, &mut discovery, &mut locked, &former).await?;
+        run(&session, discovery, locked, plans).await
     }
+}
+
+/// Starts the stream, and claims all tables that can start. Returns the plan or the error of each table.
+async fn start(
+    session: &Session<'_>,
+    discovery: &mut Discovery,
+    locked: &mut Connection,
+    former: &v1::SyncStatus,
+) -> anyhow::Result<Vec<anyhow::Result<TablePlan>>> {
+    let mut plans = Vec::new();
+    let tables = session.spec.borrow().tables.clone();
+    for options in &tables {
+        let plan = session.pool.run_within(TABLE_LOCK_WAIT, async |connection| {
+            TablePlan::new(session, connection, options).await
+        });
+        match plan.await {
+            Err(error) if ends_session(&error) => return Err(error),
+            plan => plans.push(plan),
+        }
+    }
+    let found = discovery.find_tables(session).await?;
+    let mut position = 0;
+    if session.publication.is_needed {
+        let is_same_publication = session.status.borrow().publication_oid == former.publication_oid;
+        position =
+            session.publication.start_stream(locked, is_same_publication.then_some(former.position)).await?;
+        session.stream.position.set(position);
+    }
+    let claim = session.claim(|status| {
+        for (plan, status) in plans.iter().zip(&mut status.tables) {
+            let queue = Rc::default();
+            match plan {
+                Ok(plan) => {
+                    session.stream.subscribe(&queue, &plan.fingerprint, &plan.table.dependencies);
+                    // Only saved positions are confirmed. So another one shows a new slot, or another consumer.
+                    *status = plan.status(status, position != former.position);
+                }
+                Err(error) => {
+                    status.error = error_text(error);
+                    require_repair(status);
+                }
+            }
+            session.stream.queues.borrow_mut().push(queue);
+        }
+        found.iter().for_each(|(options, plan)| add_table(session, status, options, plan));
+    });
+    claim.await?;
+    plans.extend(found.into_iter().map(|(_, plan)| Ok(plan)));
+    Ok(plans)
+}
+
+fn add_table(session: &Session<'_>, status: &mut v1::SyncStatus, options: &v1::SyncTable, plan: &TablePlan) {
+    let queue = Rc::default();
+    session.stream.subscribe(&queue, &plan.fingerprint, &plan.table.dependencies);
+    session.stream.queues.borrow_mut().push(queue);
+    session.spec.borrow_mut().tables.push(options.clone());
+    status.tables.push(plan.status(&v1::SyncTableStatus::default(), true));
+}
+
+/// Returns only after an error.
+async fn run(
+    session: &Session<'_>,
+    mut discovery: Discovery,
+    locked: Connection,
+    plans: Vec<anyhow::Result<TablePlan>>,
+) -> anyhow::Result<()> {
+    let (sender, later_plans) = mpsc::unbounded();
+    // The plans arrive in the order of the statuses.
+    let plans = futures::stream::iter(plans).chain(later_plans).enumerate().map(Ok);
+    let workers =
+        plans.try_for_each_concurrent(None, |(table, plan)| Box::pin(worker::run(session, table, plan)));
+    let discover = async {
+        while !session.spec.borrow().schemas.is_empty() {
+            tokio::time::sleep(DISCOVERY_INTERVAL).await;
+            for (options, plan) in discovery.find_tables(session).await? {
+                session.claim(|status| add_table(session, status, &options, &plan)).await?;
+                sender.unbounded_send(Ok(plan)).ok().context("the workers have ended")?;
+            }
+        }
+        Ok(())
+    };
+    let source = async {
+        if session.publication.is_needed {
+            session.run_stream(locked).await
+        } else {
+            session.keep_alive(locked).await
+        }
+    };
+    tokio::try_join!(Box::pin(source), session.report(), workers, Box::pin(discover)).map(drop)
 }
 
 async fn open_with_lock(source: &str, publication: &Publication) -> anyhow::Result<Connection> {
-    let mut replication = Connection::open_for_replication(source).await?;
+    let mut connection = if publication.is_needed {
+        Connection::open_for_replication(source).await?
+    } else {
+        let mut connection = Connection::open(source).await?;
+        // A frozen process loses its lock.
+        connection.query("set idle_session_timeout = '60s'").await?;
+        connection
+    };
     let started = Instant::now();
-    while !publication.try_lock(&mut replication).await? {
+    while !publication.try_lock(&mut connection).await? {
         ensure!(started.elapsed() < LOCK_WAIT, OtherRunner);
         tokio::time::sleep(PAUSE_MIN + started.elapsed() / 2).await;
     }
-    Ok(replication)
-}
-
-async fn describe_tables(
-    connection: &mut Connection,
-    spec: &v1::SyncSpec,
-    publication: &Publication,
-) -> anyhow::Result<Vec<Table>> {
-    let mut tables = Vec::new();
-    for options in &spec.tables {
-        tables.push(Table::describe(connection, options, &publication.name, None).await?);
-    }
-    Ok(tables)
+    Ok(connection)
 }
 
 /// Returns a text that changes with each failover and each crash. Both can lose commits that the runner has
@@ -202,70 +288,7 @@ async fn identify_server(
     connection: &mut Connection,
     replication: &mut Connection,
 ) -> anyhow::Result<String> {
-    let sql = "select pg_postmaster_start_time()";
-    let is_same = connection.query_text(sql).await? == replication.query_text(sql).await?;
-    ensure!(is_same, "the address leads to several servers: connect directly to the primary");
     let system = replication.query("IDENTIFY_SYSTEM").await?.pop().context("the server has no identity")?;
     let reset_at = connection.query_text("select stats_reset from pg_stat_archiver").await?;
     Ok(format!("{} {} {}", system.text(0)?, system.text(1)?, reset_at.unwrap_or_default()))
-}
-
-/// A table before the claim.
-struct TablePlan {
-    table: Table,
-    collection: Collection,
-    change: CollectionChange,
-    fingerprint: String,
-}
-
-impl TablePlan {
-    /// Another `context` requires a repair.
-    async fn new(
-        client: &Client,
-        table: Table,
-        options: &v1::SyncTable,
-        context: &str,
-    ) -> anyhow::Result<TablePlan> {
-        let collection = Mirror::find_collection(client, &options.collection, &table).await?;
-        let change = schema_change(&table, options, &collection.spec)?;
-        let parts = [context.as_bytes(), table.fingerprint.as_bytes(), &options.encode_to_vec()].concat();
-        Ok(TablePlan { table, collection, change, fingerprint: format!("{:016x}", xxh3_64(&parts)) })
-    }
-
-    /// Continues the `former` status for a stream that starts at `position`.
-    async fn status(
-        &self,
-        client: &Client,
-        former: &v1::SyncStatus,
-        position: u64,
-    ) -> anyhow::Result<v1::SyncTableStatus> {
-        let collection = self.collection.spec.name.clone();
-        let collection_id = self.collection.id.to_string();
-        let mut status = v1::SyncTableStatus { fingerprint: self.fingerprint.clone(), ..Default::default() };
-        if let Some(saved) = former.tables.iter().find(|saved| saved.collection_id == collection_id) {
-            status.clone_from(saved);
-            // Only saved positions are confirmed. So another one shows a new slot, or another consumer.
-            let has_gap = position != former.position;
-            if has_gap || saved.fingerprint != self.fingerprint || !self.change.add_vectors.is_empty() {
-                require_repair(&mut status);
-            }
-        } else if client.count(&collection, None).await?.count > 0 {
-            status.set_phase(Phase::Repairing);
-        }
-        Ok(v1::SyncTableStatus {
-            collection,
-            collection_id,
-            estimated_rows: self.table.estimated_rows,
-            ..status
-        })
-    }
-
-    /// Changes the schema. The claim must have saved the repair that this requires.
-    async fn apply(self, client: Client, ordinal: usize) -> anyhow::Result<FollowedTable> {
-        let TablePlan { table, mut collection, change, fingerprint } = self;
-        if change.add_vectors.len() + change.drop_vectors.len() + change.add_fields.len() > 0 {
-            collection = client.update_collection(&collection.spec.name, &change).await?;
-        }
-        Ok(FollowedTable { ordinal, mirror: Mirror::new(client, table, collection.spec)?, fingerprint })
-    }
 }

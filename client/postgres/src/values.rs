@@ -17,6 +17,9 @@ pub(crate) enum ValueType {
     Uuid,
     Date,
     Timestamp,
+    Point,
+    /// A shape of PostGIS.
+    Geography,
     /// Any other type, as `to_json` returns it.
     Json,
 }
@@ -33,6 +36,8 @@ impl ValueType {
             "uuid" => ValueType::Uuid,
             "date" => ValueType::Date,
             "timestamp" | "timestamptz" => ValueType::Timestamp,
+            "point" => ValueType::Point,
+            "geography" => ValueType::Geography,
             _ => ValueType::Json,
         }
     }
@@ -45,6 +50,7 @@ impl ValueType {
             ValueType::Text => FieldType::Keyword,
             ValueType::Uuid => FieldType::Uuid,
             ValueType::Date | ValueType::Timestamp => FieldType::Datetime,
+            ValueType::Point | ValueType::Geography => FieldType::Geo,
             ValueType::Json => return None,
         })
     }
@@ -70,6 +76,8 @@ impl ValueType {
                     .and_then(rfc3339)
                     .map(Value::Text)
             }
+            ValueType::Point => parse_point(text).and_then(place),
+            ValueType::Geography => parse_geography(text).and_then(place),
             _ => None,
         };
         value.unwrap_or_else(|| text.into())
@@ -87,10 +95,33 @@ impl ValueType {
                 Value::List(items.into_iter().map(|item| self.restore(item)).collect())
             }
             (ValueType::Float, Value::Int(integer)) => Value::Float(integer as f64),
-            (ValueType::Timestamp, Value::Text(text)) => self.parse(&text),
+            (ValueType::Timestamp | ValueType::Point | ValueType::Geography, Value::Text(text)) => {
+                self.parse(&text)
+            }
             (_, value) => value,
         }
     }
+}
+
+/// `x` is the longitude, as in PostGIS and in the extension `earthdistance`.
+fn place([x, y]: [f64; 2]) -> Option<Value> {
+    let fields = [("lon".to_owned(), Value::Float(x)), ("lat".to_owned(), Value::Float(y))];
+    (x.is_finite() && y.is_finite()).then(|| Value::Map(fields.into_iter().collect()))
+}
+
+fn parse_point(text: &str) -> Option<[f64; 2]> {
+    let (x, y) = text.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+    Some([x.parse().ok()?, y.parse().ok()?])
+}
+
+/// The text is extended well-known binary (EWKB) in hexadecimal digits: the byte order, the type, the
+/// reference system and the coordinates. Returns `None` for another shape than a point with two of them.
+fn parse_geography(text: &str) -> Option<[f64; 2]> {
+    let is_little_endian = text.starts_with("0101000020");
+    let digits = text.get(18..).filter(|_| is_little_endian || text.starts_with("0020000001"))?;
+    let (x, y) = digits.split_at_checked(16)?;
+    let [x, y] = [x, y].map(|digits| u64::from_str_radix(digits, 16).ok());
+    Some([x?, y?].map(|bits| f64::from_bits(if is_little_endian { bits.swap_bytes() } else { bits })))
 }
 
 /// A float represents the shortest decimal that denotes it. Unlike in a text file, each digit counts, because

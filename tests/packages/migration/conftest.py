@@ -41,11 +41,17 @@ def postgres_15():
 
 @pytest.fixture
 def sync(postgres):
-    with single_server() as server, postgres.database() as url, Sync(url, server) as created:
+    with postgres.database() as url, single_server() as server, Sync(url, server) as created:
         yield created
 
 
 @pytest.fixture(params=["postgres", "postgres_15"])
 def any_sync(request):
-    with single_server() as server, request.getfixturevalue(request.param).database() as url, Sync(url, server) as created:
+    with request.getfixturevalue(request.param).database() as url, single_server() as server, Sync(url, server) as created:
         yield created
+
+
+@pytest.fixture
+def own_postgres():
+    with Postgres() as postgres, single_server() as server, Sync(postgres.url(), server) as sync:
+        yield postgres, sync

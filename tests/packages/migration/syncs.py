@@ -6,6 +6,8 @@ import os
 import shutil
 import subprocess
 import tempfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -134,8 +136,29 @@ class Sync:
     def status(self):
         return next((sync.get("status") or {} for sync in self.db.syncs()), {})
 
-    def table_status(self):
-        return json.loads(self.command("status", "--output=json"))["syncs"][0]["tables"][0]
+    def table_status(self, name="t"):
+        tables = json.loads(self.command("status", "--output=json"))["syncs"][0]["tables"]
+        return next(table for table in tables if table["collection"] == name)
+
+    def store(self, *arguments):
+        """Runs the statements that the command prints until it accepts the tables. Returns them."""
+        command = [BINARY, "sync", self.url, "--store", *arguments]
+        statements = []
+        while (result := subprocess.run(command, env=self.environment, text=True, capture_output=True, timeout=TIMEOUT_S)).returncode:
+            sql = result.stderr.partition(" Run:\n")[2]
+            assert sql and sql not in statements, result.stderr
+            self.sql(sql)
+            statements.append(sql)
+        return "".join(statements)
+
+    def versions(self, name="t"):
+        return {record.key: record.version for record in self.current(name).scan()}
+
+    def await_save(self):
+        """Waits until the cluster has stored the present status."""
+        [(position,)] = self.sql("select pg_logical_emit_message(true, 'test', '')")
+        confirmed = f"select from pg_replication_slots where database = current_database() and confirmed_flush_lsn > '{position}'"
+        wait_until(lambda: self.sql(confirmed), "the slot advances")
 
     def await_error(self, text):
         wait_until(lambda: text in self.status().get("error", ""), f"the error contains {text}")
@@ -164,3 +187,22 @@ class Sync:
             print(statement)
             self.sql(statement)
             self.assert_equal(rows)
+
+
+@contextmanager
+def repeated(*steps):
+    """Repeats each step on its own thread, about 30 times per second."""
+    stop = threading.Event()
+
+    def repeat(step):
+        while not stop.wait(0.03):
+            step()
+
+    with ThreadPoolExecutor() as threads:
+        results = [threads.submit(repeat, step) for step in steps]
+        try:
+            yield
+        finally:
+            stop.set()
+    for result in results:
+        result.result()

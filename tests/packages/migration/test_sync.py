@@ -214,12 +214,12 @@ def test_long_numbers_in_a_key_remain_texts(sync):
     assert "0 different, 0 rejected" in sync.command("verify", "t")
 
 
-def test_condition_must_depend_only_on_the_row(any_sync):
+def test_condition_must_depend_only_on_the_row_and_its_joins(any_sync):
     any_sync.sql(f"""{TABLE} alter table t add at timestamptz default '2025-01-31', add today date; create table u (id int);
         create function listed(int) returns bool immutable language sql as 'select $1 in (table u)';
         create operator ### (function = listed, rightarg = int)""")
     for reason, conditions in {
-        "a subquery": ["id in (select id from u)", "n > 0 and exists (table u)"],
+        "all rows of public.u": ["id not in (select id from u)", "n > 0 and exists (table u)"],
         "listed(integer)": ["listed(id)", "listed(1)", "### id"],
         "the function": ["at < now()", "age(at) > '1 day'", "random() < 0.5", "body = current_setting('port')"],
         "the current": ["at < current_date", "body = user"],

@@ -4,29 +4,21 @@ import collections
 import os
 import random
 import signal
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 import psycopg
-import pytest
 from model_endpoint import ModelEndpoint
 from suite import IS_LONG
 
 from servers import single_server, started_cluster, wait_until
-from syncs import Postgres, Sync
+from syncs import Postgres, Sync, repeated
 
 TABLE = "create table t (id int primary key, body text); insert into t select id, id from generate_series(1, 300) id;"
 EMBED = ["--embed=body", "--model=m"]
 VECTOR = "array(select sin(id * k + {}) from generate_series(1, 520) k)"
 KEYS = 600
-
-
-@pytest.fixture
-def own_postgres():
-    with Postgres() as postgres, single_server() as server, Sync(postgres.url(), server) as sync:
-        yield postgres, sync
 
 
 def await_free_slot(sync):
@@ -173,25 +165,6 @@ def random_schema_change(rng):
             "alter table t detach partition b; delete from b where n = 3; alter table t attach partition b default",
         ]
     )
-
-
-@contextmanager
-def repeated(*steps):
-    """Repeats each step on its own thread, about 30 times per second."""
-    stop = threading.Event()
-
-    def repeat(step):
-        while not stop.wait(0.03):
-            step()
-
-    with ThreadPoolExecutor() as threads:
-        results = [threads.submit(repeat, step) for step in steps]
-        try:
-            yield
-        finally:
-            stop.set()
-    for result in results:
-        result.result()
 
 
 def test_random_writes_schema_changes_and_kills(own_postgres):

@@ -14,8 +14,9 @@ use crate::json::record_to;
 
 pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> anyhow::Result<()> {
     let mut connection = Connection::open(source).await?;
-    let options = v1::SyncTable { table, ..Default::default() };
-    let mut reader = TableReader::new(Table::describe(&mut connection, &options, "", key.as_deref()).await?)?;
+    // Like a poll, a single copy can read any view.
+    let options = v1::SyncTable { table, key: Vec::from_iter(key), every_seconds: 1, ..Default::default() };
+    let mut reader = TableReader::new(Table::describe(&mut connection, &options, "").await?)?;
     connection.begin_snapshot().await?;
     writeln!(std::io::stdout(), "{}", schema(&reader.table, reader.count(&mut connection).await?))?;
     for line in std::io::stdin().lines() {

@@ -2,12 +2,12 @@
 
 use anyhow::{Context as _, ensure};
 use flotilla_client::Client;
-use flotilla_postgres::{Connection, Publication};
+use flotilla_postgres::{Connection, Publication, Table};
 use flotilla_proto::v1;
 use flotilla_proto::v1::update_sync_request::Action;
 use serde_json::json;
 
-use super::status;
+use super::status::{self, update};
 use crate::output::{self, OutputFormat};
 
 pub(super) async fn run(
@@ -31,13 +31,16 @@ pub(super) async fn run(
             .tables
             .remove(position.with_context(|| format!("sync `{name}` has no collection `{collection}`"))?);
         ensure!(
-            !spec.tables.is_empty(),
+            !spec.tables.is_empty() || !spec.schemas.is_empty(),
             "`{collection}` is the last collection of the sync: omit --collection"
         );
-        update(client, name, Action::Define, &spec).await?;
-        if spec.tables.iter().all(|other| other.table != removed.table) {
-            warn(async { publication.withdraw(&mut connection?, Some(&removed.table)).await }.await);
+        for schema in spec.schemas.iter_mut().filter(|schema| status::is_in_schema(&removed.table, schema)) {
+            if !schema.excluded_tables.contains(&removed.table) {
+                schema.excluded_tables.push(removed.table.clone());
+            }
         }
+        update(client, name, Action::Define, &spec).await?;
+        warn(async { withdraw_unused(&mut connection?, &publication, &spec).await }.await);
         let text = format!("collection {collection} does not follow {} any more", removed.table);
         return output::print(format, &text, &json!({"removed_table": removed.table}));
     }
@@ -61,9 +64,17 @@ pub(super) async fn run(
     output::print(format, &format!("removed sync {name}; its collections remain"), &json!({"removed": name}))
 }
 
-async fn update(client: &Client, name: &str, action: Action, spec: &v1::SyncSpec) -> anyhow::Result<u64> {
-    let sync = v1::TableSync { spec: Some(spec.clone()), ..status::get(client, name).await? };
-    Ok(client.update_sync(action, sync).await?)
+/// Removes the tables from the publication that the remaining ones do not need.
+async fn withdraw_unused(
+    connection: &mut Connection,
+    publication: &Publication,
+    spec: &v1::SyncSpec,
+) -> anyhow::Result<()> {
+    let mut needed = Vec::new();
+    for options in &spec.tables {
+        needed.extend(Table::describe(connection, options, "").await?.dependencies);
+    }
+    publication.withdraw(connection, Some(&needed)).await
 }
 
 /// A publication without a slot keeps no WAL.

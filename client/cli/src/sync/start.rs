@@ -1,13 +1,13 @@
 //! Checks the source, creates the collections, defines the sync, and runs it unless the server does.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_client::{Client, CollectionChange, CollectionSpec, ErrorKind, Strategy};
+use flotilla_client::{Client, CollectionChange, ErrorKind};
 use flotilla_postgres::{
-    Connection, Publication, Runner, SOURCE_ANNOTATION, Table, find_sync, schema_change, stored_name,
+    Connection, Publication, Runner, SOURCE_ANNOTATION, Table, create_collection, find_schema, find_sync,
+    is_copy_of, schema_change, stored_name,
 };
 use flotilla_proto::syncs::{SYNC_NAME_BYTES_MAX, check_slot_name};
 use flotilla_proto::v1;
@@ -17,8 +17,8 @@ use itertools::Itertools as _;
 use serde_json::json;
 use tokio::sync::watch;
 
+use super::restore::new_slot_name;
 use super::{SyncStartArgs, status};
-use crate::import::SERVER_DEFAULT_PARTITIONS;
 use crate::output::{self, OutputFormat, one_line};
 use crate::progress::Progress;
 use crate::target::Target;
@@ -40,17 +40,34 @@ impl SyncStartArgs {
         let mut connection = Connection::open(&source).await?;
         let mut tables = Vec::new();
         let mut options = Vec::new();
+        let mut schemas = Vec::new();
         for name in &self.tables {
+            if let Some(schema) = find_schema(&mut connection, name).await? {
+                self.check_schema_options()?;
+                schemas.push(schema);
+                continue;
+            }
             let (table, table_options) = self.describe(&mut connection, name).await?;
             tables.push(table);
             options.push(table_options);
         }
         let client = target.client_with_models(self.embedding.models()).await?;
-        let (sync, spec) = self.definition(&client, source, &options).await?;
+        let (sync, spec) = self.definition(&client, source, &options, &schemas).await?;
         let name = sync.name.clone();
         let publication = Publication::new(&name, &spec);
-        let warnings = publication.check_server(&mut connection).await?;
-        publication.publish(&mut connection, &tables).await?;
+        let mut warnings = publication.check_server(&mut connection).await?;
+        for (table, options) in tables.iter().zip(&options) {
+            // A sync that exists must be able to continue. It rejects the rows with a repeated key.
+            if !sync.spec.as_ref().is_some_and(|spec| spec.tables.contains(options)) {
+                warnings.extend(table.check_before_copy(&mut connection).await?);
+            }
+        }
+        if self.every.is_some() {
+            tables.iter().try_for_each(Table::require_key)?;
+        } else {
+            let dependencies = tables.iter().flat_map(|table| table.dependencies.clone()).collect_vec();
+            publication.publish(&mut connection, &dependencies).await?;
+        }
         let is_new = sync.spec.is_none();
         let defined = async {
             for (table, options) in tables.iter().zip(&options) {
@@ -58,7 +75,10 @@ impl SyncStartArgs {
             }
             // A second instance must not interrupt the first one.
             if self.store || sync.spec.as_ref() != Some(&spec) {
-                client.update_sync(Action::Define, v1::TableSync { spec: Some(spec), ..sync }).await?;
+                // A runner begins a term whenever a table starts again, which is no conflict.
+                let present = find_sync(&client, &name).await?.filter(|present| present.spec == sync.spec);
+                let sync = v1::TableSync { spec: Some(spec), status: None, ..present.unwrap_or(sync) };
+                client.update_sync(Action::Define, sync).await?;
             }
             anyhow::Ok(())
         };
@@ -71,7 +91,7 @@ impl SyncStartArgs {
         }
         drop(connection);
         warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-        if self.store && target.data.is_some() {
+        if self.store && target.data.is_some() && publication.is_needed {
             eprintln!(
                 "warning: the sync runs only while a program has the folder open; PostgreSQL keeps its WAL in between"
             );
@@ -83,7 +103,24 @@ impl SyncStartArgs {
                 .flatten()
                 .with_context(|| format!("sync `{name}` is stored, and the server keeps trying"));
         }
-        follow(client, name).await
+        follow(client, name, publication.is_needed).await
+    }
+
+    fn check_schema_options(&self) -> anyhow::Result<()> {
+        let has_table_options = self.collection.given().is_some()
+            || self.condition.is_some()
+            || self.overwrite
+            || self.columns.len() + self.key.len() + self.fields.len() + self.distances.len() > 0
+            || !self.embedding.fields().is_empty();
+        ensure!(
+            !has_table_options,
+            "a whole schema accepts no options for a table: repeat the command with the same --name for such a table"
+        );
+        Ok(())
+    }
+
+    fn every_seconds(&self) -> u64 {
+        self.every.map_or(0, |interval| interval.as_secs())
     }
 
     async fn describe(
@@ -95,10 +132,12 @@ impl SyncStartArgs {
             table: name.to_owned(),
             columns: field_arg::all(&self.columns),
             condition: self.condition.clone().unwrap_or_default(),
+            key: field_arg::all(&self.key),
+            every_seconds: self.every_seconds(),
             fields: self.fields.iter().map(|(path, kind)| (path.clone(), kind.name())).collect(),
             ..Default::default()
         };
-        let table = Table::describe(connection, &options, "", None).await?;
+        let table = Table::describe(connection, &options, "").await?;
         options.table.clone_from(&table.name);
         options.collection =
             self.collection.given().map_or_else(|| stored_name(&table.short_name), str::to_owned);
@@ -123,13 +162,16 @@ impl SyncStartArgs {
         client: &Client,
         source: String,
         tables: &[v1::SyncTable],
+        schemas: &[String],
     ) -> anyhow::Result<(v1::TableSync, v1::SyncSpec)> {
         if let Some(name) = tables.iter().map(|table| &table.collection).duplicates().next() {
             bail!(
                 "two tables would have the collection `{name}`: add one of them with --name and --collection"
             );
         }
-        let default = stored_name(&tables[0].collection).to_lowercase().replace('-', "_");
+        let first = schemas.first().or(tables.first().map(|table| &table.collection));
+        let default =
+            stored_name(first.map_or("", |name| name.trim_matches('"'))).to_lowercase().replace('-', "_");
         let name = self.name.clone().unwrap_or_else(|| format!("{default:.SYNC_NAME_BYTES_MAX$}"));
         check_slot_name("--name", &name, SYNC_NAME_BYTES_MAX)?;
         let mut sync = v1::TableSync { name: name.clone(), ..Default::default() };
@@ -148,8 +190,7 @@ impl SyncStartArgs {
         }
         let mut spec = sync.spec.clone().unwrap_or_else(|| v1::SyncSpec {
             source: source.clone(),
-            // Another cluster can follow the same table.
-            slot: format!("flotilla_{name}_{:08x}", RandomState::new().hash_one(&name) as u32),
+            slot: new_slot_name(&name),
             verify_seconds: VERIFY_SECONDS_DEFAULT,
             ..Default::default()
         });
@@ -173,13 +214,38 @@ impl SyncStartArgs {
                 old.table
             );
         }
-        spec.tables.retain(|old| tables.iter().all(|new| new.collection != old.collection));
-        spec.tables.extend_from_slice(tables);
-        spec.tables.sort_by(|a, b| a.collection.cmp(&b.collection));
+        self.add_to_spec(&mut spec, tables, schemas);
         let verify_seconds = self.verify_every.map_or(spec.verify_seconds, |interval| interval.as_secs());
         let spec = v1::SyncSpec { source, stored: self.store, verify_seconds, removing: false, ..spec };
         spec.check()?;
         Ok((sync, spec))
+    }
+
+    /// Keeps the order, so that a repeated command changes nothing.
+    fn add_to_spec(&self, spec: &mut v1::SyncSpec, tables: &[v1::SyncTable], schemas: &[String]) {
+        let every_seconds = self.every_seconds();
+        for name in schemas {
+            let Some(schema) = spec.schemas.iter_mut().find(|schema| schema.schema == *name) else {
+                spec.schemas.push(v1::SyncSchema {
+                    schema: name.clone(),
+                    every_seconds,
+                    ..Default::default()
+                });
+                continue;
+            };
+            for table in spec.tables.iter_mut().filter(|table| status::is_in_schema(&table.table, schema)) {
+                if table.every_seconds == schema.every_seconds {
+                    table.every_seconds = every_seconds;
+                }
+            }
+            schema.every_seconds = every_seconds;
+        }
+        for new in tables {
+            match spec.tables.iter_mut().find(|old| old.collection == new.collection) {
+                Some(old) => old.clone_from(new),
+                None => spec.tables.push(new.clone()),
+            }
+        }
     }
 
     /// The runner adapts the other parts of an existing collection.
@@ -196,13 +262,16 @@ impl SyncStartArgs {
         let client = models::client_for(client, &change.embeddings);
         let spec = match client.get_or_create_collection(name).await {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
-                return create_collection(&client, table, options, change).await;
+                let notes = create_collection(&client, table, options, change).await?;
+                eprintln!("created collection {name} for {}", table.name);
+                notes.iter().for_each(|note| eprintln!("note: {note}"));
+                return Ok(());
             }
             found => found?.0.spec,
         };
         ensure!(spec.name == *name, "`{name}` is an alias: pass --collection {}", spec.name);
         schema_change(table, options, &spec)?;
-        let is_own = spec.annotations.get(SOURCE_ANNOTATION) == Some(&table.origin);
+        let is_own = is_copy_of(&spec, name, table);
         ensure!(
             is_own || self.overwrite || client.count(name, None).await?.count == 0,
             "collection `{name}` has records from another source: pass another --collection, or --overwrite"
@@ -226,48 +295,12 @@ impl SyncStartArgs {
     }
 }
 
-/// `own` contains the parts that do not depend on the table.
-async fn create_collection(
-    client: &Client,
-    table: &Table,
-    options: &v1::SyncTable,
-    own: CollectionChange,
-) -> anyhow::Result<()> {
-    let mut spec = CollectionSpec {
-        name: options.collection.clone(),
-        vectors: own.add_vectors,
-        embeddings: own.embeddings,
-        annotations: own.annotations,
-        partitions: SERVER_DEFAULT_PARTITIONS,
-        strategy: Strategy::SERVER_DEFAULT,
-        ..Default::default()
-    };
-    let change = schema_change(table, options, &spec)?;
-    spec.vectors.extend(change.add_vectors);
-    spec.lenient_fields = change.add_fields.keys().cloned().collect();
-    spec.fields = change.add_fields;
-    let created = client.create_collection(&spec).await?;
-    eprintln!("created collection {} for {}", spec.name, table.name);
-    let guesses = table.columns.iter().filter_map(|column| {
-        let name = &column.name;
-        let distance = column.form.filter(|_| column.distance().is_none() && !options.distances.contains_key(name))?.distance();
-        Some(format!("the vector '{name}' has the distance {distance}, because its indexes select none that fits; see --distance"))
-    });
-    table
-        .notes
-        .iter()
-        .cloned()
-        .chain(guesses)
-        .chain(created.warnings)
-        .for_each(|note| eprintln!("note: {note}"));
-    Ok(())
-}
-
 async fn await_start(client: &Client, name: &str, format: OutputFormat) -> anyhow::Result<()> {
     loop {
         let status = status::get(client, name).await?.status.unwrap_or_default();
         ensure!(status.error.is_empty(), status.error);
         if status.running {
+            status::problems(&status).iter().for_each(|problem| eprintln!("warning: {problem}"));
             let text = format!("{} runs sync {name}: see `flotilla sync status`", status.runner);
             return output::print(format, &text, &json!({"stored": name, "runner": status.runner}));
         }
@@ -275,7 +308,7 @@ async fn await_start(client: &Client, name: &str, format: OutputFormat) -> anyho
     }
 }
 
-async fn follow(client: Client, name: String) -> anyhow::Result<()> {
+async fn follow(client: Client, name: String, has_slot: bool) -> anyhow::Result<()> {
     let runner = Runner::new(client, name.clone(), None);
     tokio::select! {
         () = runner.run() => eprintln!("sync {name} was removed, or is stored in the server now"),
@@ -283,7 +316,9 @@ async fn follow(client: Client, name: String) -> anyhow::Result<()> {
         signal = tokio::signal::ctrl_c() => {
             signal?;
             let _ = tokio::time::timeout(STOP_TIMEOUT, runner.save_error("its command was interrupted")).await;
-            eprintln!("PostgreSQL keeps its WAL until you repeat this command, or run `flotilla sync remove {name}`");
+            if has_slot {
+                eprintln!("PostgreSQL keeps its WAL until you repeat this command, or run `flotilla sync remove {name}`");
+            }
         }
     }
     Ok(())

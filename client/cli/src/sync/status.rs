@@ -5,6 +5,7 @@ use flotilla_client::Client;
 use flotilla_proto::syncs::format_lsn;
 use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
+use flotilla_proto::v1::update_sync_request::Action;
 use itertools::Itertools as _;
 use serde_json::json;
 
@@ -15,6 +16,32 @@ use crate::table::ItemTable;
 pub(super) async fn get(client: &Client, name: &str) -> anyhow::Result<v1::TableSync> {
     let found = client.list_syncs(name).await?.into_iter().find(|sync| sync.name == name);
     found.with_context(|| format!("sync `{name}` does not exist; `flotilla sync status` lists all"))
+}
+
+/// Uses the present term, because a runner begins one whenever a table starts again.
+pub(super) async fn update(
+    client: &Client,
+    name: &str,
+    action: Action,
+    spec: &v1::SyncSpec,
+) -> anyhow::Result<()> {
+    let sync = v1::TableSync { spec: Some(spec.clone()), status: None, ..get(client, name).await? };
+    client.update_sync(action, sync).await?;
+    Ok(())
+}
+
+/// `table` has its schema, and is quoted as by PostgreSQL.
+pub(super) fn is_in_schema(table: &str, schema: &v1::SyncSchema) -> bool {
+    table.strip_prefix(&schema.schema).is_some_and(|rest| rest.starts_with('.'))
+}
+
+/// Describes the tables that have an error, and those without a collection.
+pub(super) fn problems(status: &v1::SyncStatus) -> Vec<String> {
+    let stopped = status.tables.iter().filter(|table| !table.error.is_empty() && table.error != status.error);
+    let stopped = stopped.map(|table| format!("{}: stopped: {}", table.collection, table.error));
+    stopped
+        .chain(status.omitted.iter().map(|(table, reason)| format!("{table}: omitted: {reason}")))
+        .collect()
 }
 
 pub(super) async fn print(client: &Client, name: Option<String>, format: OutputFormat) -> anyhow::Result<()> {
@@ -45,7 +72,7 @@ fn describe(sync: &v1::TableSync) -> String {
     };
     let tables = ItemTable::new(&status.tables)
         .left("collection", 60, |table| &table.collection)
-        .left("phase", 10, |table| phase_name(table.phase()))
+        .left("phase", 10, |table| if table.error.is_empty() { phase_name(table.phase()) } else { "stopped" })
         .right("copied", 20, |table| thousands(table.copied_rows))
         .left("position", 20, |table| or_dash((table.position > 0).then(|| format_lsn(table.position))))
         .left("last full read", 30, |table| {
@@ -54,13 +81,15 @@ fn describe(sync: &v1::TableSync) -> String {
         .right("repaired", 20, |table| thousands(table.differing_rows))
         .right("rejected", 20, |table| thousands(table.rejected_rows()));
     let wal = size_text(status.retained_wal_bytes);
-    let mut text = format!(
-        "{}: {state}\n  {}, slot {} with {wal} of WAL\n{}",
-        sync.name,
-        spec.source,
-        spec.slot,
-        tables.render()
-    );
+    let slot = if spec.needs_slot() {
+        format!("slot {} with {wal} of WAL", spec.slot)
+    } else {
+        "no slot".to_owned()
+    };
+    let mut text = format!("{}: {state}\n  {}, {slot}\n{}", sync.name, spec.source, tables.render());
+    for problem in problems(&status) {
+        text += &format!("  {}\n", problem.lines().map(one_line).join("\n  "));
+    }
     for table in &status.tables {
         for (key, reason) in &table.rejected {
             text += &format!("  {}\n", one_line(&format!("{}: {key}: rejected: {reason}", table.collection)));
@@ -76,12 +105,12 @@ fn to_json(sync: &v1::TableSync) -> serde_json::Value {
         json!({
             "collection": table.collection, "phase": phase_name(table.phase()), "position": format_lsn(table.position),
             "copied_rows": table.copied_rows, "verified_ms": table.verified_ms, "differing_rows": table.differing_rows,
-            "rejected_rows": table.rejected_rows(), "rejected": table.rejected,
+            "rejected_rows": table.rejected_rows(), "rejected": table.rejected, "error": table.error,
         })
     });
     json!({
         "name": sync.name, "source": spec.source, "slot": spec.slot, "stored": spec.stored, "running": status.running,
         "runner": status.runner, "error": status.error, "lag_ms": status.lag_ms,
-        "retained_wal_bytes": status.retained_wal_bytes, "tables": tables.collect_vec(),
+        "retained_wal_bytes": status.retained_wal_bytes, "tables": tables.collect_vec(), "omitted": status.omitted,
     })
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use flotilla_client::Client;
-use flotilla_postgres::{Comparison, Connection, DifferenceKind, Mirror, Table};
+use flotilla_postgres::{Comparison, Connection, DifferenceKind, Mirror, Table, find_collection};
 use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
 use flotilla_proto::v1::update_sync_request::Action;
@@ -26,10 +26,9 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let mut differing = compare(client, name, format).await?;
     if differing > 0 && repairs {
-        let mut sync = status::get(client, name).await?;
-        let spec = sync.spec.get_or_insert_default();
+        let mut spec = status::get(client, name).await?.spec.unwrap_or_default();
         spec.repairs = spec.repairs.wrapping_add(1);
-        client.update_sync(Action::Define, sync).await?;
+        status::update(client, name, Action::Define, &spec).await?;
         output::print(
             format,
             &format!("repairing {}", counted(differing, "record")),
@@ -45,18 +44,19 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Waits for the end of all copies and repairs.
+/// Waits for the end of all copies and repairs. Some tables can still have errors.
 async fn await_following(client: &Client, name: &str) -> anyhow::Result<v1::TableSync> {
     let mut stopped_polls = 0;
     loop {
         let sync = status::get(client, name).await?;
-        if !sync.status.as_ref().is_some_and(|status| status.running) {
-            stopped_polls += 1;
-            ensure!(
-                stopped_polls < STOPPED_POLLS_MAX,
-                "sync `{name}` does not run: see `flotilla sync status`"
-            );
-        } else if sync.table_statuses().iter().all(|table| table.phase() == Phase::Following) {
+        let is_running = sync.status.as_ref().is_some_and(|status| status.running);
+        let (stopped, working): (Vec<_>, Vec<_>) =
+            sync.table_statuses().iter().partition(|table| !table.error.is_empty());
+        stopped_polls += usize::from(!is_running || !stopped.is_empty());
+        let has_waited = stopped_polls >= STOPPED_POLLS_MAX;
+        ensure!(is_running || !has_waited, "sync `{name}` does not run: see `flotilla sync status`");
+        let are_following = working.iter().all(|table| table.phase() == Phase::Following);
+        if is_running && are_following && (stopped.is_empty() || has_waited) {
             return Ok(sync);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -68,15 +68,24 @@ async fn compare(client: &Client, name: &str, format: OutputFormat) -> anyhow::R
     let sync = await_following(client, name).await?;
     let spec = sync.spec.clone().unwrap_or_default();
     let mut total = 0;
+    let mut stopped = Vec::new();
     for (options, status) in spec.tables.iter().zip(sync.table_statuses()) {
         let name = &options.collection;
         let mut connection = Connection::open(&spec.source).await?;
-        // The sync must first adapt the collection to a new definition of the table.
-        Comparison::await_commits(&mut connection, client, name).await?;
-        let table = Table::describe(&mut connection, options, "", None).await?;
-        let collection = Mirror::find_collection(client, name, &table).await?;
+        if !status.error.is_empty() {
+            stopped.push(format!("{name} does not follow {}: {}", options.table, status.error));
+            continue;
+        }
+        // The next poll can be hours away.
+        let is_following = options.every_seconds == 0;
+        if is_following {
+            // The sync must first adapt the collection to a new definition of the table.
+            Comparison::await_commits(&mut connection, client, name).await?;
+        }
+        let table = Table::describe(&mut connection, options, "").await?;
+        let collection = find_collection(client, name, &table).await?;
         let mirror = Mirror::new(client.clone(), table, collection.spec)?;
-        let mut comparison = Comparison::start(&mirror, connection, true).await?;
+        let mut comparison = Comparison::start(&mirror, connection, is_following).await?;
         let mut differing = 0;
         let mut rejected = 0;
         while let Some(differences) = comparison.next().await? {
@@ -93,8 +102,9 @@ async fn compare(client: &Client, name: &str, format: OutputFormat) -> anyhow::R
             }
         }
         let position = comparison.position.unwrap_or_default();
+        let moment = if is_following { format!(" at {position}") } else { String::new() };
         let text = format!(
-            "{name}: {} at {position}, {} different, {} rejected",
+            "{name}: {}{moment}, {} different, {} rejected",
             counted(comparison.rows, "row"),
             thousands(differing),
             thousands(rejected)
@@ -105,5 +115,6 @@ async fn compare(client: &Client, name: &str, format: OutputFormat) -> anyhow::R
         output::print(format, &text, &document)?;
         total += differing;
     }
+    ensure!(stopped.is_empty(), stopped.join("\n"));
     Ok(total)
 }

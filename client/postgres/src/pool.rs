@@ -1,0 +1,89 @@
+//! The connections that the tables of a sync share.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use anyhow::ensure;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::connection::{Connection, LOCK_WAIT_MAX, waits_for_lock};
+
+/// Also limits the batches of rows in memory.
+const CONNECTIONS_MAX: usize = 8;
+const START_TIME_SQL: &str = "select pg_postmaster_start_time()";
+
+/// A new connection has reached another process of PostgreSQL than the first one.
+#[derive(Debug, thiserror::Error)]
+#[error("PostgreSQL has restarted, or the address leads to several servers: connect directly to one")]
+pub(crate) struct OtherServer;
+
+/// See the module. It opens connections when they are needed.
+pub(crate) struct Pool {
+    url: String,
+    server_start: Option<String>,
+    idle: RefCell<Vec<Connection>>,
+    permits: Semaphore,
+}
+
+impl Pool {
+    /// All connections will lead to the same server as `other`.
+    pub async fn new(url: &str, other: &mut Connection) -> anyhow::Result<Pool> {
+        Ok(Pool {
+            url: url.to_owned(),
+            server_start: other.query_text(START_TIME_SQL).await?,
+            idle: RefCell::default(),
+            permits: Semaphore::new(CONNECTIONS_MAX),
+        })
+    }
+
+    /// Opens a connection outside the pool.
+    pub async fn open(&self) -> anyhow::Result<Connection> {
+        let mut connection = Connection::open(&self.url).await?;
+        ensure!(connection.query_text(START_TIME_SQL).await? == self.server_start, OtherServer);
+        Ok(connection)
+    }
+
+    /// Repeats `work` while a table is locked. Other tables can use the connection in between.
+    pub async fn run<T>(
+        &self,
+        work: impl AsyncFnMut(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        self.run_within(LOCK_WAIT_MAX, work).await
+    }
+
+    /// Like [`Pool::run`], with another limit for the wait.
+    pub async fn run_within<T>(
+        &self,
+        lock_wait: Duration,
+        mut work: impl AsyncFnMut(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let started = Instant::now();
+        loop {
+            let permit = self.permits.acquire().await?;
+            let idle = self.idle.borrow_mut().pop();
+            let was_idle = idle.is_some();
+            let mut connection = match idle {
+                Some(connection) => connection,
+                None => self.open().await?,
+            };
+            connection.lock_wait = Duration::ZERO;
+            let result = work(&mut connection).await;
+            if !connection.is_broken {
+                self.idle.borrow_mut().push(connection);
+            } else if was_idle {
+                // Servers and firewalls close idle connections.
+                continue;
+            }
+            drop(permit);
+            if !waits_for_lock(result.as_ref().err(), started, lock_wait).await {
+                return result;
+            }
+        }
+    }
+
+    /// See [`Connection::query_text`].
+    pub async fn query_text(&self, sql: &str) -> anyhow::Result<Option<String>> {
+        self.run(async |connection| connection.query_text(sql).await).await
+    }
+}
