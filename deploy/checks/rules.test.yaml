@@ -40,6 +40,7 @@ tests:
       - {series: 'flotilla_backup_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "0+60x64 300+60x25"}
       - {series: 'flotilla_backup_marker_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "3x90"}
       - {series: 'flotilla_sync_running{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "1x90"}
+      - {series: 'flotilla_sync_stopped_tables{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "0x90"}
       - {series: 'flotilla_sync_lag_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "0.05x90"}
       - {series: 'flotilla_sync_retained_wal_bytes{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "16000000x90"}
       - {series: 'flotilla_sync_rejected_rows{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "0x90"}
@@ -332,12 +333,14 @@ tests:
       - {series: 'flotilla_sync_running{namespace="prod",release="flotilla",pod="flotilla-shard-0",sync="crm"}', values: "0x17 stale"}
       - {series: 'flotilla_sync_running{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="crm"}', values: "_x18 0x2"}
       - {series: 'flotilla_sync_running{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "1x17 0x2"}
+      - {series: 'flotilla_sync_stopped_tables{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "1x17 0 1x1"}
       - {series: 'flotilla_sync_lag_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "90x20"}
       - {series: 'flotilla_sync_retained_wal_bytes{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "2000000000x20"}
       - {series: 'flotilla_sync_rejected_rows{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "2x20"}
       - {series: 'flotilla_sync_differing_rows{namespace="prod",release="flotilla",pod="flotilla-shard-1",sync="shop"}', values: "3x20"}
     promql_expr_test:
       - {expr: 'count by (sync) (ALERTS{alertname="FlotillaSyncStopped",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{sync="crm"}', value: 1}]}
+      - {expr: 'count by (sync) (ALERTS{alertname="FlotillaSyncTableStopped",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{sync="shop"}', value: 1}]}
       - {expr: 'count by (sync) (ALERTS{alertname="FlotillaSyncLag",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{sync="shop"}', value: 1}]}
       - {expr: 'count by (sync) (ALERTS{alertname="FlotillaSyncRetainedWal",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{sync="shop"}', value: 1}]}
       - {expr: 'count by (sync) (ALERTS{alertname="FlotillaSyncRejectedRows",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{sync="shop"}', value: 1}]}

@@ -335,6 +335,14 @@ groups:
         annotations:
           summary: A sync from PostgreSQL does not run
           description: "The sync {{ $labels.sync }} applies no changes, and PostgreSQL retains WAL for its slot."
+      - alert: FlotillaSyncTableStopped
+        # Each new attempt clears the error for a moment.
+        expr: max by (namespace, release, sync) (max_over_time(flotilla_sync_stopped_tables{$own}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A collection does not follow its table
+          description: "{{ $value }} tables of the sync {{ $labels.sync }} have an error, so their collections become stale."
       - alert: FlotillaSyncLag
         expr: max by (namespace, release, sync) (flotilla_sync_lag_seconds{$own}) > 60
         for: 10m

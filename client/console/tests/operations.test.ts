@@ -179,6 +179,12 @@ consoleTest("a sync shows its progress, its rejected rows and its error", async 
   await card.getByRole("row", { name: "17 public.machines The vector has 2 dimensions" }).waitFor();
   await checkPage(page, "syncs");
 
+  status.tables![0]!.error = "the table does not exist";
+  status.omitted = { "public.log": "it has no primary key" };
+  await db.call("cluster/update_sync", { action: "report", sync: { name, term, status } });
+  await card.getByRole("row", { name: "public.articles Stopped The table does not exist" }).waitFor();
+  await card.getByRole("row", { name: "public.log Omitted It has no primary key" }).waitFor();
+
   status.error = "password authentication failed";
   await db.call("cluster/update_sync", { action: "report", sync: { name, term, status } });
   await card.getByRole("alert").getByText(status.error).waitFor();

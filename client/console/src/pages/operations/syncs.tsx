@@ -56,6 +56,12 @@ function Sync({ name, spec, status }: v1.TableSync) {
   const rejections = tables.flatMap(({ table, status }) =>
     Object.entries(status?.rejected ?? {}).map(([key, reason]) => ({ table, key, reason })),
   );
+  const problems = [
+    ...tables.flatMap(({ table, status }) =>
+      status?.error ? [{ table, state: "Stopped", reason: status.error }] : [],
+    ),
+    ...Object.entries(status?.omitted ?? {}).map(([table, reason]) => ({ table, state: "Omitted", reason })),
+  ];
   return (
     <div class="operations-sync">
       <header class="stack-tight">
@@ -72,13 +78,20 @@ function Sync({ name, spec, status }: v1.TableSync) {
         {!status?.running && (
           <Notice
             tone={status?.error ? "danger" : "warning"}
-            title="PostgreSQL retains WAL until this sync runs again or is removed."
+            title={
+              [...spec!.tables, ...spec!.schemas].some(({ every_seconds }) => !every_seconds)
+                ? "PostgreSQL retains WAL until this sync runs again or is removed."
+                : "The collections are not updated until this sync runs again."
+            }
           >
             {status?.error && <Prose text={sentence(truncate(status.error, 1_000))} />}
           </Notice>
         )}
       </header>
       <Table label={`Tables of ${name}`} rows={tables} columns={TABLE_COLUMNS} pageSize={10} />
+      {problems.length > 0 && (
+        <Table label={`Problems of ${name}`} rows={problems} columns={PROBLEM_COLUMNS} pageSize={5} />
+      )}
       {rejections.length > 0 && (
         <Table
           label={`Rejected rows of ${name}`}
@@ -92,6 +105,9 @@ function Sync({ name, spec, status }: v1.TableSync) {
 }
 
 function Phase({ table, status }: SyncedTable) {
+  if (status?.error) {
+    return <Badge>Stopped</Badge>;
+  }
   if (status?.phase !== "copying") {
     return <Badge>{sentence(status?.phase ?? "waiting")}</Badge>;
   }
@@ -138,15 +154,22 @@ const TABLE_COLUMNS: Column<SyncedTable>[] = [
   },
 ];
 
+function Reason({ reason }: { reason: string }) {
+  return (
+    <p class="ring-note">
+      <Prose text={sentence(truncate(reason, 300))} />
+    </p>
+  );
+}
+
+const PROBLEM_COLUMNS: Column<{ table: string; state: string; reason: string }>[] = [
+  { header: "Table that is not followed", cell: ({ table }) => truncate(table, 60) },
+  { header: "State", cell: ({ state }) => state, wide: true },
+  { header: "Reason", cell: Reason },
+];
+
 const REJECTION_COLUMNS: Column<{ table: string; key: string; reason: string }>[] = [
   { header: "Rejected row", cell: ({ key }) => <span class="mono">{truncate(key, 100)}</span> },
   { header: "Table", cell: ({ table }) => truncate(table, 60), wide: true },
-  {
-    header: "Reason",
-    cell: ({ reason }) => (
-      <p class="ring-note">
-        <Prose text={sentence(truncate(reason, 300))} />
-      </p>
-    ),
-  },
+  { header: "Reason", cell: Reason },
 ];
