@@ -9,6 +9,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use flotilla_client::Key;
 use tokio::sync::Notify;
@@ -60,7 +61,7 @@ impl Changes {
 pub(crate) struct Backlog {
     waiting: RefCell<Option<Changes>>,
     running: RefCell<Option<Rc<Changes>>>,
-    /// The last time at which the backlog was empty, or has finished a round.
+    /// The last time at which the backlog was empty, or has made progress.
     advanced_at: Cell<Option<Instant>>,
     pub has_news: Notify,
 }
@@ -69,7 +70,7 @@ impl Backlog {
     /// The first change of a round has this start and this time.
     pub fn add(&self, start: u64, committed_at: Instant, add: impl FnOnce(&mut Changes)) {
         if self.first().is_none() {
-            self.advanced_at.set(Some(Instant::now()));
+            self.record_progress();
         }
         add(self.waiting.borrow_mut().get_or_insert_with(|| Changes::new(start, committed_at)));
         self.has_news.notify_one();
@@ -86,7 +87,16 @@ impl Backlog {
 
     pub fn finish(&self) {
         self.running.take();
+        self.record_progress();
+    }
+
+    pub fn record_progress(&self) {
         self.advanced_at.set(Some(Instant::now()));
+    }
+
+    /// Returns how long changes have waited without any progress.
+    fn stall(&self) -> Duration {
+        self.first().and(self.advanced_at.get()).map_or(Duration::ZERO, |time| time.elapsed())
     }
 
     /// Returns the start and the commit of the oldest change.
@@ -138,9 +148,16 @@ impl TableQueue {
         self.backlogs().into_iter().filter_map(|backlog| Some(backlog.first()?.1)).min()
     }
 
-    /// Returns since when changes wait without any progress.
-    pub fn stalled_since(&self) -> Option<Instant> {
-        self.backlogs().into_iter().filter_map(|backlog| backlog.first().and(backlog.advanced_at.get())).min()
+    pub fn is_stalled(&self, duration: Duration) -> bool {
+        self.backlogs().into_iter().any(|backlog| backlog.stall() > duration)
+    }
+
+    /// Empties a full backlog without progress for this duration, except for its running round. If it returns
+    /// true, the collection needs a repair.
+    pub fn discard_overflow(&self, duration: Duration) -> bool {
+        let overflown =
+            self.backlogs().into_iter().find(|backlog| backlog.is_full() && backlog.stall() > duration);
+        overflown.is_some_and(|backlog| backlog.waiting.take().is_some())
     }
 
     /// The collection needs a repair afterwards.

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connection::Connection;
+use crate::keys::key_hash;
 use crate::mirror::{CheckedRows, Mirror};
 use crate::reader::SourceRow;
 
@@ -299,10 +300,6 @@ fn add(ranges: &mut [RangeSums], key: &Key, hash: u64) {
     let range = &mut ranges[range_of(key)];
     range.records = range.records.wrapping_add(hash);
     range.keys = range.keys.wrapping_add(key_hash(key));
-}
-
-fn key_hash(key: &Key) -> u64 {
-    xxh3_64(&key.canonical().to_bytes())
 }
 
 fn range_of(key: &Key) -> usize {

@@ -36,7 +36,7 @@ pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) const LOCK_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Override the defaults of the server, the database and the role.
-const SETTINGS: [(&str, &str); 15] = [
+const SETTINGS: [(&str, &str); 16] = [
     ("application_name", "flotilla"),
     // A value has one text, in queries and in the stream.
     ("client_encoding", "UTF8"),
@@ -50,6 +50,8 @@ const SETTINGS: [(&str, &str); 15] = [
     ("default_transaction_isolation", "read committed"),
     ("plan_cache_mode", "force_generic_plan"),
     ("jit", "off"),
+    // Each cursor is read to its end.
+    ("cursor_tuple_fraction", "1"),
     ("statement_timeout", "0"),
     // A query can hold the lock of one partition and wait for another. It must give up before the application
     // looks for a deadlock.

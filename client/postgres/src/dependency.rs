@@ -10,7 +10,7 @@ use crate::connection::{Connection, TextRow};
 use crate::keys::{key_of, split_key};
 
 /// A table that a view uses twice has two of them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Dependency {
     pub(crate) oid: u32,
     /// With its schema, quoted for SQL.
@@ -24,7 +24,7 @@ pub struct Dependency {
 }
 
 /// Joins the tables between a dependency and the key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct KeyLookup {
     /// The part of the query between `select` and `in`.
     pub sql: String,
@@ -52,25 +52,34 @@ impl KeyLookup {
         Ok((rows.len() <= keys_max).then_some((keys_in(&rows)?, horizon)))
     }
 
+    /// Includes repetitions.
+    pub async fn count(&self, connection: &mut Connection, values: &[Key]) -> anyhow::Result<u64> {
+        let count = connection
+            .query_text(&format!("select count(*) from (select {}) keys", self.query(values)))
+            .await?;
+        Ok(count.unwrap_or_default().parse()?)
+    }
+
+    pub fn distinct_keys_sql(&self, values: &[Key]) -> String {
+        format!("select distinct {}", self.query(values))
+    }
+
     /// Stores any number of keys in PostgreSQL for [`KeyLookup::fetch`], without keeping a snapshot or a lock.
     /// Returns the position, like [`KeyLookup::find`].
     pub async fn hold(&self, connection: &mut Connection, values: &[Key]) -> anyhow::Result<u64> {
-        let sql = format!(
-            "close all; set local cursor_tuple_fraction = 1;
-            declare keys no scroll cursor with hold for select distinct {} order by 1; {HORIZON_SQL}",
-            self.query(values)
-        );
-        horizon_in(connection.query(&sql).await?.pop())
+        let select = self.distinct_keys_sql(values);
+        connection.query(&format!("declare keys no scroll cursor with hold for {select} order by 1")).await?;
+        KeyLookup::horizon(connection).await
     }
 
     /// Returns `None` at the end.
     pub async fn fetch(connection: &mut Connection, count: usize) -> anyhow::Result<Option<Vec<Key>>> {
-        let rows = connection.query(&format!("fetch {count} from keys")).await?;
-        if rows.is_empty() {
-            connection.query("close keys").await?;
-            return Ok(None);
-        }
-        keys_in(&rows).map(Some)
+        let keys = keys_in(&connection.query(&format!("fetch {count} from keys")).await?)?;
+        Ok(Some(keys).filter(|keys| !keys.is_empty()))
+    }
+
+    pub async fn horizon(connection: &mut Connection) -> anyhow::Result<u64> {
+        horizon_in(connection.query(HORIZON_SQL).await?.pop())
     }
 
     fn query(&self, values: &[Key]) -> String {

@@ -30,7 +30,7 @@ struct FoundTable {
     name: String,
     short_name: String,
     is_in_extension: bool,
-    /// Changes with its rights and its indexes.
+    /// Changes with its rights, its indexes and its publications.
     version: String,
 }
 

@@ -3,6 +3,10 @@
 
 use flotilla_client::Key;
 use itertools::Itertools as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// 8 MiB, in which 1,000,000 keys share 1.5 % of their bits.
+const FILTER_BITS: usize = 1 << 26;
 
 pub(crate) fn join_key(values: &[&str]) -> Key {
     match values {
@@ -35,6 +39,30 @@ pub(crate) fn split_escaped(text: &str) -> Vec<String> {
     }
     values.push(value);
     values
+}
+
+/// Is equal for all notations of a UUID.
+pub(crate) fn key_hash(key: &Key) -> u64 {
+    xxh3_64(&key.canonical().to_bytes())
+}
+
+/// A Bloom filter with one hash.
+pub(crate) struct KeyFilter(Vec<u8>);
+
+impl Default for KeyFilter {
+    fn default() -> KeyFilter {
+        KeyFilter(vec![0; FILTER_BITS / 8])
+    }
+}
+
+impl KeyFilter {
+    /// Returns true only for a new key, and for most of them.
+    pub fn insert(&mut self, key: &Key) -> bool {
+        let bit = key_hash(key) as usize % FILTER_BITS;
+        let is_new = self.0[bit / 8] & 1 << (bit % 8) == 0;
+        self.0[bit / 8] |= 1 << (bit % 8);
+        is_new
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::collections::{find_collection, schema_change};
 use crate::connection::Connection;
 use crate::mirror::Mirror;
 use crate::session::{Session, SessionError, require_repair};
-use crate::table::{Table, TableChanged};
+use crate::table::{Column, Table, TableChanged};
 
 /// A table before its claim.
 pub(crate) struct TablePlan {
@@ -47,7 +47,14 @@ impl TablePlan {
         let id = collection.id.to_string();
         let is_known = session.status.borrow().tables.iter().any(|status| status.collection_id == id);
         let has_records = is_known || session.client.count(&options.collection, None).await?.count > 0;
-        let parts = [session.generation.as_bytes(), table.fingerprint.as_bytes(), &options.encode_to_vec()];
+        // A new index can also select another key for a view.
+        let key = table.key.iter().filter(|_| !table.is_plain()).map(Column::quoted).collect::<String>();
+        let parts = [
+            session.generation.as_bytes(),
+            table.fingerprint.as_bytes(),
+            &options.encode_to_vec(),
+            key.as_bytes(),
+        ];
         let fingerprint = format!("{:016x}", xxh3_64(&parts.concat()));
         Ok(TablePlan { table, fingerprint, collection, change, has_records })
     }

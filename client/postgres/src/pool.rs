@@ -7,10 +7,12 @@ use anyhow::ensure;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::connection::{Connection, LOCK_WAIT_MAX, waits_for_lock};
+use crate::connection::{Connection, LOCK_WAIT_MAX, has_sqlstate, waits_for_lock};
 
 /// Also limits the batches of rows in memory.
 const CONNECTIONS_MAX: usize = 8;
+const TOO_MANY_CONNECTIONS: &str = "53300";
+const CONNECTION_PAUSE: Duration = Duration::from_millis(100);
 const START_TIME_SQL: &str = "select pg_postmaster_start_time()";
 
 /// A new connection has reached another process of PostgreSQL than the first one.
@@ -37,8 +39,35 @@ impl Pool {
         })
     }
 
-    /// Opens a connection outside the pool.
-    pub async fn open(&self) -> anyhow::Result<Connection> {
+    /// Returns a connection that leaves the pool.
+    pub async fn take(&self) -> anyhow::Result<Connection> {
+        let (mut connection, was_idle) = self.idle_or_new().await?;
+        if was_idle && connection.query("close all").await.is_err() {
+            return self.open().await;
+        }
+        connection.lock_wait = LOCK_WAIT_MAX;
+        Ok(connection)
+    }
+
+    /// At the limit of the role or the server, waits for a connection that is in use. Returns true for an old one.
+    async fn idle_or_new(&self) -> anyhow::Result<(Connection, bool)> {
+        let started = Instant::now();
+        loop {
+            if let Some(connection) = self.idle.borrow_mut().pop() {
+                return Ok((connection, true));
+            }
+            match self.open().await {
+                Err(error)
+                    if has_sqlstate(&error, TOO_MANY_CONNECTIONS) && started.elapsed() < LOCK_WAIT_MAX =>
+                {
+                    tokio::time::sleep(CONNECTION_PAUSE).await;
+                }
+                connection => return Ok((connection?, false)),
+            }
+        }
+    }
+
+    async fn open(&self) -> anyhow::Result<Connection> {
         let mut connection = Connection::open(&self.url).await?;
         ensure!(connection.query_text(START_TIME_SQL).await? == self.server_start, OtherServer);
         Ok(connection)
@@ -61,12 +90,7 @@ impl Pool {
         let started = Instant::now();
         loop {
             let permit = self.permits.acquire().await?;
-            let idle = self.idle.borrow_mut().pop();
-            let was_idle = idle.is_some();
-            let mut connection = match idle {
-                Some(connection) => connection,
-                None => self.open().await?,
-            };
+            let (mut connection, was_idle) = self.idle_or_new().await?;
             connection.lock_wait = Duration::ZERO;
             let result = work(&mut connection).await;
             if !connection.is_broken {

@@ -60,6 +60,7 @@ struct Relation {
     has_full_identity: bool,
     has_stored_column: bool,
     has_virtual_column: bool,
+    has_primary_key: bool,
     has_published_parent: bool,
     generated: Vec<String>,
     identity: Vec<String>,
@@ -183,14 +184,14 @@ impl Publication {
         };
         let has_all_tables = state.as_ref().is_some_and(|state| state.has_all_tables);
         for table in tables.iter().unique_by(|table| table.oid).filter(|_| !has_all_tables) {
-            match published(table.oid) {
+            let add = format!("ALTER PUBLICATION {name} ADD TABLE {};", table.name);
+            statements.push(match published(table.oid) {
                 Some(PublishedTable { is_partial: false, .. }) => continue,
-                Some(_) => statements.push(format!("ALTER PUBLICATION {name} DROP TABLE {};", table.name)),
-                None => {}
-            }
-            statements.push(format!("ALTER PUBLICATION {name} ADD TABLE {};", table.name));
+                Some(_) => format!("ALTER PUBLICATION {name} DROP TABLE {};\n  {add}", table.name),
+                None => add,
+            });
         }
-        match run_as_owner(connection, &statements.join("\n  ")).await {
+        match run_as_owner(connection, &statements).await {
             // Several views can have the same table.
             Err(error) if has_sqlstate(&error, DUPLICATE_OBJECT) => {
                 bail!(TableChanged("the publication".to_owned()))
@@ -203,23 +204,22 @@ impl Publication {
         Ok(self.state(connection).await?.iter().flat_map(|state| &state.tables).any(|table| table.oid == oid))
     }
 
-    /// Removes the tables that cannot be updated while they are published, and all but the `needed` ones. Does
-    /// nothing without the right.
+    /// Removes the tables that cannot be updated while they are published, and then the `unused` ones. Does
+    /// nothing without the right. Returns the first error after it has tried all tables.
     pub(crate) async fn prune(
         &self,
         connection: &mut Connection,
-        needed: Option<&BTreeSet<u32>>,
+        unused: &BTreeSet<u32>,
     ) -> anyhow::Result<()> {
         let Some(state) = self.state(connection).await?.filter(|state| state.is_own) else { return Ok(()) };
-        for table in state.tables {
-            let is_unused = needed.is_some_and(|needed| !needed.contains(&table.oid));
-            if table.lacks_identity || is_unused && !self.is_shared(connection).await? {
-                connection
-                    .query(&format!("ALTER PUBLICATION {} DROP TABLE ONLY {}", self.name, table.name))
-                    .await?;
+        let mut result = Ok(());
+        for table in state.tables.iter().sorted_by_key(|table| !table.lacks_identity) {
+            if table.lacks_identity || unused.contains(&table.oid) && !self.is_shared(connection).await? {
+                let sql = format!("ALTER PUBLICATION {} DROP TABLE ONLY {};", self.name, table.name);
+                result = result.and(run_as_owner(connection, &[sql]).await);
             }
         }
-        Ok(())
+        result
     }
 
     /// Takes the lock that only one runner can have, until its connection ends.
@@ -317,18 +317,18 @@ impl Publication {
     ) -> anyhow::Result<()> {
         let name = &self.name;
         let Some(state) = self.state(connection).await? else { return Ok(()) };
-        let sql = match needed {
+        let statements = match needed {
             _ if self.is_shared(connection).await? => return Ok(()),
-            None => format!("DROP PUBLICATION IF EXISTS {name};"),
+            None => vec![format!("DROP PUBLICATION IF EXISTS {name};")],
             Some(needed) => {
                 let unused =
                     state.tables.iter().filter(|table| needed.iter().all(|other| other.oid != table.oid));
                 unused
                     .map(|table| format!("ALTER PUBLICATION {name} DROP TABLE ONLY {};", table.name))
-                    .join("\n  ")
+                    .collect()
             }
         };
-        run_as_owner(connection, &sql).await
+        run_as_owner(connection, &statements).await
     }
 
     /// Whether another cluster has a sync with the same name.
@@ -342,14 +342,19 @@ impl Publication {
     }
 }
 
-async fn run_as_owner(connection: &mut Connection, sql: &str) -> anyhow::Result<()> {
-    // Only a longer wait interrupts an automatic vacuum. The lock blocks neither reads nor writes.
-    match connection.query(&format!("set local lock_timeout = '30s'; {sql}")).await {
-        Err(error) if has_sqlstate(&error, INSUFFICIENT_PRIVILEGE) || has_sqlstate(&error, READ_ONLY) => {
-            bail!("{error}. Run as the owner:\n  {sql}")
-        }
-        result => result.map(drop),
+/// Each statement has its own transaction. With the lock of one table, the wait for another one could cause a
+/// deadlock with a migration.
+async fn run_as_owner(connection: &mut Connection, statements: &[String]) -> anyhow::Result<()> {
+    for (index, sql) in statements.iter().enumerate() {
+        // Only a wait of more than 1 s interrupts an automatic vacuum. The lock blocks neither reads nor writes.
+        match connection.query(&format!("set local lock_timeout = '2s'; {sql}")).await {
+            Err(error) if has_sqlstate(&error, INSUFFICIENT_PRIVILEGE) || has_sqlstate(&error, READ_ONLY) => {
+                bail!("{error}. Run as the owner:\n  {}", statements[index..].join("\n  "))
+            }
+            result => result?,
+        };
     }
+    Ok(())
 }
 
 impl Relation {
@@ -375,6 +380,10 @@ impl Relation {
         } else if table.columns.is_empty() {
             format!(
                 "{name} has no primary key. Pass --key and --every, or run with unique columns:\n  ALTER TABLE {name} ADD PRIMARY KEY (...);"
+            )
+        } else if self.kind == 'p' && !self.has_primary_key && (self.has_full_identity || missing.is_some()) {
+            format!(
+                "{name} has no primary key, so the updates of a new partition would fail. Pass --every, or run with unique columns:\n  ALTER TABLE {name} ADD PRIMARY KEY (...);"
             )
         } else if let Some(column) = table.columns.iter().find(|column| self.generated.contains(column)) {
             format!(

@@ -113,10 +113,23 @@ impl TableReader {
         let TableReader { row_sql, key_sql, .. } = self;
         let columns =
             format!("{row_sql}, count(*) over (partition by {key_sql}) > 1, not ({key_sql}) is not null");
-        let select = self.select_sql(&columns, "true");
-        let sql =
-            format!("set local cursor_tuple_fraction = 1; declare held scroll cursor with hold for {select}");
-        self.query(connection, &sql).await.map(drop)
+        self.hold_query(connection, &self.select_sql(&columns, "true")).await
+    }
+
+    /// Like [`TableReader::hold`], for the keys in the result of a query. A key without a row has no record.
+    pub(crate) async fn hold_keys(&self, connection: &mut Connection, keys_sql: &str) -> anyhow::Result<()> {
+        let key = (0..self.table.key.len()).map(|number| format!("k{number}")).join(", ");
+        let values = (0..self.table.columns.len()).map(|number| format!("v{number}")).join(", ");
+        let rows = self.select_sql(&format!("true, {}", self.row_sql), "true");
+        let select = format!(
+            "select {key}, {values}, false, is_found is null from ({keys_sql}) wanted({key})
+            left join ({rows}) found(is_found, {key}, {values}) using ({key})"
+        );
+        self.hold_query(connection, &select).await
+    }
+
+    async fn hold_query(&self, connection: &mut Connection, select: &str) -> anyhow::Result<()> {
+        self.query(connection, &format!("declare held scroll cursor with hold for {select}")).await.map(drop)
     }
 
     /// Returns the rows after the first `offset` ones, or `None` at the end.

@@ -228,50 +228,56 @@ impl Session<'_> {
 
     /// The updates of a published table fail once it loses its replica identity, even if no collection needs it.
     async fn prune_publication(&self) -> anyhow::Result<()> {
-        let mut pause = REPORT_INTERVAL;
+        let mut formerly_needed = BTreeSet::new();
+        let mut logged = String::new();
         loop {
-            sleep(pause).await;
             let mut needed = BTreeSet::new();
             let mut is_known = true;
             for (queue, options) in self.stream.queues.borrow().iter().zip(&self.spec.borrow().tables) {
                 is_known &= options.every_seconds > 0 || !queue.dependencies.borrow().is_empty();
                 needed.extend(queue.dependencies.borrow().iter().map(|dependency| dependency.oid));
             }
-            let needed = is_known.then_some(&needed);
-            pause = match self
-                .pool
-                .run(async |connection| self.publication.prune(connection, needed).await)
-                .await
-            {
-                Ok(()) => REPORT_INTERVAL,
+            // Any other table can have been published for a later use.
+            let unused =
+                if is_known { &std::mem::take(&mut formerly_needed) - &needed } else { BTreeSet::new() };
+            formerly_needed.extend(needed);
+            let prune = self.pool.run_within(Duration::ZERO, async |connection| {
+                self.publication.prune(connection, &unused).await
+            });
+            match prune.await {
                 Err(error) if has_sqlstate(&error, "") => {
-                    tracing::warn!(sync = self.name, "cannot remove a table from the publication: {error:#}");
-                    FAILED_TABLE_WAIT
+                    formerly_needed.extend(unused);
+                    if std::mem::replace(&mut logged, error.to_string()) != logged {
+                        tracing::warn!(
+                            sync = self.name,
+                            "cannot remove a table from the publication: {logged}"
+                        );
+                    }
                 }
-                Err(error) => return Err(error),
-            };
+                result => result?,
+            }
+            sleep(REPORT_INTERVAL).await;
         }
     }
 
     /// Keeps one table from holding back the stream and the slot.
     async fn discard_stalled_changes(&self) -> anyhow::Result<()> {
         loop {
-            sleep(REPORT_INTERVAL).await;
+            sleep(RETRY_PAUSE).await;
             // While the whole cluster is unavailable, all changes wait in the slot.
             if self.reported_at.get().elapsed() > 2 * REPORT_INTERVAL {
                 continue;
             }
             let queues = self.stream.queues.borrow();
             for (table, queue) in queues.iter().enumerate() {
-                let stalled = queue.stalled_since().map_or(Duration::ZERO, |time| time.elapsed());
-                let pauses_others = queues.len() > 1 && queue.is_full() && stalled > FULL_QUEUE_WAIT;
-                if pauses_others
-                    || stalled > FAILED_TABLE_WAIT && self.read(table, |status| !status.error.is_empty())
-                {
-                    queue.discard();
-                    self.update(table, require_repair);
-                    self.stream.has_room.notify_one();
+                let has_error = self.read(table, |status| !status.error.is_empty());
+                if has_error && (queue.is_full() || queue.is_stalled(FAILED_TABLE_WAIT)) {
+                    self.stream.unsubscribe(queue);
+                } else if queues.len() == 1 || !queue.discard_overflow(FULL_QUEUE_WAIT) {
+                    continue;
                 }
+                self.update(table, require_repair);
+                self.stream.has_room.notify_one();
             }
         }
     }

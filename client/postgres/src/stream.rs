@@ -41,7 +41,9 @@ pub(crate) struct ChangeStream {
 impl ChangeStream {
     /// Lets a queue receive the changes for a table. Returns false if it has received them before.
     pub fn subscribe(&self, queue: &TableQueue, fingerprint: &str, dependencies: &[Dependency]) -> bool {
-        let is_new = queue.fingerprint.replace(fingerprint.to_owned()) != fingerprint;
+        let is_new = queue.fingerprint.replace(fingerprint.to_owned()) != fingerprint
+            // A new index can select other links.
+            || *queue.dependencies.borrow() != dependencies;
         if is_new {
             queue.discard();
             queue.dependencies.replace(dependencies.to_vec());
@@ -49,6 +51,11 @@ impl ChangeStream {
             self.has_room.notify_one();
         }
         is_new
+    }
+
+    /// The collection needs a repair afterwards.
+    pub fn unsubscribe(&self, queue: &TableQueue) {
+        self.subscribe(queue, "", &[]);
     }
 
     /// Returns the position up to which no collection needs the stream any more.

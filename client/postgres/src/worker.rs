@@ -3,8 +3,10 @@
 //! Each batch holds a lock from its read until its write is committed, so a later write always contains a
 //! later state.
 
+mod large_changes;
 mod maintenance;
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,7 +25,7 @@ use crate::comparison::FLUSH_SQL;
 use crate::connection::{
     Connection, DATA_EXCEPTION, LOCK_PAUSE_MAX, LOCK_WAIT_MAX, has_sqlstate, waits_for_lock,
 };
-use crate::dependency::KeyLookup;
+use crate::keys::KeyFilter;
 use crate::mirror::Mirror;
 use crate::plan::TablePlan;
 use crate::session::{LongTask, SAVE_INTERVAL, Session, ends_session, error_text, require_repair};
@@ -101,6 +103,8 @@ struct Worker<'a> {
     fingerprint: String,
     queue: Rc<TableQueue>,
     writing: Mutex<()>,
+    /// The keys that were written since a large change has read its rows.
+    written_keys: RefCell<Option<KeyFilter>>,
 }
 
 /// Decides when the position of a table without changes advances, because each step needs a query.
@@ -134,6 +138,7 @@ impl<'a> Worker<'a> {
             fingerprint,
             queue: session.queue(table),
             writing: Mutex::new(()),
+            written_keys: RefCell::default(),
         })
     }
 
@@ -266,40 +271,6 @@ impl<'a> Worker<'a> {
         Ok(!keys.is_empty())
     }
 
-    /// Rereads any number of rows, one batch at a time, between the rounds of the other changes.
-    async fn apply_large_changes(&self) -> anyhow::Result<()> {
-        loop {
-            let Some(changes) = self.queue.large_changes.next() else {
-                self.queue.large_changes.has_news.notified().await;
-                continue;
-            };
-            self.session.stream.has_room.notify_one();
-            let _permit = self.permit(LongTask::LargeChange).await?;
-            for (index, dependency) in self.mirror.reader.table.dependencies.iter().enumerate() {
-                let Some((lookup, values)) = dependency.lookup.as_ref().zip(changes.values.get(&index))
-                else {
-                    continue;
-                };
-                let values = values.iter().unique().cloned().collect_vec();
-                let reread = self.session.pool.run(async |connection| {
-                    let horizon = lookup.hold(connection, &values).await?;
-                    while let Some(keys) = KeyLookup::fetch(connection, BATCH_MAX).await? {
-                        self.refresh(&keys, &HashMap::new()).await?;
-                    }
-                    Ok(horizon)
-                });
-                match reread.await {
-                    Ok(horizon) => {
-                        self.queue.add_lookup(Lookup { start: changes.start, horizon, depth: lookup.depth })
-                    }
-                    Err(error) => return Err(self.explain(error).await),
-                }
-            }
-            self.queue.large_changes.finish();
-            self.queue.changes.has_news.notify_one();
-        }
-    }
-
     /// A lookup does not read the fingerprint, so a new definition can be the cause of its error.
     async fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         let check = self.session.pool.run(async |connection| self.mirror.reader.check(connection).await);
@@ -325,6 +296,10 @@ impl<'a> Worker<'a> {
         while !keys.is_empty() {
             let refresh = self.write_batch(async |connection| {
                 let (batch, rows) = mirror.reader.lookup(connection, &mut keys).await?;
+                batch
+                    .iter()
+                    .chain(rows.iter().map(|row| &row.key))
+                    .for_each(|key| _ = self.record_write(key));
                 let mut rows = mirror.check_rows(rows)?;
                 mirror.keep_embeddings(&mut rows, former_keys).await?;
                 self.list_rejections(batch, mirror.write_changes(batch, rows).await?);
@@ -349,6 +324,11 @@ impl<'a> Worker<'a> {
                 return result;
             }
         }
+    }
+
+    /// Returns false if the key may have been written since a large change has read its rows.
+    fn record_write(&self, key: &Key) -> bool {
+        self.written_keys.borrow_mut().as_mut().is_none_or(|keys| keys.insert(key))
     }
 
     fn list_rejections(&self, written: &[Key], rejected: Vec<(Key, String)>) {

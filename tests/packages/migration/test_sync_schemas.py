@@ -85,6 +85,29 @@ def test_table_with_a_full_queue_gives_way_and_is_repaired(sync):
     assert sync.current("v").count() == 41000
 
 
+def test_failed_table_does_not_pause_the_stream(sync):
+    sync.sql(TABLES)
+    sync.store("--table=t", "--table=u")
+    sync.assert_equal("u", "u")
+    sync.sql("alter table u rename to other")
+    wait_until(lambda: sync.table_status("u")["error"], "the table has an error")
+    # At 10 s for each full queue, the read would reach its deadline.
+    sync.sql("insert into other select generate_series(3, 250000)")
+    sync.apply("update t set n = 9")
+
+
+def test_table_that_its_owner_has_published_in_advance_stays_published(sync):
+    role = sync.url.rpartition("/")[2]
+    sync.sql(f"""{TABLES} create role {role} login replication connection limit 3; alter table t owner to {role};
+        grant create on database {role} to {role}; grant select on u to {role}""")
+    url = sync.url.replace("postgres@", f"{role}@")
+    assert "ALTER PUBLICATION flotilla_public ADD TABLE public.u;" in sync.command(url, "--table=public.*", "--store")
+    sync.sql("alter publication flotilla_public add table u")
+    sync.await_save()
+    assert sync.sql("select from pg_publication_tables where tablename = 'u'")
+    await_table(sync, "u")
+
+
 def test_points_and_geographies_are_places(postgres_15):
     with postgres_15.database() as url, single_server() as server, Sync(url, server) as sync:
         sync.sql("""create extension postgis; create table t (id int primary key, p point, g geography, stops point[]);

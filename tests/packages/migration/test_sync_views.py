@@ -131,12 +131,16 @@ def test_views_that_cannot_be_followed_are_refused_with_the_reason(any_sync):
     any_sync.sql(f"""{SHOP} create materialized view frozen as table brands;
         create function reads(int) returns bigint immutable language plpgsql as 'begin return (select count(*) from tags); end';
         create function calls(int) returns bigint immutable language sql return reads($1);
+        create function years(timestamptz) returns text immutable language sql as 'select age($1)::text';
+        create table events (product_id int) partition by list (product_id); alter table events replica identity full;
         create function undeclared(int) returns int language sql as 'select $1'""")
     for select, reason in {
         "id, now() from products": "the function now()",
         "id, current_date from products": "the current time",
         "id, 'now'::text::date from products": "the time 'now'",
         "id, calls(id) from products": "the function reads(integer)",
+        "id, years('2020-01-01') from products": "the function years",
+        "id, (select count(*) from events where product_id = id) from products": "the updates of a new partition would fail",
         "id, undeclared(id) from products": "not IMMUTABLE",
         "id, rank() over (order by title) from products": "such as a rank",
         "id, count(*) over (partition by brand_id) from products": "such as a rank",
@@ -215,11 +219,11 @@ def test_position_waits_for_a_document_that_has_left_its_lookup(embedding_sync):
 
 def test_change_of_many_documents_lets_others_pass_and_survives_a_kill(sync):
     # The reread of the brand waits at one product. A view can call the immutable functions of an extension.
-    sync.sql(f"""{SHOP} insert into products select generate_series(100, 3000), 1;
+    sync.sql(f"""{SHOP} insert into products select generate_series(100, 3000), 1; alter table products add v vector(1);
         create function pause(int) returns int immutable language plpgsql
         as 'begin if $1 = 2900 then perform pg_advisory_xact_lock_shared(1); end if; return 0; end';
         alter extension vector add function pause;
-        create view t as select p.id, title, name, pause(p.id) from products p left join brands b on b.id = brand_id""")
+        create view t as select p.id, title, name, v, pause(p.id) from products p left join brands b on b.id = brand_id""")
     sync.start()
     sync.assert_equal()
     verified_ms = sync.table_status()["verified_ms"]
@@ -236,6 +240,50 @@ def test_change_of_many_documents_lets_others_pass_and_survives_a_kill(sync):
     sync.start()
     sync.assert_equal()
     assert sync.table_status()["verified_ms"] == verified_ms
+
+
+def test_stored_rows_of_a_large_change_do_not_overwrite_later_ones(embedding_sync):
+    endpoint, sync = embedding_sync
+    sync.sql("""insert into products select generate_series(100, 400), 1;
+        create or replace view t as select p.id, title, name, 1 / (length(name) + p.id - 304) n from products p join brands b on b.id = brand_id
+        where name <> 'hidden' or p.id % 2 = 0; delete from products where id = 298""")
+    sync.store("--table=t", "--embed=name", "--model=m")
+    sync.assert_equal()
+    endpoint.fault = "slow"
+    requests = endpoint.requests
+    sync.sql("update brands set name = 'renamed a' where id = 1; delete from products where id = 295")
+    wait_until(lambda: endpoint.requests > requests, "the first batch is being written")
+    sync.sql("update products set title = 'later' where id % 9 = 0; delete from products where id % 7 = 0")
+    wait_until(lambda: sync.status()["lag_ms"] > 300, "the later changes wait for that batch")
+    endpoint.fault = None
+    sync.apply("update brands set name = 'hidden' where id = 1")
+    sync.sql("update brands set name = 'four' where id = 1")
+    sync.assert_equal("(select * from t where id <> 300)")
+    assert "division by zero" in sync.table_status()["rejected"]["300"]
+
+
+def test_new_index_that_selects_another_link_loses_no_change(sync):
+    sync.sql("""create table p (id int primary key, x int, y int); create table a (x int primary key, z int);
+        create table b (id int primary key, y int, z int, body text); alter table b replica identity full;
+        insert into p values (1, 2, 3); insert into a values (2, 4); insert into b values (5, 3, 4, 'old');
+        create view t as select p.id, body from p join a using (x) join b on b.y = p.y and b.z = a.z""")
+    sync.store("--table=t", "--key=id")
+    sync.apply("create unique index on a (z)")
+    sync.sql("alter table a rename to gone; alter view t rename to u")
+    sync.await_error("does not exist")
+    sync.sql("alter table gone rename to a; alter view u rename to t")
+    sync.apply("update b set body = 'new'")
+
+
+def test_publishing_causes_no_deadlock_with_a_migration(sync):
+    sync.sql(SHOP + BRANDED)
+    with psycopg.connect(sync.url) as connection:
+        connection.execute("create index on brands (name)")
+        sync.spawn()
+        wait_until(lambda: sync.sql("select from pg_locks where not granted and waitstart < now() - interval '1.2 s'"), "it waits")
+        connection.execute("create index on products (title)")
+    wait_until(sync.status, "the sync runs")
+    sync.assert_equal()
 
 
 def test_unchanged_text_of_a_document_is_not_embedded_again(embedding_sync):

@@ -2,6 +2,7 @@
 select format('%s.%I', relnamespace::regnamespace, relname) as name, relkind as kind, relpersistence = 'p' as is_logged,
     relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid) as has_children,
     relreplident = 'f' as has_full_identity,
+    exists (select from pg_index where indrelid = c.oid and indisprimary and indimmediate) as has_primary_key,
     oid = $1 and exists (select from pg_partition_ancestors(c.oid) join pg_class parent on parent.oid = relid, pg_publication p
         where relid <> c.oid and pubname = $2 and (puballtables
             or exists (select from pg_publication_rel where prpubid = p.oid and prrelid = relid)

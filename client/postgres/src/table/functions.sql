@@ -24,7 +24,7 @@ with recursive functions as not materialized (
 )
 -- A user's function can read tables although it is declared immutable.
 select oid::int8, oid::regprocedure::text as name, is_own, seems_pure and not coalesce(
-    body ~ '\m(execute|current_\w+|localtime|localtimestamp|session_user|now|today)\M'
+    body ~ '\m(execute|current_\w+|localtime|localtimestamp|session_user|now|today|tomorrow|yesterday)\M|\mage\s*\('
         or body ~ '\m(from|table)\M' and exists (select from pg_class where relkind in ('r', 'p', 'v', 'm', 'f', 'S')
             and (lower(relname) = any(regexp_split_to_array(body, '\W+')) or relname ~ '\W' and strpos(body, lower(relname)) > 0)),
     false) as is_pure

@@ -72,6 +72,7 @@ impl Worker<'_> {
             let copy_page = self.write_batch(async |connection| {
                 let Some(rows) = mirror.reader.page(connection, &mut cursor).await? else { return Ok(None) };
                 let count = rows.len() as u64;
+                rows.iter().for_each(|row| _ = self.record_write(&row.key));
                 self.list_rejections(&[], mirror.write(&[], mirror.check_rows(rows)?).await?);
                 Ok(Some(count))
             });
@@ -87,7 +88,7 @@ impl Worker<'_> {
     /// Writes only the rows that differ, and returns their number. Lists the rejected ones again.
     async fn repair(&self, is_following: bool) -> anyhow::Result<u64> {
         let mut comparison =
-            Comparison::start(&self.mirror, self.session.pool.open().await?, is_following).await?;
+            Comparison::start(&self.mirror, self.session.pool.take().await?, is_following).await?;
         self.update(|status| {
             status.unlisted_rejections = 0;
             // After an interruption, the next comparison must complete the list.
@@ -161,7 +162,7 @@ impl Worker<'_> {
             let started = Instant::now();
             let position = self.position_before_poll().await?;
             let mut comparison =
-                Comparison::start(&self.mirror, self.session.pool.open().await?, false).await?;
+                Comparison::start(&self.mirror, self.session.pool.take().await?, false).await?;
             self.update(|status| {
                 status.rejected.clear();
                 status.unlisted_rejections = 0;
