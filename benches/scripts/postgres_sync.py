@@ -1,11 +1,11 @@
 """Compares `flotilla sync` with PostgreSQL's own subscriber, and measures the time from a commit to a search.
 
-  FLOTILLA_BIN=FLOTILLA python postgres_sync.py DATA_FOLDER [--sets R,P] [--changes 500000] [--peer-seconds 120]
+  FLOTILLA_BIN=FLOTILLA python postgres_sync.py DATA_FOLDER [--sets R,P] [--changes 500000] [--peer-seconds 120] [--imports]
 
 Both receivers index id, name, month and rank, and for P the vector with their default HNSW settings. Their CPU time includes the
 background work, and for Flotilla the command. Half of the changes are updates, and a quarter each inserts and deletes, in transactions
 of 100. The subscriber's catch-up ends after --peer-seconds, and counts the changes until then. Requires PostgreSQL with pgvector in
-PATH, and the packages of tests/packages/migration.
+PATH, and the packages of tests/packages/migration. --imports also measures another design of the first copy of R: COPY into `flotilla import`.
 """
 import argparse
 import json
@@ -20,7 +20,7 @@ import psycopg
 import pyarrow.parquet
 
 sys.path += [str(Path(__file__).resolve().parents[2] / "tests" / folder) for folder in ("harness", "packages", "packages/migration")]
-from servers import single_server
+from servers import BINARY, single_server
 from syncs import Postgres, Sync
 
 SETTINGS = "-c shared_buffers=2GB -c max_wal_size=8GB -c autovacuum=off -c wal_retrieve_retry_interval=100ms"
@@ -85,13 +85,30 @@ def run_flotilla(source, sync):
     ended_s = time.monotonic()
     command_s = cpu_s(runner.pid)
     source_s = postgres_cpu_s(source)
-    server_s = -1
-    # A server seals and reclaims after up to 20 s without writes.
-    while time.monotonic() < ended_s + 25 or cpu_s(sync.server.pid) - server_s > 0.15:
-        server_s = cpu_s(sync.server.pid)
-        time.sleep(3)
+    server_s = cpu_s_at_rest(sync.server)
     sync.kill()
     return np.array([server_s, command_s, source_s, ended_s]) - before
+
+
+def cpu_s_at_rest(server):
+    started_s = time.monotonic()
+    server_s = -1
+    # A server seals and reclaims after up to 20 s without writes.
+    while time.monotonic() < started_s + 25 or cpu_s(server.pid) - server_s > 0.15:
+        server_s = cpu_s(server.pid)
+        time.sleep(3)
+    return server_s
+
+
+def run_import(source, fields):
+    """Returns the same figures as `run_flotilla`."""
+    with single_server() as server:
+        before = np.array([cpu_s(server.pid), sum(os.times()[2:4]), postgres_cpu_s(source), time.monotonic()])
+        script = f"""{BINARY} collections create t --to {server.url} {fields} &&
+            psql {source.url()} -c 'copy t to stdout (format csv, header)' | {BINARY} import t --to {server.url} --records - --format csv --key id"""
+        subprocess.run(script, shell=True, check=True, stdout=sys.stderr)
+        ended = [sum(os.times()[2:4]), postgres_cpu_s(source), time.monotonic()]
+        return np.array([cpu_s_at_rest(server), *ended]) - before
 
 
 def run_peer(source, peer, start, is_done):
@@ -138,7 +155,12 @@ def measure(options, name):
         rows = load(source, peer, options.folder, name)
         subscribe = f"create subscription s connection '{source.url()}' publication p"
         copied = "select from pg_subscription_rel where srsubstate in ('s', 'r')"
-        report(name, "copy", rows, run_flotilla(source, sync), rows, run_peer(source, peer, subscribe, lambda db, _: db.execute(copied).rowcount))
+        peer_s = run_peer(source, peer, subscribe, lambda db, _: db.execute(copied).rowcount)
+        report(name, "copy", rows, run_flotilla(source, sync), rows, peer_s)
+        if options.imports and name == "R":
+            fields = "--field id:integer --field name:keyword --field month:keyword --field rank:integer"
+            report(name, "COPY and import", rows, run_import(source, fields), rows, peer_s)
+            report(name, "COPY and import without indexes", rows, run_import(source, ""), rows, peer_s)
 
         change(source, rows, options.changes, ", ".join(COLUMNS + ["v"] * (name == "P")))
         applied = f"select 4 * (max(id) + 1 - {rows}) from t"
@@ -165,6 +187,7 @@ def main():
     parser.add_argument("--sets", default="R,P")
     parser.add_argument("--changes", type=int, default=500_000)
     parser.add_argument("--peer-seconds", type=int, default=120)
+    parser.add_argument("--imports", action="store_true")
     options = parser.parse_args()
     for name in options.sets.split(","):
         measure(options, name)
