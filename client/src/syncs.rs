@@ -19,7 +19,7 @@ impl Client {
         Ok(self.call_once(message, rpc!(services::cluster, update_sync)).await?.term)
     }
 
-    /// Makes upserts and deletes fail unless the sync of their collection has this term.
+    /// Makes upserts, patches and deletes fail unless their collection has this term in its sync.
     pub fn with_sync_term(mut self, term: u64) -> Client {
         self.sync_term = term;
         self

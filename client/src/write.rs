@@ -185,6 +185,7 @@ impl Client {
             target: Some(target),
             request: Some(reserved.id),
             undo_step: self.undo_step,
+            sync_term: self.sync_term,
         };
         let response =
             self.call_despite_overload(collection, message, waits, rpc!(services::records, patch)).await?;

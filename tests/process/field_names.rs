@@ -195,7 +195,8 @@ async fn api_warns_about_unknown_fields_and_changes_only_matching_records() {
         unset: vec![],
     };
     let target = Some(v1::patch_request::Target::Matching(matching));
-    let request = v1::PatchRequest { undo_step: 0, collection: "c".to_owned(), target, request: None };
+    let request =
+        v1::PatchRequest { undo_step: 0, sync_term: 0, collection: "c".to_owned(), target, request: None };
     let patched = client.patch(request).await.unwrap();
     let warnings = patched.coverage.unwrap().warnings;
     assert_eq!((patched.patched, warnings.len()), (3, 1), "{warnings:?}");

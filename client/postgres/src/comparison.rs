@@ -307,9 +307,9 @@ fn range_of(key: &Key) -> usize {
 }
 
 fn row_hash(mirror: &Mirror, record: Record) -> u64 {
-    xxh3_64(mirror.row_bytes(record).as_ref())
+    xxh3_64(&mirror.row_bytes(record))
 }
 
 fn record_hash(mirror: &Mirror, record: Record) -> u64 {
-    xxh3_64(mirror.record_bytes(record).as_ref())
+    xxh3_64(&mirror.record_bytes(record))
 }

@@ -29,6 +29,7 @@ const SELECT_TREE_START: &[u8] = b"{QUERY :commandType 1 ";
 const COPY_BOTH_TAG: u8 = b'W';
 /// The class of the SQLSTATEs of invalid values.
 pub(crate) const DATA_EXCEPTION: &str = "22";
+const UNDEFINED_TABLE: &str = "42P01";
 pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// After this time, the wait for a lock becomes the error of the sync.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -86,6 +87,11 @@ impl From<ErrorResponseBody> for ServerError {
 /// Whether the error is a response with an SQLSTATE that starts with `prefix`.
 pub(crate) fn has_sqlstate(error: &anyhow::Error, prefix: &str) -> bool {
     error.downcast_ref::<ServerError>().is_some_and(|error| error.code.starts_with(prefix))
+}
+
+/// Whether the error is about a table or a view that does not exist.
+pub fn is_missing_table(error: &anyhow::Error) -> bool {
+    has_sqlstate(error, UNDEFINED_TABLE)
 }
 
 /// Pauses and returns true if a table was locked, unless the attempts since `started` have lasted `wait_max`.

@@ -129,7 +129,12 @@ async fn add_table(
     ensure!(!used.contains(name.as_str()), "collection `{name}` follows a table already: {advice}");
     let add = session.pool.run_within(LOCK_WAIT, async |connection| {
         let table = Table::describe(connection, options, "").await?;
-        table.require_key()?;
+        ensure!(
+            !table.key.is_empty(),
+            "it has no primary key: add one, or pass --name {} --table {} with --key and --every",
+            session.name,
+            found.name
+        );
         let exists = match client.get_collection(name).await {
             Ok((collection, _)) if is_copy_of(&collection.spec, name, &table) => true,
             // Even an empty one can belong to an application.

@@ -45,7 +45,7 @@ pub use collections::{
     SOURCE_ANNOTATION, create_collection, find_collection, is_copy_of, schema_change, stored_name,
 };
 pub use comparison::{Comparison, Difference, DifferenceKind};
-pub use connection::Connection;
+pub use connection::{Connection, is_missing_table};
 pub use dependency::Dependency;
 pub use discovery::find_schema;
 pub use mirror::Mirror;

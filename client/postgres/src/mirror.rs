@@ -1,11 +1,11 @@
 //! A table with its collection: makes records equal to rows.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::ensure;
 use flotilla_client::{
-    Client, Collection, CollectionSpec, Distance, ErrorKind, Get, Key, Record, RecordParts, WriteMode,
+    Client, Collection, CollectionSpec, Distance, ErrorKind, Get, Key, Patch, Record, RecordParts, WriteMode,
 };
 use flotilla_model::components::rounded;
 use flotilla_model::limits::BATCH_MAX;
@@ -114,7 +114,7 @@ impl Mirror {
     }
 
     /// Returns bytes that equal those of the stored record. Rounds the vectors as the server does.
-    pub(crate) fn row_bytes(&self, mut record: Record) -> impl AsRef<[u8]> {
+    pub(crate) fn row_bytes(&self, mut record: Record) -> Vec<u8> {
         for (name, spec) in &self.spec.vectors {
             if let Some(vector) = record.vectors.get_mut(name) {
                 *vector = rounded(spec, vector.clone());
@@ -124,7 +124,7 @@ impl Mirror {
     }
 
     /// Ignores the version and the derived vectors.
-    pub(crate) fn record_bytes(&self, mut record: Record) -> impl AsRef<[u8]> {
+    pub(crate) fn record_bytes(&self, mut record: Record) -> Vec<u8> {
         let spec = &self.spec;
         record
             .vectors
@@ -170,7 +170,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Like [`Mirror::write`]. Omits the records that are equal already, unless each key stands for a write.
+    /// Like [`Mirror::write`]. Unless each key stands for a write, it omits the equal records, and patches those with equal
+    /// vectors.
     pub(crate) async fn write_changes(
         &self,
         keys: &[Key],
@@ -180,17 +181,52 @@ impl Mirror {
             return self.write(keys, rows).await;
         }
         let mut changed = Vec::new();
+        let mut patches = Vec::new();
         for (key, stored) in self.get(keys.iter().chain(rows.keys()), self.compared_parts()).await? {
-            match rows.get(&key) {
-                Some(Ok(row))
-                    if self.row_bytes(row.clone()).as_ref() == self.record_bytes(stored).as_ref() =>
-                {
-                    rows.remove(&key);
-                }
-                _ => changed.push(key),
+            let Some(Ok(row)) = rows.get(&key) else {
+                changed.push(key);
+                continue;
+            };
+            let wanted = self.row_bytes(row.clone());
+            if self.record_bytes(stored.clone()) == wanted {
+                rows.remove(&key);
+            } else {
+                patches.extend(self.patch_for(row, stored, &wanted));
             }
         }
+        for patches in patches.chunks(BATCH_MAX) {
+            let started = Instant::now();
+            let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;
+            let result = self.client.patch_despite_overload(&self.spec.name, patches.to_vec(), waits).await?;
+            // A conflict shows the write of another client. The whole row replaces that.
+            let conflicts: HashSet<Key> =
+                result.conflicts.into_iter().map(|conflict| conflict.key.canonical()).collect();
+            patches
+                .iter()
+                .filter(|patch| !conflicts.contains(&patch.key))
+                .for_each(|patch| _ = rows.remove(&patch.key));
+        }
         self.write(&changed, rows).await
+    }
+
+    /// Returns a patch that gives a record the `wanted` bytes of its row, if it has vectors and keeps them.
+    fn patch_for(&self, row: &Record, mut stored: Record, wanted: &[u8]) -> Option<Patch> {
+        let mut embeddings = self.spec.embeddings.values();
+        if self.spec.vectors.is_empty()
+            || embeddings.any(|vector| vector.text(&stored.payload) != vector.text(&row.payload))
+        {
+            return None;
+        }
+        let mut patch = Patch::new(row.key.clone()).if_version(stored.version);
+        let edit = &mut patch.edit;
+        edit.unset.extend(stored.payload.keys().filter(|name| !row.payload.contains_key(*name)).cloned());
+        let changed = row.payload.iter().filter(|(name, value)| stored.payload.get(*name) != Some(value));
+        edit.set.extend(changed.map(|(name, value)| (name.clone(), value.clone())));
+        // In a patch, a dot separates the steps of a path.
+        let is_valid = edit.check("").is_ok() && edit.paths().all(|name| !name.contains('.'));
+        stored.payload.retain(|name, _| row.payload.contains_key(name));
+        stored.payload.extend(edit.set.clone());
+        (is_valid && self.record_bytes(stored) == wanted).then_some(patch)
     }
 
     /// Stores the rows, and deletes the records of the other `keys` and of rejected rows. Returns these rows.

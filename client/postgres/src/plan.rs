@@ -1,6 +1,6 @@
 //! Prepares a table for its worker, and decides whether it needs a copy or a repair.
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_client::{Collection, CollectionChange, FieldType};
 use flotilla_proto::v1;
 use flotilla_proto::v1::sync_table_status::Phase;
@@ -8,7 +8,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections::{find_collection, schema_change};
-use crate::connection::Connection;
+use crate::connection::{Connection, is_missing_table};
 use crate::mirror::Mirror;
 use crate::session::{Session, SessionError, require_repair};
 use crate::table::{Column, Table, TableChanged};
@@ -31,7 +31,16 @@ impl TablePlan {
         options: &v1::SyncTable,
     ) -> anyhow::Result<TablePlan> {
         let publication = session.publication;
-        let mut table = Table::describe(connection, options, &publication.name).await?;
+        let mut table = match Table::describe(connection, options, &publication.name).await {
+            Err(error) if is_missing_table(&error) => {
+                bail!(
+                    "{error:#}. To give it up, run `flotilla sync remove {} --collection {}`",
+                    session.name,
+                    options.collection
+                )
+            }
+            table => table?,
+        };
         if options.every_seconds == 0 && publication.publish(connection, &table.dependencies).await? {
             // Publishing changes the fingerprint. The worker must have the one that the checks have seen.
             table = Table::describe(connection, options, &publication.name).await?;

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connection::{Connection, has_sqlstate};
 use crate::dependency::Dependency;
-use crate::table::{INSUFFICIENT_PRIVILEGE, TableChanged};
+use crate::table::{IDENTITY_INDEX_PREFIX, INSUFFICIENT_PRIVILEGE, TableChanged};
 
 const READ_ONLY: &str = "25006";
 const DUPLICATE_OBJECT: &str = "42710";
@@ -124,7 +124,7 @@ impl Publication {
         let missing = missing.iter().flatten().join("\n  ");
         ensure!(missing.is_empty(), "PostgreSQL is not ready for a sync without --every. Run:\n  {missing}");
         let unused = settings.unused_slots.iter().map(|slot| {
-            format!("the slot of another sync is not in use, and keeps WAL. If that sync is gone, run:\n  SELECT pg_drop_replication_slot('{slot}');")
+            format!("the slot of another sync is not in use, and keeps WAL. If `flotilla sync remove` cannot reach that sync, run:\n  SELECT pg_drop_replication_slot('{slot}');")
         });
         let unlimited = "a stopped sync can fill the disk of PostgreSQL with WAL. To limit that, run:\n  \
             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';\n  SELECT pg_reload_conf();";
@@ -398,7 +398,7 @@ impl Relation {
             let missing = missing?;
             let mut columns =
                 table.columns.iter().chain(&self.identity).unique().map(|name| escape_identifier(name));
-            let index = format!("flotilla_identity_{:08x}", xxh3_64(name.as_bytes()) as u32);
+            let index = format!("{IDENTITY_INDEX_PREFIX}{:08x}", xxh3_64(name.as_bytes()) as u32);
             format!(
                 "the replica identity of {name} lacks the column `{missing}`. Run, if these columns are NOT NULL:\n  \
                  CREATE UNIQUE INDEX {index} ON {name} ({});\n  ALTER TABLE {name} REPLICA IDENTITY USING INDEX {index};",

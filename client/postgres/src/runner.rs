@@ -71,8 +71,8 @@ impl Runner {
             let started = Instant::now();
             let term = self.term.get();
             let Err(error) = Box::pin(self.run_session()).await else { return };
-            let has_worked =
-                self.term.get() != term && (started.elapsed() > PAUSE_MAX || error.is::<TableChanged>());
+            let is_expected = error.is::<TableChanged>() || self.is_redefined().await;
+            let has_worked = self.term.get() != term && (started.elapsed() > PAUSE_MAX || is_expected);
             pause =
                 if has_worked || error.is::<OtherRunner>() { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
             let text = format!("{error:#}");
@@ -88,6 +88,14 @@ impl Runner {
             logged = text;
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// A definition resets the terms of all tables.
+    async fn is_redefined(&self) -> bool {
+        let sync = find_sync(&self.client, &self.name).await.ok().flatten();
+        sync.is_some_and(|sync| {
+            sync.term != self.term.get() && sync.table_statuses().iter().all(|table| table.term == 0)
+        })
     }
 
     /// Stores why the sync does not run, unless it has another runner.

@@ -25,6 +25,9 @@ use crate::values::{ValueType, parse_vector, vector_form};
 /// The SQLSTATE of a missing right.
 pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
+/// Starts the name of an index that adds join columns to a replica identity.
+pub(crate) const IDENTITY_INDEX_PREFIX: &str = "flotilla_identity_";
+
 /// The table differs from its description.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} or its schema has changed meanwhile")]
@@ -283,6 +286,14 @@ impl Table {
         for column in &mut self.columns {
             let output = outputs.iter().position(|name| *name == column.name);
             let Some((table_name, name)) = output.and_then(|output| lineage.origin_of(output)) else {
+                // Here, `dims` is the modifier with the scale.
+                if column.value_type() == ValueType::Numeric && column.dims == 0 {
+                    self.notes.push(format!(
+                        "the column '{}' is a computed numeric. A row with more than 15 digits, as from avg() or a \
+                         division, is rejected: round it, or cast it to float8",
+                        column.name
+                    ));
+                }
                 continue;
             };
             if !tables.contains_key(table_name) {
@@ -317,10 +328,9 @@ impl Table {
 
     /// Fails if the table has no key.
     pub fn require_key(&self) -> anyhow::Result<()> {
-        let advice = if self.is_polled { "" } else { ", or add one" };
         ensure!(
             !self.key.is_empty(),
-            "key: must name a unique column, because {} has no primary key. Pass --key{advice}",
+            "key: must name a unique column, because {} has no primary key. Pass --key",
             self.name
         );
         Ok(())
@@ -387,12 +397,13 @@ impl Table {
     }
 
     /// The stream contains only the columns of the replica identity, so its index overrides the primary key.
-    /// A materialized view can have only unique indexes.
+    /// An index for a view contains that key. A materialized view can have only unique indexes.
     async fn read_key_names(&self, connection: &mut Connection) -> anyhow::Result<Vec<String>> {
         let sql = format!(
             "select attname from (select * from pg_index where indrelid = {} and (indisprimary or indisreplident
                     or indisunique and indpred is null and indexprs is null and (select relkind = 'm' from pg_class where oid = indrelid))
-                order by indisreplident desc, indexrelid limit 1) chosen, generate_series(0, indnkeyatts - 1) n, pg_attribute
+                order by indisreplident and indexrelid::regclass::text !~ '{IDENTITY_INDEX_PREFIX}' desc, indisprimary desc, indexrelid
+                limit 1) chosen, generate_series(0, indnkeyatts - 1) n, pg_attribute
             where attrelid = indrelid and attnum = indkey[n] order by n",
             self.oid
         );

@@ -3858,7 +3858,7 @@ pub struct UpsertRequest {
     /// replace an existing record only if it matches; other existing records are conflicts
     #[prost(message, optional, tag = "6")]
     pub condition: ::core::option::Option<Filter>,
-    /// only for runners: fail unless the sync of the collection has this TableSync.term
+    /// only for runners: fail unless the sync of the collection has this term for it
     #[prost(uint64, tag = "7")]
     pub sync_term: u64,
     /// Writes with the same random number are one step of Collections.Undo, which returns to the moment before the first one. 0: none.
@@ -4116,6 +4116,9 @@ pub struct PatchRequest {
     /// as in UpsertRequest
     #[prost(uint64, tag = "5")]
     pub undo_step: u64,
+    /// as in UpsertRequest
+    #[prost(uint64, tag = "6")]
+    pub sync_term: u64,
     #[prost(oneof = "patch_request::Target", tags = "2, 3")]
     pub target: ::core::option::Option<patch_request::Target>,
 }

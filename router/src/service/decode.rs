@@ -179,7 +179,13 @@ impl Decode<Write> for v1::PatchRequest {
                 (filter, sent_hash, Change::PatchMatching(edit_from_wire("matching", sent.set, sent.unset)?))
             }
         };
-        let write = Write { id: self.request, sent_hash, undo_step: self.undo_step, ..Write::new(change) };
+        let write = Write {
+            id: self.request,
+            sent_hash,
+            sync_term: self.sync_term,
+            undo_step: self.undo_step,
+            ..Write::new(change)
+        };
         Ok(RecordRequest::new(self.collection, filter, write))
     }
 }

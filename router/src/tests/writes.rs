@@ -97,13 +97,13 @@ async fn unknown_write_mode_is_rejected() {
 fn patches(patches: Vec<Patch>) -> v1::PatchRequest {
     let patches = patches.into_iter().map(patch_to_wire).collect();
     let target = Some(Target::Patches(v1::PatchList { patches, ..Default::default() }));
-    v1::PatchRequest { undo_step: 0, collection: "vms".into(), target, request: None }
+    v1::PatchRequest { undo_step: 0, sync_term: 0, collection: "vms".into(), target, request: None }
 }
 
 fn matching(filter: Option<v1::Filter>, edit: PayloadEdit) -> v1::PatchRequest {
     let (set, unset) = edit_to_wire(edit);
     let target = Some(Target::Matching(v1::PatchMatching { filter, set, unset }));
-    v1::PatchRequest { undo_step: 0, collection: "vms".into(), target, request: None }
+    v1::PatchRequest { undo_step: 0, sync_term: 0, collection: "vms".into(), target, request: None }
 }
 
 #[tokio::test]

@@ -124,6 +124,14 @@ def test_advanced_slot_invalid_slot_and_failover_are_repaired(own_postgres):
     assert sync.db["t"].get([9])[0].version == untouched.version
 
 
+def test_verification_ends_if_its_runner_is_killed(sync):
+    sync.sql(TABLE)
+    sync.start()
+    sync.assert_equal()
+    sync.kill()
+    assert "does not run" in sync.command("verify", "t", succeeds=False)
+
+
 def test_stored_sync_moves_to_another_node(postgres):
     with postgres.database() as url, started_cluster() as cluster, Sync(url, cluster.routers[0]) as sync:
         sync.sql(TABLE)

@@ -78,6 +78,9 @@ class Schema:
         own = f"{x}.id, {x}.a, {x}.b"
         kept = f"select {own}, {x}.body from {left} {x}"
         joined = f"select {x}.id, {x}.a, {rng.choice([x, y])}.b, concat({x}.body, '/', {y}.body) body"
+        latest = f"select max({z}.id) from {third} {z} where {za} = {xa}"
+        if self.types == ["uuid"]:
+            latest = f"select {z}.id from {third} {z} where {za} = {xa} order by 1 desc limit 1"
         listed = f"string_agg(concat({y}.id, {y}.body), ',' order by {y}.id, {y}.body)"
 
         def with_subquery(subquery):
@@ -101,6 +104,7 @@ class Schema:
             with_subquery(f"select {listed} from {right} {y} where {ya} in (select {z}.b from {third} {z} where {z}.a = {xa})"),
             with_subquery(f"select {listed} from {right} {y} where exists (select from {third} {z} where {z}.a = {xa} and {ya} = {z}.b)"),
             with_subquery(f"select {listed} from {right} {y} where {ya} = (select {za} from {third} {z} where {z}.id = {xa})"),
+            f"{joined} from {left} {x} left join {right} {y} on {y}.id = ({latest})",
             with_subquery(f"select max(n) from (select a, rank() over (partition by a order by body) n from {right} r) r where r.a = {xa}"),
             with_subquery(f"select count(*) from (select body from {right} {y} where {ya} = {xa} union select body from {third} {z} where {za} = {xa}) u"),
             f"{kept} where {x}.body < '3' or {xa} in (select {ya} from {right} {y})",

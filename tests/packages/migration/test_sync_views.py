@@ -1,7 +1,10 @@
 """`flotilla sync` with views, joined conditions, and `--every`."""
 
+import re
+
 import psycopg
 import pytest
+import requests
 from model_endpoint import ModelEndpoint
 
 from servers import single_server, wait_until
@@ -147,13 +150,14 @@ def test_views_that_cannot_be_followed_are_refused_with_the_reason(any_sync):
         "id from products order by title limit 5": "LIMIT",
         "distinct on (brand_id) id from products": "DISTINCT ON",
         "id, (select avg(stars) from reviews) from products": "all rows of public.reviews",
-        "id, brand_id in (select id from brands) from products": "all rows of public.brands",
+        "id, brand_id in (select id from brands) from products": "write EXISTS or NOT EXISTS",
         "p.id, name from products p join brands b on b.id < brand_id": "all rows of public.brands",
         "p.id, name from products p left join (table brands limit 2) b on b.id = brand_id": "all rows of public.brands",
         "id, (select count(*) from tags t left join product_tags on t.id = tag_id and product_id = p.id) from products p": "of public.tags",
         "id from (with recursive r as (select 1 n union select n from r) select id from products, r) p": "a recursive query",
         "p.id, name from products p join frozen b on b.id = brand_id": "public.frozen is not a table",
         "id + 1 id from products": "pass --key",
+        "p.id, name from products p join brands b on b.id = brand_id::numeric": "without a cast",
         "b.id, title from brands b join products on b.id = brand_id": '3 rows of public.t have "id" = ',
         "r.id, name from reviews r full join brands b on b.id = r.id": 'have "id" = NULL',
     }.items():
@@ -165,7 +169,7 @@ def test_views_that_cannot_be_followed_are_refused_with_the_reason(any_sync):
 def test_missing_indexes_and_rights_are_reported_before_the_copy(sync):
     role = sync.url.rpartition("/")[2]
     sync.sql(f"{SHOP} {BRANDED} create role {role} login replication; grant select on t to public")
-    assert "GRANT SELECT ON public.products" in sync.command(sync.url.replace("postgres@", f"{role}@"), "--table=t", succeeds=False)
+    assert """GRANT SELECT ("brand_id") ON public.products""" in sync.command(sync.url.replace("postgres@", f"{role}@"), "--table=t", succeeds=False)
     assert "warning: without further indexes" in sync.command(sync.url, "--table=t", "--store", "--collection=small")
     sync.sql("insert into products select generate_series(100, 40000)")
     assert sync.store("--table=t", "--where=id < 100").strip() == 'CREATE INDEX ON public.products ("brand_id");'
@@ -201,13 +205,13 @@ def test_position_waits_for_a_document_that_has_left_its_lookup(embedding_sync):
     sync.store("--table=t", "--embed=name", "--model=m")
     sync.assert_equal()
     endpoint.fault = "slow"
-    requests = endpoint.requests
+    calls = endpoint.requests
     with psycopg.connect(sync.url) as connection:
         connection.execute("lock table products; update products set brand_id = 2 where id = 4")
         sync.sql("update brands set name = 'renamed' where id = 1")
         position = present_position(sync)
         wait_until(lambda: sync.status()["lag_ms"] > 300, "the lookup for the brand waits")
-    wait_until(lambda: endpoint.requests > requests, "the product is being written")
+    wait_until(lambda: endpoint.requests > calls, "the product is being written")
     lag_ms = sync.status()["lag_ms"]
     wait_until(lambda: sync.status()["lag_ms"] != lag_ms, "the runner has reported again")
     status = sync.status()
@@ -250,9 +254,9 @@ def test_stored_rows_of_a_large_change_do_not_overwrite_later_ones(embedding_syn
     sync.store("--table=t", "--embed=name", "--model=m")
     sync.assert_equal()
     endpoint.fault = "slow"
-    requests = endpoint.requests
+    calls = endpoint.requests
     sync.sql("update brands set name = 'renamed a' where id = 1; delete from products where id = 295")
-    wait_until(lambda: endpoint.requests > requests, "the first batch is being written")
+    wait_until(lambda: endpoint.requests > calls, "the first batch is being written")
     sync.sql("update products set title = 'later' where id % 9 = 0; delete from products where id % 7 = 0")
     wait_until(lambda: sync.status()["lag_ms"] > 300, "the later changes wait for that batch")
     endpoint.fault = None
@@ -275,6 +279,21 @@ def test_new_index_that_selects_another_link_loses_no_change(sync):
     sync.apply("update b set body = 'new'")
 
 
+def test_identity_that_the_command_suggests_keeps_the_keys_of_its_table(sync):
+    sync.sql(f"""{SHOP} alter table reviews add twice int generated always as (2 * stars) virtual;
+        create view t as select id, (select avg(twice) from reviews where product_id = p.id) from products p""")
+    sync.store("--table=reviews", "--name=t")
+    advice = sync.command(sync.url, "--table=t", "--store", succeeds=False)
+    sync.sql(advice.partition("\n")[2])
+    assert "note: the column 'avg' is a computed numeric" in sync.command(sync.url, "--table=t", "--store")
+    sync.apply("update reviews set product_id = 3 where id = 1")
+    sync.assert_equal("reviews", "reviews")
+    # PostgreSQL refuses the updates of a published table whose identity contains a virtual column.
+    sync.sql("alter table reviews replica identity full")
+    wait_until(lambda: not sync.sql("select from pg_publication_tables where tablename = 'reviews'"), "it leaves the publication")
+    sync.sql("update reviews set stars = 1")
+
+
 def test_publishing_causes_no_deadlock_with_a_migration(sync):
     sync.sql(SHOP + BRANDED)
     with psycopg.connect(sync.url) as connection:
@@ -284,6 +303,31 @@ def test_publishing_causes_no_deadlock_with_a_migration(sync):
         connection.execute("create index on products (title)")
     wait_until(sync.status, "the sync runs")
     sync.assert_equal()
+
+
+WRITES_WHOLE_ROWS = pytest.mark.xfail(raises=AssertionError, strict=True, reason="a patch of a text field still writes a whole row")
+
+
+@pytest.mark.parametrize("kind", ["keyword", pytest.param("text", marks=WRITES_WHOLE_ROWS)])
+def test_unchanged_vectors_are_not_written_again(sync, kind):
+    def status():
+        return sync.server.call("collections/get", {"name": "t"})["status"]
+
+    def written_bytes():
+        logged = re.search(r'flotilla_log{figure="bytes"} (.*)', requests.get(f"{sync.server.url}/metrics").text)
+        present = status()
+        return float(logged[1]) + present["disk_bytes"] + present["history_bytes"] + 2048 * present["growing_records"]
+
+    sync.sql(f"""{SHOP} insert into products select generate_series(100, 3000), 1; alter table products add v vector(512);
+        update products set v = array(select sin(id * k) from generate_series(1, 512) k);
+        create view t as select p.id, v, name, case name when 'dotted' then 1 end "a.b" from products p join brands b on b.id = brand_id""")
+    sync.store("--table=t", f"--field=name:{kind}")
+    sync.assert_equal()
+    wait_until(lambda: status()["growing_records"] + status()["unindexed_vectors"] == 0, "the copy is indexed")
+    before = written_bytes()
+    sync.apply("update brands set name = 'renamed' where id = 1", "update brands set name = null where id = 1")
+    assert written_bytes() - before < 2900 * 2048 / 4
+    sync.apply("update brands set name = 'dotted' where id = 2", "update products set v = null, brand_id = 3 where id = 100")
 
 
 def test_unchanged_text_of_a_document_is_not_embedded_again(embedding_sync):

@@ -102,8 +102,13 @@ impl WriteRequest {
 
     async fn patch(&self, client: &Api, target: v1::patch_request::Target) -> Result<Counts, Status> {
         let collection = self.collection.clone();
-        let patch =
-            v1::PatchRequest { undo_step: 0, collection, target: Some(target), request: Some(self.id) };
+        let patch = v1::PatchRequest {
+            undo_step: 0,
+            sync_term: 0,
+            collection,
+            target: Some(target),
+            request: Some(self.id),
+        };
         let response = client.patch(patch).await?;
         assert_eq!(response.conflict_count, response.conflicts.len() as u64);
         Ok(counts(&[("written", response.patched)], &response.conflicts))

@@ -26,7 +26,13 @@ fn valid() -> v1::Patch {
 }
 
 fn request(target: Option<Target>) -> Request {
-    Request::Patch(v1::PatchRequest { undo_step: 0, collection: OPEN.to_owned(), target, request: None })
+    Request::Patch(v1::PatchRequest {
+        undo_step: 0,
+        sync_term: 0,
+        collection: OPEN.to_owned(),
+        target,
+        request: None,
+    })
 }
 
 fn after_valid(bad: v1::Patch) -> Request {
@@ -53,6 +59,7 @@ pub(super) fn cases() -> Vec<InvalidCase> {
     let many = v1::Patch { unset: paths, ..valid() };
     let batch = (0..1_001).map(|_| valid()).collect();
     let unknown_collection = v1::PatchRequest {
+        sync_term: 0,
         undo_step: 0,
         collection: "nowhere".to_owned(),
         target: Some(Target::Patches(v1::PatchList { patches: vec![valid()], ..Default::default() })),

@@ -113,7 +113,13 @@ async fn change(router: &Api, tag: i64) -> Result<(), Status> {
     };
     let target = Some(v1::patch_request::Target::Patches(list));
     router
-        .patch(v1::PatchRequest { undo_step: 0, collection: ALIAS.to_owned(), target, request: None })
+        .patch(v1::PatchRequest {
+            undo_step: 0,
+            sync_term: 0,
+            collection: ALIAS.to_owned(),
+            target,
+            request: None,
+        })
         .await
         .map(drop)
 }

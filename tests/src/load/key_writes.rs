@@ -169,7 +169,8 @@ impl Client {
             })
         };
         let collection = self.work.collection.clone();
-        let request = v1::PatchRequest { undo_step: 0, collection, target: Some(target), request };
+        let request =
+            v1::PatchRequest { undo_step: 0, sync_term: 0, collection, target: Some(target), request };
         let write = if is_matching {
             WriteRequest::PatchMatching(request, keys[0])
         } else {

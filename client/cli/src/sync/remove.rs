@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use flotilla_client::Client;
-use flotilla_postgres::{Connection, Publication, Table};
+use flotilla_postgres::{Connection, Publication, Table, is_missing_table};
 use flotilla_proto::v1;
 use flotilla_proto::v1::update_sync_request::Action;
 use serde_json::json;
@@ -72,7 +72,10 @@ async fn withdraw_unused(
 ) -> anyhow::Result<()> {
     let mut needed = Vec::new();
     for options in &spec.tables {
-        needed.extend(Table::describe(connection, options, "").await?.dependencies);
+        match Table::describe(connection, options, "").await {
+            Err(error) if is_missing_table(&error) => {}
+            table => needed.extend(table?.dependencies),
+        }
     }
     publication.withdraw(connection, Some(&needed)).await
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use flotilla_client::Client;
 use flotilla_postgres::{Comparison, Connection, DifferenceKind, Mirror, Table, find_collection};
 use flotilla_proto::v1;
@@ -66,6 +66,29 @@ async fn await_following(client: &Client, name: &str) -> anyhow::Result<v1::Tabl
 /// Prints each difference, and returns their number without the rejected rows.
 async fn compare(client: &Client, name: &str, format: OutputFormat) -> anyhow::Result<u64> {
     let sync = await_following(client, name).await?;
+    // A comparison waits for the runner.
+    tokio::select! {
+        differing = compare_tables(client, &sync, format) => differing,
+        error = await_stop(client, &sync) => error,
+    }
+}
+
+/// Fails when the sync, or one of the tables that had no error at the `start`, has stopped.
+async fn await_stop(client: &Client, start: &v1::TableSync) -> anyhow::Result<u64> {
+    let failed =
+        |sync: &v1::TableSync| sync.table_statuses().iter().filter(|table| !table.error.is_empty()).count();
+    let mut stopped_polls = 0;
+    while stopped_polls < STOPPED_POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let sync = status::get(client, &start.name).await?;
+        let is_working =
+            sync.status.as_ref().is_some_and(|status| status.running) && failed(&sync) <= failed(start);
+        stopped_polls = if is_working { 0 } else { stopped_polls + 1 };
+    }
+    bail!("sync `{}` or one of its tables does not run: see `flotilla sync status`", start.name)
+}
+
+async fn compare_tables(client: &Client, sync: &v1::TableSync, format: OutputFormat) -> anyhow::Result<u64> {
     let spec = sync.spec.clone().unwrap_or_default();
     let mut total = 0;
     let mut stopped = Vec::new();

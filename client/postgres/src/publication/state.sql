@@ -8,8 +8,9 @@ select pubinsert and pubupdate and pubdelete and pubviaroot as has_all_changes,
             'lacks_identity', exists (
                 with recursive parts(id) as (select prrelid union all
                     select inhrelid from pg_inherits join parts on inhparent = id where t.relkind = 'p')
-                select from parts join pg_class c on c.oid = id where relkind = 'r' and relreplident <> 'f' and not exists (
-                    select from pg_index where indrelid = id and indimmediate and indisvalid
-                        and (relreplident = 'd' and indisprimary or relreplident = 'i' and indisreplident))))
+                select from parts join pg_class c on c.oid = id where relkind = 'r' and case relreplident
+                    when 'f' then exists (select from pg_attribute where attrelid = id and attgenerated = 'v')
+                    else not exists (select from pg_index where indrelid = id and indimmediate and indisvalid
+                        and (relreplident = 'd' and indisprimary or relreplident = 'i' and indisreplident)) end))
         from pg_publication_rel join pg_class t on t.oid = prrelid where prpubid = p.oid) as tables
 from pg_publication p where pubname = $1

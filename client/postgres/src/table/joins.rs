@@ -107,6 +107,7 @@ enum ScopeEntry {
 
 struct Walker<'a> {
     views: &'a HashMap<u32, Node>,
+    extremes: &'a [u32],
     joins: Joins,
     scopes: Vec<Scope<'a>>,
     /// The outputs of the subquery in the comparison that is being visited.
@@ -116,10 +117,12 @@ struct Walker<'a> {
 }
 
 impl Joins {
-    /// `views` contains the queries of all views within `query`.
-    pub fn of(query: &Node, views: &HashMap<u32, Node>) -> anyhow::Result<Joins> {
+    /// `views` contains the queries of all views within `query`. `extremes` are the aggregates that return one
+    /// of their values, such as `max`.
+    pub fn of(query: &Node, views: &HashMap<u32, Node>, extremes: &[u32]) -> anyhow::Result<Joins> {
         let mut walker = Walker {
             views,
+            extremes,
             joins: Joins::default(),
             scopes: Vec::new(),
             parameters: Vec::new(),
@@ -308,6 +311,15 @@ impl<'a> Walker<'a> {
             }
             "PARAM" if node.word("paramkind") == SUBQUERY_PARAMETER => {
                 return Ok(nth_origin(&self.parameters, node.number("paramid")?));
+            }
+            "AGGREF" if self.extremes.contains(&node.number("aggfnoid")?) => {
+                let origin = self.visit(node.item("args", 1)?.get("expr"), false)?;
+                // The other arguments are those of an order.
+                node.list("args")[1..]
+                    .iter()
+                    .chain([node.get("aggfilter")])
+                    .try_for_each(|part| self.visit(part, false).map(drop))?;
+                return Ok(origin.map(|origin| Origin { barrier: Some("an aggregate"), ..origin }));
             }
             "SQLVALUEFUNCTION" => self.found_outside_input("the current time, role or schema"),
             // PostgreSQL converts `'now'::text::date` only when it reads a row.

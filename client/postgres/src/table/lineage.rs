@@ -97,7 +97,7 @@ pub(super) struct Derivation {
 /// The error for a query that a sync can only read at intervals.
 pub(super) fn not_followable(reason: &str) -> anyhow::Error {
     anyhow!(
-        "its rows depend on {reason}, so PostgreSQL's stream cannot name those that change. Remove that part, \
+        "its rows depend on {reason}. PostgreSQL's stream cannot name those that change, so rewrite that part, \
          or pass --every DURATION to compare all rows at intervals"
     )
 }
@@ -121,7 +121,15 @@ impl Lineage {
             waiting.extend(views_in(&view)?);
             views.insert(oid, view);
         }
-        let mut joins = Joins::of(&query, &views)?;
+        let sql = "select string_agg(aggfnoid::oid::text, ',') from pg_aggregate where aggsortop <> 0 and aggfnoid::oid < 16384";
+        let extremes = connection
+            .query_text(sql)
+            .await?
+            .unwrap_or_default()
+            .split(',')
+            .flat_map(str::parse)
+            .collect_vec();
+        let mut joins = Joins::of(&query, &views, &extremes)?;
 
         let oids = oid_array(joins.tables.iter().map(|table| table.oid).chain(views.into_keys()));
         let relations: Vec<Relation> =
@@ -265,8 +273,7 @@ impl Lineage {
     pub fn derive(&self, key: &[usize], role: &str) -> anyhow::Result<Derivation> {
         let key: Option<Vec<Origin>> = key.iter().map(|output| self.output(*output)).collect();
         let key = key.filter(|key| key.iter().map(|origin| origin.table).all_equal());
-        let key =
-            key.ok_or_else(|| not_followable("a key that is not made of plain columns of one table"))?;
+        let key = key.context("key: must be plain columns of one table, without a cast or an expression, unless you pass --every")?;
         if let Some(barrier) = key.iter().find_map(|origin| origin.barrier) {
             return Err(not_followable(&format!("other rows through {barrier}")));
         }
@@ -277,12 +284,7 @@ impl Lineage {
         let mut searched = vec![key.clone()];
         for table in (0..self.joins.tables.len()).filter(|table| *table != root) {
             let path = path_to_root(&links, table);
-            let Some(first) = path.first() else {
-                return Err(not_followable(&format!(
-                    "all rows of {}, because no join on equal columns selects them (for NOT IN, write NOT EXISTS)",
-                    self.relation(table).name
-                )));
-            };
+            let first = path.first().ok_or_else(|| self.missing_link(table))?;
             searched.push(targets(first));
             // The last link can contain the key itself.
             let (path, selected) = match self.key_before_link(path[path.len() - 1], &key) {
@@ -307,6 +309,17 @@ impl Lineage {
             missing_indexes: searched.iter().filter_map(|columns| self.missing_index(columns)).collect(),
             has_grouped_link: links.values().flatten().any(|equality| equality.target.is_grouped),
         })
+    }
+
+    fn missing_link(&self, table: usize) -> anyhow::Error {
+        let mut equalities = self.joins.equalities.iter();
+        let cause =
+            if equalities.any(|equality| equality.target.table == table && equality.reach.requires_values) {
+                "a NULL in this `IN` concerns them all (write EXISTS or NOT EXISTS)"
+            } else {
+                "no join selects them by two equal columns, without a cast, an expression, an array or OR"
+            };
+        not_followable(&format!("all rows of {}, because {cause}", self.relation(table).name))
     }
 
     /// Returns the columns of the restricted table that have the text of the key, in its order.
@@ -381,8 +394,8 @@ impl Lineage {
             let column = self.column(origin);
             ensure!(
                 column.is_readable == Some(true),
-                "{role} may not read the join column `{}` of {name}. Run:\n  GRANT SELECT ON {name} TO {role};",
-                column.name
+                "{role} may not read a key or join column of {name}. Run:\n  GRANT SELECT ({}) ON {name} TO {role};",
+                escape_identifier(&column.name)
             );
         }
         Ok(())

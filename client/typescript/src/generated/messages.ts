@@ -2689,6 +2689,10 @@ export type PatchRequest = {
   /**
    * as in UpsertRequest
    */
+  sync_term?: Int64;
+  /**
+   * as in UpsertRequest
+   */
   undo_step?: Int64;
 };
 
@@ -4653,7 +4657,7 @@ export type UpsertRequest = {
   /** optional; recognizes retries */
   request?: RequestId;
   /**
-   * only for runners: fail unless the sync of the collection has this TableSync.term
+   * only for runners: fail unless the sync of the collection has this term for it
    */
   sync_term?: Int64;
   /**
