@@ -76,7 +76,8 @@ struct SyncStartArgs {
     /// Copy only the rows that satisfy this SQL condition. Only --every allows one that depends on the time
     #[arg(long = "where", value_name = "SQL")]
     condition: Option<String>,
-    /// Unique columns, separated by commas [default: the identity index or the primary key; for a view, that of its root table]
+    /// Unique columns, separated by commas [default: the identity index or the primary key; for a view, that
+    /// of its root table]
     #[arg(long, value_name = "COLUMNS", value_parser = field_arg::list)]
     key: Vec<FieldList>,
     /// Compare all rows at this interval and write the differences, instead of using logical replication

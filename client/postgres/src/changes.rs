@@ -2,8 +2,8 @@
 //!
 //! A lookup joins the present rows, which can be newer than its change. If a product has left its brand in
 //! between, the lookup for the brand misses it, and only the product's own change corrects its record. So a
-//! change is **settled** only after the changes up to the **horizon** of its lookup are: the end of the WAL at
-//! that time. Only changes of tables nearer to the root matter there, so this ends after one step for each
+//! change is **settled** only after the changes up to the **horizon** of its lookup are: the end of the WAL
+//! at that time. Only changes of tables nearer to the root matter there, so this ends after one step for each
 //! table in the lookup.
 
 use std::cell::{Cell, RefCell};

@@ -6,7 +6,7 @@
 //! 3. A difference can be a write that is under way. It is confirmed if it remains, with the same version of
 //!    the record, after the sync has passed the position at which it was seen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -22,6 +22,8 @@ use crate::reader::SourceRow;
 
 /// Their sums need 4 MiB.
 const RANGES: usize = 1 << 18;
+/// The memory for the keys of one [`HeldPass`].
+const UNSEEN_BYTES_MAX: usize = 16 << 20;
 /// The time that the sync may need to reach a position.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The longest time for which the snapshot delays a statement that needs the whole table.
@@ -68,17 +70,21 @@ struct RangeSums {
 /// The side on which the second step lists keys, with the end of its last page.
 enum Listing {
     Table(Option<Key>),
-    /// For a polled table: the number of rows that were read from its stored result.
-    Held(u64),
     Collection(String),
+    Held(HeldPass),
     Done,
 }
 
-/// Some keys in the ranges that differ.
-pub(crate) enum Candidates {
-    Keys(Vec<Key>),
-    /// With the rows of the first step.
-    Rows(CheckedRows),
+/// One reading of the stored rows of a polled table. A lookup by key could evaluate its whole view again, so
+/// this also finds the records without a row.
+struct HeldPass {
+    /// The number of rows that it has read.
+    read: u64,
+    /// Some keys of the collection that these rows lack.
+    unseen: HashSet<Key>,
+    /// The start of the keys for the next pass.
+    next: Option<String>,
+    is_first: bool,
 }
 
 /// See the module.
@@ -117,10 +123,13 @@ impl<'a> Comparison<'a> {
         for (range, stored) in comparison.ranges.iter_mut().zip(stored) {
             range.records = range.records.wrapping_sub(stored.records);
             range.keys = range.keys.wrapping_sub(stored.keys);
-            if range.records != 0 {
-                let is_polled = mirror.reader.table.is_polled;
-                comparison.listing = if is_polled { Listing::Held(0) } else { Listing::Table(None) };
-            }
+        }
+        if comparison.ranges.iter().any(|range| range.records != 0) {
+            comparison.listing = if mirror.reader.table.is_polled {
+                comparison.begin_pass(String::new()).await?
+            } else {
+                Listing::Table(None)
+            };
         }
         Ok(comparison)
     }
@@ -163,14 +172,12 @@ impl<'a> Comparison<'a> {
 
     /// Returns further differences, or `None` at the end.
     pub async fn next(&mut self) -> anyhow::Result<Option<Vec<Difference>>> {
-        let is_table = matches!(self.listing, Listing::Table(_) | Listing::Held(_));
-        let mut differences = match self.next_candidates().await? {
-            None => return Ok(None),
-            Some(Candidates::Keys(keys)) => self.compare(&keys).await?,
-            Some(Candidates::Rows(rows)) => {
-                self.compare_rows(&Vec::from_iter(rows.keys().cloned()), rows).await?
-            }
-        };
+        if let Some((keys, rows)) = self.next_held_rows().await? {
+            return Ok(Some(Vec::from_iter(self.compare_rows(&keys, rows).await?)));
+        }
+        let is_table = matches!(self.listing, Listing::Table(_));
+        let Some(keys) = self.next_keys().await? else { return Ok(None) };
+        let mut differences = self.compare(&keys).await?;
         // The listing of the table has returned the other keys.
         differences.retain(|difference| {
             is_table != (difference.kind == DifferenceKind::Surplus && difference.row_hash.is_none())
@@ -185,8 +192,8 @@ impl<'a> Comparison<'a> {
         Ok(Some(Vec::from_iter(differences)))
     }
 
-    /// Returns first those of the table, and then those of the collection.
-    pub(crate) async fn next_candidates(&mut self) -> anyhow::Result<Option<Candidates>> {
+    /// Returns further keys of one side in the ranges that differ.
+    async fn next_keys(&mut self) -> anyhow::Result<Option<Vec<Key>>> {
         let mut keys = Vec::new();
         let side = std::mem::discriminant(&self.listing);
         while keys.len() < BATCH_MAX && std::mem::discriminant(&self.listing) == side {
@@ -194,34 +201,70 @@ impl<'a> Comparison<'a> {
                 Listing::Table(after) => {
                     let page = self.mirror.reader.key_page(&mut self.connection, after.as_ref()).await?;
                     keys.extend(page.iter().filter(|key| self.ranges[range_of(key)].records != 0).cloned());
-                    page.last()
-                        .map_or_else(|| self.listing_after_table(), |last| Listing::Table(Some(last.clone())))
-                }
-                &Listing::Held(read) => match self.mirror.reader.held_page(&mut self.connection, read).await?
-                {
-                    Some(mut rows) => {
-                        self.listing = Listing::Held(read + rows.len() as u64);
-                        rows.retain(|row| self.ranges[range_of(&row.key)].records != 0);
-                        return Ok(Some(Candidates::Rows(self.mirror.check_rows(rows)?)));
+                    match page.last() {
+                        Some(last) => Listing::Table(Some(last.clone())),
+                        None if self.has_other_keys() => Listing::Collection(String::new()),
+                        None => Listing::Done,
                     }
-                    None => self.listing_after_table(),
-                },
-                Listing::Collection(next) => {
-                    let page =
-                        self.mirror.client.scan(&self.mirror.spec.name, scan(RecordParts::KEY, next)).await?;
-                    let listed = page.records.into_iter().map(|record| record.key);
-                    keys.extend(listed.filter(|key| self.ranges[range_of(key)].keys != 0));
-                    page.next.map_or(Listing::Done, Listing::Collection)
                 }
-                Listing::Done => return Ok(None),
+                Listing::Collection(token) => {
+                    let (page, next) = self.collection_page(&token.clone()).await?;
+                    keys.extend(page);
+                    next.map_or(Listing::Done, Listing::Collection)
+                }
+                Listing::Held(_) | Listing::Done => return Ok(None),
             };
         }
-        Ok(Some(Candidates::Keys(keys)))
+        Ok(Some(keys))
     }
 
-    fn listing_after_table(&self) -> Listing {
-        let has_other_keys = self.ranges.iter().any(|range| range.keys != 0);
-        if has_other_keys { Listing::Collection(String::new()) } else { Listing::Done }
+    fn has_other_keys(&self) -> bool {
+        self.ranges.iter().any(|range| range.keys != 0)
+    }
+
+    /// Returns the keys of records that may have no row, and the token of the next page.
+    async fn collection_page(&mut self, token: &str) -> anyhow::Result<(Vec<Key>, Option<String>)> {
+        let page = self.mirror.client.scan(&self.mirror.spec.name, scan(RecordParts::KEY, token)).await?;
+        let keys = page.records.into_iter().map(|record| record.key);
+        Ok((keys.filter(|key| self.ranges[range_of(key)].keys != 0).collect(), page.next))
+    }
+
+    async fn begin_pass(&mut self, token: String) -> anyhow::Result<Listing> {
+        let is_first = token.is_empty();
+        let mut next = self.has_other_keys().then_some(token);
+        let mut unseen = HashSet::new();
+        let mut bytes = 0;
+        while let Some(token) = next.take_if(|_| bytes < UNSEEN_BYTES_MAX) {
+            let keys;
+            (keys, next) = self.collection_page(&token).await?;
+            bytes += keys.iter().map(|key| 2 * size_of::<Key>() + key.to_bytes().len()).sum::<usize>();
+            unseen.extend(keys.iter().map(Key::canonical));
+        }
+        Ok(Listing::Held(HeldPass { read: 0, unseen, next, is_first }))
+    }
+
+    /// For a polled table, returns further keys that may differ, and those of their rows that exist.
+    pub(crate) async fn next_held_rows(&mut self) -> anyhow::Result<Option<(Vec<Key>, CheckedRows)>> {
+        while let Listing::Held(pass) = &mut self.listing {
+            if let Some(mut rows) = self.mirror.reader.held_page(&mut self.connection, pass.read).await? {
+                pass.read += rows.len() as u64;
+                rows.iter().for_each(|row| _ = pass.unseen.remove(&row.key.canonical()));
+                rows.retain(|row| pass.is_first && self.ranges[range_of(&row.key)].records != 0);
+                let rows = self.mirror.check_rows(rows)?;
+                return Ok(Some((rows.keys().cloned().collect(), rows)));
+            }
+            if !pass.unseen.is_empty() {
+                return Ok(Some((
+                    pass.unseen.extract_if(|_| true).take(BATCH_MAX).collect(),
+                    CheckedRows::new(),
+                )));
+            }
+            self.listing = match pass.next.take() {
+                Some(token) => self.begin_pass(token).await?,
+                None => Listing::Done,
+            };
+        }
+        Ok(None)
     }
 
     async fn compare(&mut self, mut keys: &[Key]) -> anyhow::Result<BTreeSet<Difference>> {

@@ -64,8 +64,8 @@ impl KeyLookup {
         format!("select distinct {}", self.query(values))
     }
 
-    /// Stores any number of keys in PostgreSQL for [`KeyLookup::fetch`], without keeping a snapshot or a lock.
-    /// Returns the position, like [`KeyLookup::find`].
+    /// Stores any number of keys in PostgreSQL for [`KeyLookup::fetch`], without keeping a snapshot or a
+    /// lock. Returns the position, like [`KeyLookup::find`].
     pub async fn hold(&self, connection: &mut Connection, values: &[Key]) -> anyhow::Result<u64> {
         let select = self.distinct_keys_sql(values);
         connection.query(&format!("declare keys no scroll cursor with hold for {select} order by 1")).await?;

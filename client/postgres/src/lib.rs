@@ -7,7 +7,7 @@
 //! ```text
 //! runner        repeats sessions until the sync is removed
 //! discovery     adds the tables of whole schemas
-//! worker        applies the changes of one table, and copies, repairs, compares or polls it; `plan` starts it
+//! worker        applies the changes of one table, and copies, repairs or polls it; `plan` starts it
 //! session       the status, the terms and the checks that all tables share
 //! comparison    finds the keys at which a table and its collection differ
 //! mirror        the writes to a collection; `collections` has its schema
@@ -16,7 +16,8 @@
 //! reader        pages of rows, and rows by key
 //! table         the columns, the indexes and the joins in the catalog; `values` and `keys` convert them
 //! dependency    the keys that a change of a joined table affects
-//! connection    the wire protocol; `address` has the URL, the password and TLS, and `pool` shares connections
+//! connection    the wire protocol; `address` has the URL, the password and TLS
+//! pool          the connections that the tables share
 //! ```
 
 #![cfg(feature = "protocol")]

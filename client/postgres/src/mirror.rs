@@ -170,8 +170,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Like [`Mirror::write`]. Unless each key stands for a write, it omits the equal records, and patches those with equal
-    /// vectors.
+    /// Like [`Mirror::write`]. Unless the table is plain, it omits the equal records, and patches those with
+    /// equal vectors.
     pub(crate) async fn write_changes(
         &self,
         keys: &[Key],

@@ -49,7 +49,8 @@ impl Pool {
         Ok(connection)
     }
 
-    /// At the limit of the role or the server, waits for a connection that is in use. Returns true for an old one.
+    /// At the limit of the role or the server, waits for a connection that is in use. Returns true for an old
+    /// one.
     async fn idle_or_new(&self) -> anyhow::Result<(Connection, bool)> {
         let started = Instant::now();
         loop {

@@ -346,7 +346,8 @@ impl Publication {
 /// deadlock with a migration.
 async fn run_as_owner(connection: &mut Connection, statements: &[String]) -> anyhow::Result<()> {
     for (index, sql) in statements.iter().enumerate() {
-        // Only a wait of more than 1 s interrupts an automatic vacuum. The lock blocks neither reads nor writes.
+        // Only a wait of more than 1 s interrupts an automatic vacuum. The lock blocks neither reads nor
+        // writes.
         match connection.query(&format!("set local lock_timeout = '2s'; {sql}")).await {
             Err(error) if has_sqlstate(&error, INSUFFICIENT_PRIVILEGE) || has_sqlstate(&error, READ_ONLY) => {
                 bail!("{error}. Run as the owner:\n  {}", statements[index..].join("\n  "))

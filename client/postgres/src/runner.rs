@@ -216,7 +216,8 @@ async fn start(
             match plan {
                 Ok(plan) => {
                     session.stream.subscribe(&queue, &plan.fingerprint, &plan.table.dependencies);
-                    // Only saved positions are confirmed. So another one shows a new slot, or another consumer.
+                    // Only saved positions are confirmed. So another one shows a new slot, or another
+                    // consumer.
                     *status = plan.status(status, position != former.position);
                 }
                 Err(error) => {

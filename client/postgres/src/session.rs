@@ -1,4 +1,5 @@
-//! The state that the tables of a sync share, from the start of its stream to an error that concerns them all.
+//! The state that the tables of a sync share, from the start of its stream to an error that concerns them
+//! all.
 //!
 //! All parts run on one task. The status is always a valid checkpoint.
 
@@ -26,6 +27,8 @@ use crate::stream::ChangeStream;
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Each save changes the placement map.
 pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Keeps a sync below its size limit if all tables have an error.
+const ERROR_BYTES_MAX: usize = 800;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After these times, a comparison replaces the changes of a table. The first applies if they pause the
 /// stream of other tables, the second if the table has an error.
@@ -87,10 +90,10 @@ pub(crate) fn require_repair(status: &mut v1::SyncTableStatus) {
     }
 }
 
-/// Returns the text of an error for a status, whose size is limited.
+/// Returns the text of an error for a status, which has a size limit.
 pub(crate) fn error_text(error: &anyhow::Error) -> String {
     let mut text = format!("{error:#}");
-    text.truncate(text.floor_char_boundary(1_000));
+    text.truncate(text.floor_char_boundary(ERROR_BYTES_MAX));
     text
 }
 
@@ -226,7 +229,8 @@ impl Session<'_> {
         }
     }
 
-    /// The updates of a published table fail once it loses its replica identity, even if no collection needs it.
+    /// The updates of a published table fail once it loses its replica identity, even if no collection needs
+    /// it.
     async fn prune_publication(&self) -> anyhow::Result<()> {
         let mut formerly_needed = BTreeSet::new();
         let mut logged = String::new();

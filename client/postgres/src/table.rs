@@ -18,7 +18,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use serde::Deserialize;
 
 use self::lineage::{Lineage, MissingIndex, not_followable, oid_array};
-use crate::connection::{Connection, has_sqlstate};
+use crate::connection::{Connection, LOCK_NOT_AVAILABLE, has_sqlstate};
 use crate::dependency::Dependency;
 use crate::values::{ValueType, parse_vector, vector_form};
 
@@ -26,7 +26,7 @@ use crate::values::{ValueType, parse_vector, vector_form};
 pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// Starts the name of an index that adds join columns to a replica identity.
-pub(crate) const IDENTITY_INDEX_PREFIX: &str = "flotilla_identity_";
+pub(crate) const IDENTITY_INDEX_PREFIX: &str = "identity_for_flotilla_";
 
 /// The table differs from its description.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +183,11 @@ impl Table {
         }
         let has_options = !options.condition.is_empty() || !options.key.is_empty();
         if table.is_view || has_options && !table.is_polled {
-            table.read_lineage(connection, options).await.with_context(|| format!("cannot follow {name}"))?;
+            match table.read_lineage(connection, options).await {
+                // A poll can do without it, and needs no right to the tables of a view.
+                Err(error) if table.is_polled && !has_sqlstate(&error, LOCK_NOT_AVAILABLE) => {}
+                result => result.with_context(|| format!("cannot follow {name}"))?,
+            }
         }
         table.key = table.key_names.iter().map(|name| table.column("key", name).cloned()).try_collect()?;
         table.select_columns(&options.columns)?;
@@ -225,13 +229,7 @@ impl Table {
         ensure!(!outputs.is_empty(), self.missing_right());
         let list = outputs.iter().map(|name| escape_identifier(name)).join(", ");
         let select = format!("select {list} from {} where false and {}", self.name, self.condition);
-        let lineage = match Lineage::read(connection, &select).await {
-            // A poll can do without it.
-            Err(error) if self.is_polled && !has_sqlstate(&error, "") && !connection.is_broken => {
-                return Ok(());
-            }
-            lineage => lineage?,
-        };
+        let lineage = Lineage::read(connection, &select).await?;
         if self.is_view {
             if self.key_names.is_empty() {
                 self.key_names =
@@ -316,7 +314,7 @@ impl Table {
         Ok(())
     }
 
-    /// Whether each key in the stream stands for a write to its row.
+    /// Whether the stream names a key only after a write to its row.
     pub(crate) fn is_plain(&self) -> bool {
         !self.is_view && self.dependencies.len() == 1
     }

@@ -310,7 +310,8 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Runs a read with its write. If PostgreSQL has locked a table, other batches can run before the next attempt.
+    /// Runs a read with its write. If PostgreSQL has locked a table, other batches can run before the next
+    /// attempt.
     async fn write_batch<T>(
         &self,
         mut work: impl AsyncFnMut(&mut Connection) -> anyhow::Result<T>,

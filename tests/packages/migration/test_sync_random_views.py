@@ -92,7 +92,8 @@ class Schema:
             f"{joined} from {left} {x} full join {right} {y} on {y}.id = {xa} where {x}.id is not null",
             f"{joined} from {left} {x}, {right} {y} where {xa} = {y}.id",
             f"{joined} from {left} {x} left join {right} {y} using (id)",
-            f"{joined} from {left} {x} left join (select distinct on (a) * from {right} r order by a, id) {y} on {y}.a = {xa}",
+            f"select {own}, concat({x}.body, {y}.body) body from {left} {x}"
+            f" left join (select distinct on (a) * from {right} r order by a, id) {y} on {y}.a = {xa}",
             f"select {own}, concat({x}.body, {y}.body) body from {left} {x} left join lateral"
             f" (select body from {right} {y} where {ya} = {xa} order by id limit 1) {y} on true",
             f"select {own}, {listed} body from {left} {x} left join {right} {y} on {ya} = {xa} group by 1, 2, 3",
@@ -104,7 +105,7 @@ class Schema:
             with_subquery(f"select {listed} from {right} {y} where {ya} in (select {z}.b from {third} {z} where {z}.a = {xa})"),
             with_subquery(f"select {listed} from {right} {y} where exists (select from {third} {z} where {z}.a = {xa} and {ya} = {z}.b)"),
             with_subquery(f"select {listed} from {right} {y} where {ya} = (select {za} from {third} {z} where {z}.id = {xa})"),
-            f"{joined} from {left} {x} left join {right} {y} on {y}.id = ({latest})",
+            f"select {own}, concat({x}.body, {y}.body) body from {left} {x} left join {right} {y} on {y}.id = ({latest})",
             with_subquery(f"select max(n) from (select a, rank() over (partition by a order by body) n from {right} r) r where r.a = {xa}"),
             with_subquery(f"select count(*) from (select body from {right} {y} where {ya} = {xa} union select body from {third} {z} where {za} = {xa}) u"),
             f"{kept} where {x}.body < '3' or {xa} in (select {ya} from {right} {y})",

@@ -378,8 +378,31 @@ def test_poll_needs_no_key_no_primary_and_no_logical_replication():
         sync.sql("insert into t values (1), (null); update t set body = repeat('x', 13000000) where id = 2")
         sync.assert_equal("(select * from t where id > 2)")
         rejected = sync.table_status()["rejected"]
-        assert "several rows" in rejected["1"] and rejected.keys() == {"", "1", "2"}
+        assert "several rows" in rejected["1"] and rejected.keys() == {"", "1"}
         assert "warning" not in sync.command("remove", "t")
+
+
+def test_poll_evaluates_its_view_once_for_any_number_of_differences(sync):
+    # The keys of the collection need several passes, because together they exceed 16 MiB.
+    sync.sql("""create table u as select n from generate_series(1, 24000) n;
+        create function noted() returns int language plpgsql as $$begin raise log 'evaluated in %', current_database(); return 1; end$$;
+        create view t as select n || repeat('-', 1000) id, (select noted()) from u""")
+    sync.store("--table=t", "--key=id", "--every=1d")
+    wait_until(lambda: sync.table_status()["phase"] == "following", "the first poll has ended")
+    sync.sql("delete from u where n % 10 > 0; insert into u values (0)")
+    sync.command("verify", "t", "--repair")
+    assert sync.db["t"].count() == 2401
+    [(log,)] = sync.sql("select pg_read_file('server.log')")
+    # The check of the key, two polls and two verifications.
+    assert log.count(f"evaluated in {sync.url.rpartition('/')[2]}\n") == 5
+
+
+def test_poll_needs_only_the_right_to_read_its_view(sync):
+    role = sync.url.rpartition("/")[2]
+    sync.sql(f"""create schema private; create table private.u (id int primary key); insert into private.u values (1);
+        create view t as table private.u; create role {role} login; grant select on t to {role}""")
+    sync.command(sync.url.replace("postgres@", f"{role}@"), "--table=t", "--key=id", "--every=1s", "--store")
+    sync.apply("insert into private.u values (2)")
 
 
 def test_sync_that_only_polls_gives_up_its_slot(sync):

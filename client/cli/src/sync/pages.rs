@@ -17,6 +17,10 @@ pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> a
     // Like a poll, a single copy can read any view.
     let options = v1::SyncTable { table, key: Vec::from_iter(key), every_seconds: 1, ..Default::default() };
     let mut reader = TableReader::new(Table::describe(&mut connection, &options, "").await?)?;
+    if options.key.is_empty() {
+        // The pages would skip rows if the key that a view has inherited were repeated.
+        reader.table.check_before_copy(&mut connection).await?;
+    }
     connection.begin_snapshot().await?;
     writeln!(std::io::stdout(), "{}", schema(&reader.table, reader.count(&mut connection).await?))?;
     for line in std::io::stdin().lines() {

@@ -2,8 +2,8 @@
 //!
 //! An equality `target = source` is recorded only if it **restricts** the table of its target: the result of
 //! the query remains if that table loses all rows that match no row of the source. That is a semi-join
-//! reduction (Bernstein and Chiu, "Using semi-joins to solve relational queries", 1981). A part of SQL that
-//! this module does not know yields no equality, so its tables count as read completely.
+//! reduction (Bernstein and Chiu, "Using semi-joins to solve relational queries", 1981). An unknown part
+//! of SQL yields no equality, so its tables count as read completely.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -117,8 +117,8 @@ struct Walker<'a> {
 }
 
 impl Joins {
-    /// `views` contains the queries of all views within `query`. `extremes` are the aggregates that return one
-    /// of their values, such as `max`.
+    /// `views` contains the queries of all views within `query`. `extremes` are the aggregates that return
+    /// one of their values, such as `max`.
     pub fn of(query: &Node, views: &HashMap<u32, Node>, extremes: &[u32]) -> anyhow::Result<Joins> {
         let mut walker = Walker {
             views,
@@ -365,7 +365,7 @@ impl<'a> Walker<'a> {
             }
             None => {}
         }
-        // The columns of a join, and since version 18 those of `GROUP BY`, stand for expressions.
+        // The columns of a join, and since version 18 those of `GROUP BY`, are aliases of expressions.
         let entry = scope.query.item("rtable", number)?;
         let is_join = entry.word("rtekind") == JOIN_ENTRY;
         let list = if is_join { "joinaliasvars" } else { "groupexprs" };

@@ -24,19 +24,19 @@ const SMALL_TABLE_BYTES: u64 = 1 << 20;
 
 /// A table or a view in the query.
 #[derive(Debug, Deserialize)]
-pub(super) struct Relation {
+pub(super) struct UsedRelation {
     oid: u32,
     pub name: String,
     has_hidden_rows: bool,
     bytes: u64,
     /// Includes the dropped ones, so that the positions match the numbers.
-    columns: Vec<RelationColumn>,
+    columns: Vec<UsedColumn>,
     /// The primary key is the first.
     indexes: Vec<Index>,
 }
 
 #[derive(Debug, Deserialize)]
-struct RelationColumn {
+struct UsedColumn {
     name: String,
     is_required: bool,
     is_readable: Option<bool>,
@@ -77,7 +77,7 @@ pub(crate) struct MissingIndex {
 /// See the module.
 pub(super) struct Lineage {
     joins: Joins,
-    relations: BTreeMap<u32, Relation>,
+    relations: BTreeMap<u32, UsedRelation>,
     functions: Vec<Function>,
     names: CatalogNames,
 }
@@ -132,7 +132,7 @@ impl Lineage {
         let mut joins = Joins::of(&query, &views, &extremes)?;
 
         let oids = oid_array(joins.tables.iter().map(|table| table.oid).chain(views.into_keys()));
-        let relations: Vec<Relation> =
+        let relations: Vec<UsedRelation> =
             connection.query_as(&include_str!("relations.sql").replace("$1", &oids)).await?;
         let relations: BTreeMap<_, _> =
             relations.into_iter().map(|relation| (relation.oid, relation)).collect();
@@ -171,11 +171,11 @@ impl Lineage {
         *self.joins.outputs.get(output)?
     }
 
-    fn relation(&self, table: usize) -> &Relation {
+    fn relation(&self, table: usize) -> &UsedRelation {
         &self.relations[&self.joins.tables[table].oid]
     }
 
-    fn column(&self, origin: Origin) -> &RelationColumn {
+    fn column(&self, origin: Origin) -> &UsedColumn {
         &self.relation(origin.table).columns[origin.column - 1]
     }
 
@@ -387,7 +387,7 @@ impl Lineage {
     /// A view reads with the rights of its owner, unlike the lookups.
     fn check_rights(&self, columns: impl Iterator<Item = Origin>, role: &str) -> anyhow::Result<()> {
         for origin in columns {
-            let Relation { name, has_hidden_rows, .. } = self.relation(origin.table);
+            let UsedRelation { name, has_hidden_rows, .. } = self.relation(origin.table);
             if *has_hidden_rows {
                 bail!("row-level security can hide rows of {name}. Run:\n  ALTER ROLE {role} BYPASSRLS;");
             }

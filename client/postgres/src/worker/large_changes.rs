@@ -19,8 +19,8 @@ use crate::keys::KeyFilter;
 use crate::reader::SourceRow;
 use crate::session::LongTask;
 
-/// The rows are stored if they are at least this part of all rows. At most [`HELD_ROWS_MAX`] are, which limits
-/// the temporary file of PostgreSQL.
+/// The rows are stored if they are at least this part of all rows. At most [`HELD_ROWS_MAX`] are, which
+/// limits the temporary file of PostgreSQL.
 const HELD_PART_MIN: u64 = 4;
 const HELD_ROWS_MAX: u64 = 1_000_000;
 

@@ -11,7 +11,7 @@ use itertools::Itertools as _;
 use tokio::time::{Instant, sleep};
 
 use super::{QUIET_INTERVAL, Worker};
-use crate::comparison::{Candidates, Comparison, DifferenceKind, FLUSH_SQL};
+use crate::comparison::{Comparison, DifferenceKind, FLUSH_SQL};
 use crate::session::{LongTask, REPORT_INTERVAL};
 
 impl Worker<'_> {
@@ -167,14 +167,8 @@ impl Worker<'_> {
                 status.rejected.clear();
                 status.unlisted_rejections = 0;
             });
-            while let Some(candidates) = comparison.next_candidates().await? {
-                match candidates {
-                    Candidates::Rows(rows) => {
-                        let keys = rows.keys().cloned().collect_vec();
-                        self.list_rejections(&keys, self.mirror.write_changes(&keys, rows).await?);
-                    }
-                    Candidates::Keys(keys) => self.refresh(&keys, &HashMap::new()).await?,
-                }
+            while let Some((keys, rows)) = comparison.next_held_rows().await? {
+                self.list_rejections(&[], self.mirror.write_changes(&keys, rows).await?);
             }
             self.update(|status| {
                 status.set_phase(Phase::Following);
