@@ -28,12 +28,6 @@ pub fn sync_of(map: &PlacementMap, collection: &CollectionPlacement) -> Option<v
     stored_syncs(map).find(|sync| sync.collections().any(|name| name == collection.spec.name))
 }
 
-/// Returns the name for a new slot. It has a `random` part, because another cluster can follow the same
-/// tables.
-pub fn slot_name(sync: &str, random: u32) -> String {
-    format!("flotilla_{sync}_{random:08x}")
-}
-
 /// Rejects a name that PostgreSQL does not accept for a replication slot.
 pub fn check_slot_name(field: &str, name: &str, bytes_max: usize) -> Result<(), Violation> {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
@@ -97,7 +91,7 @@ impl v1::TableSync {
 
 impl v1::SyncTableStatus {
     /// Whether a claim with this status gives the table its term.
-    pub fn is_claimed(&self) -> bool {
+    pub fn needs_term(&self) -> bool {
         self.term == 0 && self.error.is_empty()
     }
 

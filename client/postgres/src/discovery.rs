@@ -88,7 +88,7 @@ impl Discovery {
                     ..Default::default()
                 };
                 let others = spec.tables.iter().chain(added.iter().map(|(options, _)| options)).collect_vec();
-                match add_table(session, &table, &options, &others).await {
+                match prepare_table(session, &table, &options, &others).await {
                     Ok(plan) => added.push((options, plan)),
                     Err(error) if ends_session(&error) => return Err(error),
                     Err(error) => {
@@ -110,7 +110,7 @@ impl Discovery {
     }
 }
 
-async fn add_table(
+async fn prepare_table(
     session: &Session<'_>,
     found: &FoundTable,
     options: &v1::SyncTable,

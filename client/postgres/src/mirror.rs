@@ -180,13 +180,14 @@ impl Mirror {
         if self.reader.table.is_plain() {
             return self.write(keys, rows).await;
         }
-        let mut changed = Vec::new();
+        // A record without a row can have any size, so only its existence is read.
+        let without_row = keys.iter().filter(|key| !rows.contains_key(&key.canonical()));
+        let deleted = self.get(without_row, RecordParts::KEY).await?.into_keys().collect_vec();
         let mut patches = Vec::new();
-        for (key, stored) in self.get(keys.iter().chain(rows.keys()), self.compared_parts()).await? {
-            let Some(Ok(row)) = rows.get(&key) else {
-                changed.push(key);
-                continue;
-            };
+        for (key, stored) in
+            self.get(rows.values().flatten().map(|row| &row.key), self.compared_parts()).await?
+        {
+            let Some(Ok(row)) = rows.get(&key) else { continue };
             let wanted = self.row_bytes(row.clone());
             if self.record_bytes(stored.clone()) == wanted {
                 rows.remove(&key);
@@ -206,7 +207,7 @@ impl Mirror {
                 .filter(|patch| !conflicts.contains(&patch.key))
                 .for_each(|patch| _ = rows.remove(&patch.key));
         }
-        self.write(&changed, rows).await
+        self.write(&deleted, rows).await
     }
 
     /// Returns a patch that gives a record the `wanted` bytes of its row, if it has vectors and keeps them.

@@ -34,7 +34,7 @@ impl TablePlan {
         let mut table = match Table::describe(connection, options, &publication.name).await {
             Err(error) if is_missing_table(&error) => {
                 bail!(
-                    "{error:#}. To give it up, run `flotilla sync remove {} --collection {}`",
+                    "{error:#}. To remove it from the sync, run `flotilla sync remove {} --collection {}`",
                     session.name,
                     options.collection
                 )

@@ -117,7 +117,7 @@ impl Session<'_> {
         let mut term = self.term.lock().await;
         self.status.send_modify(change);
         let status = self.checkpoint();
-        let claimed: Vec<bool> = status.tables.iter().map(v1::SyncTableStatus::is_claimed).collect();
+        let claimed: Vec<bool> = status.tables.iter().map(v1::SyncTableStatus::needs_term).collect();
         let position = status.position;
         let spec = Some(self.spec.borrow().clone());
         let sync = v1::TableSync { name: self.name.to_owned(), spec, status: Some(status), term: *term };

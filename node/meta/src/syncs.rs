@@ -101,7 +101,7 @@ impl MetaGroup {
             sync.term = map.epoch.0 + 1;
         }
         if let Some(status) = sync.status.as_mut().filter(|_| action == Action::Claim) {
-            for table in status.tables.iter_mut().filter(|table| table.is_claimed()) {
+            for table in status.tables.iter_mut().filter(|table| table.needs_term()) {
                 table.term = sync.term;
             }
         }

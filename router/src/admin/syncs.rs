@@ -43,7 +43,7 @@ pub(crate) async fn update(
     let response =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request.clone(), rpc!(update_sync)).await?;
     current_map(router, deadline).await?;
-    for table in tables.iter().filter(|table| request.action() == Action::Claim && table.is_claimed()) {
+    for table in tables.iter().filter(|table| request.action() == Action::Claim && table.needs_term()) {
         branches::end_epoch(router, &table.collection, deadline).await?;
     }
     Ok(response)

@@ -7,7 +7,7 @@ import pytest
 import requests
 from model_endpoint import ModelEndpoint
 
-from servers import single_server, wait_until
+from servers import single_server, started_cluster, wait_until
 from syncs import Postgres, Sync
 
 SHOP = """
@@ -328,6 +328,19 @@ def test_unchanged_vectors_are_not_written_again(sync, kind):
     sync.apply("update brands set name = 'renamed' where id = 1", "update brands set name = null where id = 1")
     assert written_bytes() - before < 2900 * 2048 / 4
     sync.apply("update brands set name = 'dotted' where id = 2", "update products set v = null, brand_id = 3 where id = 100")
+
+
+def test_view_follows_into_16_partitions_of_a_cluster(postgres):
+    with postgres.database() as url, started_cluster() as cluster, Sync(url, cluster.routers[0]) as sync:
+        sync.sql(f"""{SHOP} insert into products select generate_series(100, 3000), 1; alter table products add v vector(2) default '[1,2]';
+            create view t as select p.id, v, name from products p join brands b on b.id = brand_id""")
+        sync.db.create_collection("t", partitions=16)
+        sync.store("--table=t")
+        sync.apply(
+            "delete from products where id % 3 = 0; update brands set name = 'renamed' where id = 1",
+            "delete from brands where id = 1",
+            "insert into brands values (1, 1, 'again')",
+        )
 
 
 def test_unchanged_text_of_a_document_is_not_embedded_again(embedding_sync):

@@ -3,12 +3,12 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use flotilla_client::Client;
-use flotilla_proto::syncs::slot_name;
 use flotilla_proto::v1;
 use flotilla_proto::v1::update_sync_request::Action;
 
+/// The name has a random part, because another cluster can follow the same tables.
 pub(super) fn new_slot_name(sync: &str) -> String {
-    slot_name(sync, RandomState::new().hash_one(sync) as u32)
+    format!("flotilla_{sync}_{:08x}", RandomState::new().hash_one(sync) as u32)
 }
 
 /// Defines those of the `syncs` that the server lacks, for the tables of these `collections`. Each one gets a

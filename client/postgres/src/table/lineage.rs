@@ -357,9 +357,8 @@ impl Lineage {
             let collation = collation.map(|name| format!(" collate {name}")).unwrap_or_default();
             format!("{}::{}{collation}", self.column_sql(equality.source), self.type_name(equality.source))
         };
-        let mut tables = path.iter().map(|link| link[0].source.table);
-        let tables =
-            tables.by_ref().map(|table| format!("{} t{table}", self.relation(table).name)).join(", ");
+        let tables = path.iter().map(|link| link[0].source.table);
+        let tables = tables.map(|table| format!("{} t{table}", self.relation(table).name)).join(", ");
         let conditions = path[1..].iter().flat_map(|link| link.iter()).map(|equality| {
             let target = equality.target;
             format!("{} = {}::{} and ", source_sql(equality), self.column_sql(target), self.type_name(target))

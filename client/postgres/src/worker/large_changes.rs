@@ -19,9 +19,9 @@ use crate::keys::KeyFilter;
 use crate::reader::SourceRow;
 use crate::session::LongTask;
 
-/// The rows are stored if they are at least this part of all rows. At most [`HELD_ROWS_MAX`] are, which
-/// limits the temporary file of PostgreSQL.
-const HELD_PART_MIN: u64 = 4;
+/// PostgreSQL stores the rows of a change that affects at least 1/4 of all rows.
+const HELD_ROWS_DIVISOR: u64 = 4;
+/// Limits the temporary file with these rows.
 const HELD_ROWS_MAX: u64 = 1_000_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ impl Worker<'_> {
         // The text of vectors costs far more than their lookups.
         if table.columns.iter().all(|column| column.form.is_none()) {
             let count = lookup.count(connection, values).await?;
-            if (table.estimated_rows / HELD_PART_MIN..=HELD_ROWS_MAX).contains(&count) {
+            if (table.estimated_rows / HELD_ROWS_DIVISOR..=HELD_ROWS_MAX).contains(&count) {
                 self.written_keys.replace(Some(KeyFilter::default()));
                 let result = self.write_held_rows(connection, &lookup.distinct_keys_sql(values)).await;
                 self.written_keys.take();
@@ -99,7 +99,7 @@ impl Worker<'_> {
         mirror.reader.hold_keys(connection, keys_sql).await?;
         let horizon = KeyLookup::horizon(connection).await?;
         let mut offset = 0;
-        let mut doubtful = Vec::new();
+        let mut stale_keys = Vec::new();
         while let Some(rows) = mirror.reader.held_page(connection, offset).await? {
             offset += rows.len() as u64;
             let writing = self.writing.lock().await;
@@ -110,18 +110,18 @@ impl Worker<'_> {
                 if self.record_write(&key) && record.is_ok() {
                     current.push(SourceRow { key, record });
                 } else {
-                    doubtful.push(key);
+                    stale_keys.push(key);
                 }
             }
             let keys = current.iter().map(|row| row.key.clone()).collect_vec();
             self.list_rejections(&keys, mirror.write_changes(&keys, mirror.check_rows(current)?).await?);
             drop(writing);
-            if doubtful.len() >= BATCH_MAX {
-                self.refresh(&std::mem::take(&mut doubtful), &HashMap::new()).await?;
+            if stale_keys.len() >= BATCH_MAX {
+                self.refresh(&std::mem::take(&mut stale_keys), &HashMap::new()).await?;
             }
             self.queue.large_changes.record_progress();
         }
-        self.refresh(&doubtful, &HashMap::new()).await?;
+        self.refresh(&stale_keys, &HashMap::new()).await?;
         connection.query("close all").await?;
         Ok(horizon)
     }
