@@ -355,8 +355,10 @@ async def test_writes(owner, transport):
         assert keys((await agent.call("upsert_records", **new))["not_written"]) == ["new"]
         assert await agent.call("upsert_records", **new, overwrite=True) == {"upserted": 1}
         assert await agent.call("patch_records", **target, set={"body": "scanner"}, unset=["team"]) == {"patched": 1}
+        assert await agent.call("patch_records", **target, increment={"n": 2}, add={"tags": ["a", "b"]}) == {"patched": 1}
+        assert await agent.call("patch_records", **target, increment={"n": 3}, remove={"tags": ["a"]}) == {"patched": 1}
         [hit] = (await agent.call("search", collection="notes", query="scanner", mode="meaning", limit=1))["hits"]
-        assert hit == {"key": "new", "payload": {"body": "scanner"}, "score": pytest.approx(1)}
+        assert hit == {"key": "new", "payload": {"body": "scanner", "n": 5, "tags": ["b"]}, "score": pytest.approx(1)}
         assert await agent.call("delete_records", **target) == {"deleted": 1}
 
 

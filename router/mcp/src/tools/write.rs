@@ -45,8 +45,8 @@ impl Tool for UpsertRecords {
     }
 }
 
-/// Sets and removes fields of existing records, and keeps their other fields. All records get the same
-/// change. The result lists keys that do not exist in `not_written`.
+/// Changes fields of existing records, and keeps their other fields. All records get the same change. The
+/// result lists keys that do not exist in `not_written`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PatchRecords {
@@ -60,6 +60,15 @@ pub struct PatchRecords {
     /// The dotted paths of the fields to remove.
     #[serde(default)]
     unset: Vec<String>,
+    /// Numbers to add to counters, by path.
+    #[serde(default)]
+    increment: Map<String, Value>,
+    /// Lists of elements to add to lists that lack them, by path.
+    #[serde(default)]
+    add: Map<String, Value>,
+    /// Lists of elements to remove from lists, by path.
+    #[serde(default)]
+    remove: Map<String, Value>,
 }
 
 impl Tool for PatchRecords {
@@ -68,8 +77,14 @@ impl Tool for PatchRecords {
     async fn run(self, api: &Api) -> Result<Output, Status> {
         check_count("number of keys", self.keys.len())?;
         // Each patch contains a copy of the change.
-        api.reserve_copies(json!([self.set, self.unset]).to_string().as_bytes(), self.keys.len())?;
-        let patches = self.keys.iter().map(|key| json!({"key": key, "set": self.set, "unset": self.unset}));
+        let PatchRecords { set, unset, increment, add, remove, .. } = &self;
+        let mut patch =
+            json!({"set": set, "unset": unset, "increment": increment, "add": add, "remove": remove});
+        api.reserve_copies(patch.to_string().as_bytes(), self.keys.len())?;
+        let patches = self.keys.iter().map(|key| {
+            patch["key"] = json!(key);
+            patch.clone()
+        });
         let mut request = json!({"collection": self.collection});
         request["patches"]["patches"] = patches.collect();
         Ok(summarize(&api.call("records/patch", &request).await?, "patched"))
