@@ -5,7 +5,9 @@
 cost   both programs, with the default history. Each of three rounds changes a declared counter in a random third of the records: by patches
        of records without and with vectors, and with 5 kB of indexed text instead, and by upserts with equal vectors. Prints the CPU time,
        the written bytes and the growth of the folder per change, until the server is at rest. Also prints the same for the load, per record,
-       and the share of the vectors' bytes that a second backup adds after each record was patched
+       and the share of the vectors' bytes that a second backup adds after each record was patched. `--kinds` selects further changes:
+       "title" of a text field beside the vector, "second vector" of 64 dimensions, "new vector" that no record had before, and "replace"
+       of all records with another counter
 reads  the CPU time of reads beside a fresh load: after ten patches of each record, and during 2,000 patches per second, the own time of
        which is subtracted
 
@@ -26,7 +28,7 @@ from scaleout import QUERIES, SEARCH, Deployment, record_pb2, records_pb2, repor
 
 aggregate_pb2 = grpc.protos("flotilla/v1/aggregate.proto")
 PATCH, AGGREGATE = "/flotilla.v1.Records/Patch", "/flotilla.v1.Records/Aggregate"
-VIEWS_MAX, GROUPS = 1_000, 10
+VIEWS_MAX, GROUPS, SECOND_DIMS = 1_000, 10, 64
 PATCHES_PER_SECOND, BATCH = 2_000, 100
 ROUNDS, ROUND_SECONDS = 3, 3
 
@@ -42,10 +44,12 @@ def counters(server):
     return np.array([server.cpu_seconds().sum() * 1e6, int(io["write_bytes"]), bytes_in(server.folder / "data")])
 
 
-def load(server, columns):
+def load(server, columns, has_second=False):
     rows = len(columns["key"])
     vector = [f"--vector=default:{columns['vector'].shape[1]}:cosine"] if "vector" in columns else []
-    fields = [f"--field={name}:{kind}" for name, kind in {"views": "integer", "group": "integer", "text": "text"}.items() if name in columns]
+    vector += [f"--vector=second:{SECOND_DIMS}:cosine"] * has_second
+    kinds = {"views": "integer", "group": "integer", "text": "text", "title": "text"}
+    fields = [f"--field={name}:{kind}" for name, kind in kinds.items() if name in columns]
     server.run("collections", "create", "c", *fields, *vector)
     collection = server.stack.enter_context(flotilla_db.connect(f"http://127.0.0.1:{server.port}", timeout=300))["c"]
     collection.upsert(columns)
@@ -57,9 +61,9 @@ def wait_for_rest(server, rows):
     server.wait_until_idle(12 + rows // 20_000)
 
 
-def texts(rows, random):
+def texts(rows, random, length=1_100):
     words = np.array([f"w{number}" for number in range(50_000)])
-    return [" ".join(words[random.zipf(1.2, 1_100) % len(words)]) for _ in range(rows)]
+    return [" ".join(words[random.zipf(1.2, length) % len(words)]) for _ in range(rows)]
 
 
 def measure_changes(options, shape, kind, base):
@@ -67,10 +71,14 @@ def measure_changes(options, shape, kind, base):
     rows = min(len(base), 30_000) if kind == "text" else len(base)
     columns = {"key": np.arange(rows), "views": np.zeros(rows, int)}
     columns |= {"text": texts(rows, random)} if kind == "text" else {} if kind == "no vectors" else {"vector": base}
+    columns |= {"title": texts(rows, random, 8)} if kind == "title" else {}
     with contextlib.ExitStack() as stack:
         server = Deployment(stack, options, shape)
         empty = counters(server)
-        collection = load(server, columns)
+        collection = load(server, columns, kind in ("second vector", "new vector"))
+        if kind == "second vector":
+            collection.patch([flotilla_db.Patch(key, vectors={"second": base[key, -SECOND_DIMS:]}) for key in range(rows)])
+            wait_for_rest(server, rows)
         loaded = counters(server)
         if kind == "vectors":
             server.run("backup", "create", f"--into={server.folder}/backups")
@@ -79,11 +87,20 @@ def measure_changes(options, shape, kind, base):
         for views, keys in enumerate(thirds, 1):
             if kind == "equal vectors":
                 collection.upsert({"key": keys, "views": np.full(len(keys), views), "vector": base[keys]})
+            elif kind == "replace":
+                columns["views"][keys] = views
+            elif kind == "title":
+                changes = zip(keys.tolist(), texts(len(keys), random, 8))
+                collection.patch([flotilla_db.Patch(key, set={"title": title}) for key, title in changes])
+            elif kind.endswith(" vector"):
+                collection.patch([flotilla_db.Patch(key, vectors={"second": base[key, :SECOND_DIMS]}) for key in keys.tolist()])
             else:
                 collection.patch([flotilla_db.Patch(key, set={"views": views}) for key in keys.tolist()])
+        if kind == "replace":
+            collection.replace("views >= 0", columns)
         wait_for_rest(server, rows)
         costs = np.array([loaded - empty, counters(server) - before]) / rows
-        assert collection.count("views = 3") == len(thirds[2])
+        assert collection.count("views = 3") == (0 if kind.endswith(("title", " vector")) else len(thirds[2]))
         backup = {}
         if kind == "vectors":
             first = bytes_in(server.folder / "backups")

@@ -491,10 +491,10 @@ impl WorkerState {
         if !self.builds_itself() {
             // The leader may have the indexes that this replica has just dropped.
             self.sharing.signals.wake.notify_one();
-            return Ok(false);
+            return self.store.merge_layers(false, &self.indexing);
         }
         let _timer = self.build_rate.begin(&self.indexing);
-        self.store.build_graph(&self.indexing)
+        Ok(self.store.build_graph(&self.indexing)? || self.store.merge_layers(true, &self.indexing)?)
     }
 
     async fn merge(self: &Arc<WorkerState>) -> Result<(), Fault> {

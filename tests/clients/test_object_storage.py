@@ -237,6 +237,12 @@ def test_patches_transfer_no_vectors(store):
         transfers = [request for request in store.proxy.forwarded if request.name.startswith("partitions/")]
         assert not [request for request in transfers if request.method in ("GET", "PUT", "POST")]
         assert docs.search(vectors[7], limit=1)[0].payload == {"n": 7, "small": True}
+        # Only the comparison reads the vectors.
+        docs.upsert({"key": np.arange(ROWS), "n": np.full(ROWS, -1), "vector": vectors})
+        docs.replace("n < 0", {"key": np.arange(ROWS), "n": np.full(ROWS, -2), "vector": vectors})
+        assert docs.count("n = -2") == ROWS and store.metric("partition_growing_records") == 0
+        assert len(list((store.folder / "server").rglob("seg-*"))) == 1
+        assert not [request for request in store.proxy.forwarded if request.name.startswith("partitions/") and request.method == "PUT"]
 
 
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):

@@ -97,7 +97,7 @@ async fn check_digest(
         page.written.iter().for_each(|row| digest.add(row));
         for patch in &page.patched {
             let [old, new] = patch.apply(&local.view)?;
-            digest.replace_payload(&old, &new);
+            digest.replace(&old, &new);
         }
     }
     let schema = stored.collection.schema.as_ref();

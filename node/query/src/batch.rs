@@ -7,12 +7,12 @@ use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
 use super::device_scan::DeviceScan;
 use super::plan::SegmentPlan;
-use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute};
+use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute, layers};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment
 /// before any searches the next one, exact scans read each vector once, and the graph searches without a
-/// filter overlap their memory accesses. Searches with groups or local statistics need several passes, so
-/// they run alone. The call may wait for `device`.
+/// filter overlap their memory accesses. Searches with groups, local statistics or layers run
+/// alone. The call may wait for `device`.
 ///
 /// # Errors
 /// As for a single search. The first error ends all searches.
@@ -26,7 +26,8 @@ pub fn search_batch(
         searches.iter().map(|search| Some(RoundFilter::new(search.filter.as_ref()?, segments.len())));
     let filters: Vec<Option<RoundFilter<'_>>> = filters.collect();
     let rounds = searches.iter().zip(&filters).map(|(search, filter)| {
-        let round = search.is_one_pass().then(|| SearchRound::new(search, filter.as_ref()))?;
+        let round = (search.is_one_pass() && !layers::are_needed(segments, search))
+            .then(|| SearchRound::new(search, filter.as_ref()))?;
         RunningRound::start(segments, spec, round)
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();

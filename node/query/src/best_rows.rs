@@ -1,7 +1,7 @@
 //! Collects the best rows of a segment in a search of posting lists, by text or by a sparse vector.
 
 use flotilla_index::pruning::Collector;
-use flotilla_index::{Neighbor, TopK, metered};
+use flotilla_index::{Bitset, Neighbor, TopK, metered};
 use flotilla_meter as meter;
 use flotilla_storage::{Fault, FilterMatches, SegmentView, SparseIndex, WordIndexPart};
 
@@ -36,6 +36,8 @@ pub(super) enum Numbering<'a> {
 pub(super) struct IndexCollector<'a, 'b> {
     best: &'b mut BestRows<'a>,
     numbering: Numbering<'b>,
+    /// The numbers to search, and how many they are; `None` for all.
+    numbers: Option<(&'b Bitset, usize)>,
     has_deleted_rows: bool,
 }
 
@@ -58,9 +60,15 @@ impl<'a> BestRows<'a> {
         }
     }
 
-    pub(super) fn collector<'b>(&'b mut self, numbering: Numbering<'b>) -> IndexCollector<'a, 'b> {
+    /// The collector accepts only `numbers`, if they are given.
+    pub(super) fn collector<'b>(
+        &'b mut self,
+        numbering: Numbering<'b>,
+        numbers: Option<&'b Bitset>,
+    ) -> IndexCollector<'a, 'b> {
         let has_deleted_rows = self.segment.live() < self.segment.rows();
-        IndexCollector { best: self, numbering, has_deleted_rows }
+        let numbers = numbers.map(|numbers| (numbers, numbers.count()));
+        IndexCollector { best: self, numbering, numbers, has_deleted_rows }
     }
 
     /// Returns the distance beyond which no row is a hit.
@@ -139,14 +147,21 @@ impl Collector for IndexCollector<'_, '_> {
     #[inline]
     fn accepts(&self, number: u32) -> bool {
         match self.best.accepted {
+            _ if self.numbers.is_some_and(|(numbers, _)| !numbers.contains(number)) => false,
             Some((rows, _)) => rows.contains(self.numbering.segment_row(number)),
             None => !self.has_deleted_rows || self.best.segment.is_live(self.numbering.segment_row(number)),
         }
     }
 
     fn few_rows(&self, max: usize) -> Option<Vec<u32>> {
-        let (rows, _) = self.best.accepted.filter(|(_, count)| *count <= max)?;
-        Some(self.numbering.numbers(rows.iter()))
+        let mut numbers = match self.numbers.filter(|(_, count)| *count <= max) {
+            Some((numbers, _)) => numbers.iter().collect(),
+            None => self.numbering.numbers(self.best.accepted.filter(|(_, count)| *count <= max)?.0.iter()),
+        };
+        if self.numbers.is_some() {
+            numbers.retain(|number| self.accepts(*number));
+        }
+        Some(numbers)
     }
 
     fn collect(&mut self, numbers: &[u32], scores: &[f64]) -> Result<(), Fault> {

@@ -344,7 +344,7 @@ impl SegmentSearch<'_> {
         if let Some(sparse) = self.segment.sparse_index(self.vector) {
             let mut best = BestRows::new(self.segment, self.rows, limit, self.distance_max);
             self.stats.visited +=
-                sparse.index.search(self.query, &mut best.collector(Numbering::Sparse(sparse)))?;
+                sparse.index.search(self.query, &mut best.collector(Numbering::Sparse(sparse), None))?;
             self.stats.distances += best.scored;
             return best.finish();
         }

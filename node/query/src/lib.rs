@@ -33,6 +33,7 @@ mod execute;
 mod fingerprint;
 mod group;
 mod key_mask;
+mod layers;
 mod merge;
 mod order;
 mod plan;
@@ -256,14 +257,14 @@ pub fn search(
 }
 
 /// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for groups,
-/// records with several vectors, and most long searches of posting lists.
+/// layers, records with several vectors, and most long searches of posting lists.
 pub fn estimated_time(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     search: &PartitionSearch,
 ) -> Option<Duration> {
     let vector = spec.vectors.get(&search.vector);
-    if search.grouping.is_some() {
+    if search.grouping.is_some() || layers::are_needed(segments, search) {
         return None;
     }
     if search.text.is_some() || vector?.form == VectorForm::Sparse {
@@ -315,6 +316,18 @@ fn estimated_postings_time(segments: &[&dyn SegmentView], search: &PartitionSear
 
 /// Runs one pass.
 fn run_round(
+    segments: &[&dyn SegmentView],
+    spec: &CollectionSpec,
+    round: SearchRound<'_>,
+) -> Result<SearchResult, Fault> {
+    if layers::are_needed(segments, round.search) {
+        layers::run_round(segments, round, |sources, round| search_segments(sources, spec, round))
+    } else {
+        search_segments(segments, spec, round)
+    }
+}
+
+fn search_segments(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     round: SearchRound<'_>,

@@ -21,6 +21,11 @@ impl<'a> RoundFilter<'a> {
         RoundFilter { filter, rows: vec![OnceCell::new(); segments] }
     }
 
+    /// Creates the filter with the rows that pass it in each segment.
+    pub(super) fn with_rows(filter: &'a CompiledFilter, rows: Vec<FilterMatches>) -> RoundFilter<'a> {
+        RoundFilter { filter, rows: rows.into_iter().map(OnceCell::from).collect() }
+    }
+
     /// Returns the live rows that pass the filter in `segment`, which has this position in the view.
     pub(super) fn matching(
         &self,

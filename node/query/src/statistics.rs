@@ -16,10 +16,12 @@ use flotilla_index::row_lists::pairs;
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::fulltext::{Analyzer, FieldTotals, TermExpansion, Word, bm25};
-use flotilla_storage::{Fault, FilterMatches, SegmentView, SparseStats, SumKey, TextField, WordIndexPart};
+use flotilla_storage::{
+    Fault, FilterMatches, SegmentView, SparseStats, SumKey, TextField, WordIndexPart, WordSource,
+};
 
-use super::PartitionSearch;
 use super::best_rows::Numbering;
+use super::{PartitionSearch, layers};
 
 /// A list up to this length is tested row by row, and does not use the cache.
 const SHORT_LIST_ROWS_MAX: usize = 128;
@@ -97,7 +99,7 @@ pub fn sparse_stats(
 ) -> Result<SparseStats, Fault> {
     let mut stats = SparseStats::new(indices);
     for segment in segments {
-        segment.add_sparse_stats(column, matching(*segment, filter)?.as_ref(), &mut stats)?;
+        layers::add_sparse_stats(*segment, column, matching(*segment, filter)?.as_ref(), &mut stats)?;
     }
     Ok(stats)
 }
@@ -148,21 +150,18 @@ fn field_stats(
     let mut expanded = vec![TopWords::new(words_max); request.expansions.len()];
     let parts = segments.iter().map(|(segment, _)| segment.words(&field)).collect::<Result<Vec<_>, _>>()?;
     for follows_stems in [false, true] {
-        parts
-            .iter()
-            .flatten()
-            .try_for_each(|part| part.index.request(request.words.iter(), follows_stems))?;
+        let mut indexes = parts.iter().flatten().flat_map(WordIndexPart::indexes);
+        indexes.try_for_each(|index| index.request(request.words.iter(), follows_stems))?;
     }
     for ((segment, rows), parts) in segments.iter().zip(&parts) {
-        for part in parts {
-            let selected = rows.as_ref().map(|rows| Numbering::Words(part).numbers(rows.iter()));
-            let counter = RowCounter { segment: *segment, field: &field, part, selected };
+        let sources =
+            parts.iter().flat_map(|part| part.sources().into_iter().map(move |source| (part, source)));
+        for (part, source) in sources {
+            let counter = RowCounter::new(*segment, rows.as_ref(), part, source);
             stats.totals.add(counter.totals()?);
             for (sum, word) in stats.containing.iter_mut().zip(&request.words) {
-                *sum += part
-                    .index
-                    .postings(word)?
-                    .map_or(0, |list| counter.count(&word.text, word.is_form, list));
+                let list = counter.source.index.postings(word)?;
+                *sum += list.map_or(0, |list| counter.count(&word.text, word.is_form, list));
             }
             for (top_words, expansion) in expanded.iter_mut().zip(&request.expansions) {
                 counter.expand(expansion, top_words)?;
@@ -176,16 +175,34 @@ fn field_stats(
 /// Counts the rows of one index.
 struct RowCounter<'a> {
     segment: &'a dyn SegmentView,
-    field: &'a TextField,
     part: &'a WordIndexPart,
-    /// The rows of the index that pass the filter; `None`: all live rows count.
+    source: WordSource<'a>,
+    /// The live rows for which the index has former words, ascending.
+    outdated: Vec<u32>,
+    /// The present rows of the index that pass the filter; `None`: all live ones count.
     selected: Option<Vec<u32>>,
 }
 
-impl RowCounter<'_> {
+impl<'a> RowCounter<'a> {
+    /// `rows` are those of the segment that pass the filter.
+    fn new(
+        segment: &'a dyn SegmentView,
+        rows: Option<&FilterMatches>,
+        part: &'a WordIndexPart,
+        source: WordSource<'a>,
+    ) -> RowCounter<'a> {
+        let mut selected = rows.map(|rows| Numbering::Words(part).numbers(rows.iter()));
+        if let Some((selected, present)) = selected.as_mut().zip(source.present.as_ref()) {
+            selected.retain(|row| present.contains(*row));
+        }
+        let outdated =
+            metered::each(5, source.outdated.iter()).filter(|row| segment.is_live(row + part.base)).collect();
+        RowCounter { segment, part, source, outdated, selected }
+    }
+
     fn totals(&self) -> Result<FieldTotals, Fault> {
-        let all = self.part.index.totals();
-        let lengths = self.part.index.lengths()?;
+        let all = self.source.index.totals();
+        let lengths = self.source.index.lengths()?;
         Ok(FieldTotals {
             records: self.sum("records", all.records, |rows| {
                 rows.iter().filter(|row| lengths.of(**row) > 0).count() as u64
@@ -199,17 +216,19 @@ impl RowCounter<'_> {
     fn sum(&self, name: &str, total: u64, sum_of: impl Fn(&[u32]) -> u64) -> u64 {
         match &self.selected {
             Some(rows) => sum_of(rows),
-            None => total.saturating_sub(self.deleted_sum(name, "", sum_of)),
+            None => total.saturating_sub(self.uncounted_sum(name, "", sum_of)),
         }
     }
 
-    fn deleted_sum(&self, name: &str, word: &str, sum_of: impl Fn(&[u32]) -> u64) -> u64 {
+    /// Returns the sum over the deleted and the outdated rows.
+    fn uncounted_sum(&self, name: &str, word: &str, sum_of: impl Fn(&[u32]) -> u64) -> u64 {
+        let outdated = if self.outdated.is_empty() { 0 } else { sum_of(&self.outdated) };
         if self.segment.live() == self.segment.rows() {
-            return 0;
+            return outdated;
         }
-        let key = SumKey::new((name, word, self.field, self.part.base));
-        self.segment
-            .deleted_sum(key, &|rows| sum_of(&Numbering::Words(self.part).numbers(rows.iter().copied())))
+        let key = SumKey::new((name, word, self.source.index.serial()));
+        let numbering = Numbering::Words(self.part);
+        outdated + self.segment.deleted_sum(key, &|rows| sum_of(&numbering.numbers(rows.iter().copied())))
     }
 
     fn count(&self, word: &str, is_form: bool, list: PostingList<'_>) -> u64 {
@@ -219,22 +238,23 @@ impl RowCounter<'_> {
     }
 
     fn count_live(&self, word: &str, is_form: bool, list: PostingList<'_>) -> u64 {
-        if list.count() > SHORT_LIST_ROWS_MAX || self.segment.live() == self.segment.rows() {
-            let deleted =
-                self.deleted_sum(if is_form { "form" } else { "term" }, word, |rows| count_among(list, rows));
-            return (list.count() as u64).saturating_sub(deleted);
+        let is_all_counted = self.segment.live() == self.segment.rows() && self.outdated.is_empty();
+        if list.count() > SHORT_LIST_ROWS_MAX.max(self.outdated.len()) || is_all_counted {
+            let uncounted = self
+                .uncounted_sum(if is_form { "form" } else { "term" }, word, |rows| count_among(list, rows));
+            return (list.count() as u64).saturating_sub(uncounted);
         }
         let mut count = 0;
         list.cursor().for_each_run(0..NO_ROW, |rows, _| {
-            count +=
-                rows.iter().filter(|row| self.segment.is_live(row.saturating_add(self.part.base))).count();
+            let present = rows.iter().filter(|row| !self.source.outdated.contains(**row));
+            count += present.filter(|row| self.segment.is_live(row.saturating_add(self.part.base))).count();
         });
         count as u64
     }
 
     fn expand(&self, expansion: &TermExpansion, top_words: &mut TopWords) -> Result<(), Fault> {
         let is_form = expansion.matches_forms();
-        self.part.index.expand(expansion, &mut |word, list| {
+        self.source.index.expand(expansion, &mut |word, list| {
             let count = self.count(word, is_form, list);
             // The filter changes only the weights: records outside of it must still be found.
             if count > 0 || self.count_live(word, is_form, list) > 0 {

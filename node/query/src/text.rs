@@ -8,10 +8,10 @@ mod clause_list;
 
 use std::borrow::Cow;
 
-use flotilla_index::Neighbor;
 use flotilla_index::pruning::ListQuery;
+use flotilla_index::{Bitset, Neighbor};
 use flotilla_model::fulltext::{FieldCombination, QueryField, Role, TermQuery};
-use flotilla_storage::{Fault, SegmentView, TextField, WordIndex, WordIndexPart};
+use flotilla_storage::{Fault, SegmentView, TextField, WordIndex, WordIndexPart, WordSource};
 
 use self::clause_list::ClauseList;
 use super::best_rows::{BestRows, Numbering};
@@ -52,7 +52,7 @@ pub(super) fn segment(
     // The statistics may come from another replica, so the lists can still be in the object store.
     for follows_stems in [false, true] {
         for pattern in query.patterns() {
-            let mut indexes = parts[pattern.field].iter().map(|part| &part.index);
+            let mut indexes = parts[pattern.field].iter().flat_map(WordIndexPart::indexes);
             indexes.try_for_each(|index| index.request(pattern.slots.iter().flatten(), follows_stems))?;
         }
     }
@@ -89,20 +89,52 @@ fn search_parts(
             parts.iter().all(|field| field[number].base == part.base),
             "the fields have different parts"
         );
-        let indexes: Vec<&WordIndex> = parts.iter().map(|field| &*field[number].index).collect();
-        let mut lists = ListQuery { matches_min: query.matches_min, ..ListQuery::default() };
-        for clause in &query.clauses {
-            let list = ClauseList::new(query, clause, &indexes)?;
-            match clause.role {
-                Role::Required => lists.required.push(list),
-                Role::Optional => lists.optional.push(list),
-                Role::Bonus => lists.bonus.push(list),
-                Role::Excluded => lists.excluded.push(list),
+        let sources: Vec<Vec<WordSource<'_>>> = parts.iter().map(|field| field[number].sources()).collect();
+        for_each_combination(&sources, None, &mut Vec::new(), &mut |indexes, rows| {
+            let mut lists = ListQuery { matches_min: query.matches_min, ..ListQuery::default() };
+            for clause in &query.clauses {
+                let list = ClauseList::new(query, clause, indexes)?;
+                match clause.role {
+                    Role::Required => lists.required.push(list),
+                    Role::Optional => lists.optional.push(list),
+                    Role::Bonus => lists.bonus.push(list),
+                    Role::Excluded => lists.excluded.push(list),
+                }
             }
-        }
-        visited += lists.search(part.index.rows(), &mut best.collector(Numbering::Words(part)))?;
+            visited += lists.search(part.index.rows(), &mut best.collector(Numbering::Words(part), rows))?;
+            Ok(())
+        })?;
     }
     Ok(visited)
+}
+
+/// Receives one index for each field, and the rows for which all of them have the present words; `None` for
+/// all rows.
+type CombinationVisitor<'a, 'b> = dyn FnMut(&[&'a WordIndex], Option<&Bitset>) -> Result<(), Fault> + 'b;
+
+/// Visits the combinations of indexes that some of `rows` have. Without patched texts, there is only one.
+/// `chosen` contains the indexes of the fields before those of `sources`.
+fn for_each_combination<'a>(
+    sources: &[Vec<WordSource<'a>>],
+    rows: Option<&Bitset>,
+    chosen: &mut Vec<&'a WordIndex>,
+    visit: &mut CombinationVisitor<'a, '_>,
+) -> Result<(), Fault> {
+    let Some((field, later)) = sources.split_first() else { return visit(chosen, rows) };
+    // The stored index is last. It has most rows, so its hits give the layers a good bound.
+    for source in field.iter().rev() {
+        let common = source.present.clone().map(|mut present| {
+            flotilla_meter::charge(present.len() / 32);
+            rows.inspect(|rows| present.and(rows));
+            present
+        });
+        if common.as_ref().is_none_or(|rows| rows.count() > 0) {
+            chosen.push(source.index);
+            for_each_combination(later, common.as_ref().or(rows), chosen, visit)?;
+            chosen.pop();
+        }
+    }
+    Ok(())
 }
 
 /// Estimates the cost of searching a segment without pruning, in postings. Returns `None` if it exceeds
@@ -110,14 +142,14 @@ fn search_parts(
 pub(super) fn estimated_postings(segment: &dyn SegmentView, query: &TermQuery, cost_max: u64) -> Option<u64> {
     let mut cost = 0;
     for (number, field) in query.fields.iter().enumerate() {
-        let field = Some(text_field(field)).filter(|field| segment.has_words(field))?;
-        for part in segment.words(&field).ok()? {
+        let field = Some(text_field(field))
+            .filter(|field| segment.has_words(field) && !segment.indexes_patched_words(field))?;
+        for index in segment.words(&field).ok()?.iter().flat_map(WordIndexPart::indexes) {
             for pattern in query.patterns().filter(|pattern| pattern.field == number) {
                 let posting_cost = if pattern.slots.len() > 1 { PHRASE_POSTING_COST } else { 1 };
                 for word in pattern.slots.iter().flatten() {
                     cost += WORD_COST
-                        + part.index.postings(word).ok()?.map_or(0, |list| list.count() as u64)
-                            * posting_cost;
+                        + index.postings(word).ok()?.map_or(0, |list| list.count() as u64) * posting_cost;
                     if cost > cost_max {
                         return None;
                     }

@@ -203,32 +203,43 @@ impl Operation {
         encoded.filter_map(|key| Key::from_bytes(key)).chain(stepped.iter().cloned())
     }
 
-    /// Whether the operation can change a vector or a text of a stored record, and keep its other vectors.
-    pub fn may_copy_vectors(&self, in_place: &InPlace) -> bool {
-        let Operation::Patch(target, PayloadRules { derived, updates, .. }) = self else { return false };
-        let mut texts = in_place.clone();
-        texts.add_texts(derived.fields.values().flatten());
-        let affects_text = |path: &String| texts.affects_text(path);
-        let (patches, change) = match target {
-            PatchTarget::Matching(patch, _) => return patch.edit.paths().any(affects_text),
-            PatchTarget::Keys(patches, options, _) => (patches, &options.change),
+    /// Returns the ordinals of the stored vectors that the operation may replace or remove, while it keeps
+    /// others. The change of a text removes the vectors that are derived from it.
+    pub fn replaced_vectors(&self) -> BTreeSet<u16> {
+        let Operation::Patch(target, PayloadRules { derived, updates, .. }) = self else {
+            return BTreeSet::new();
         };
-        let changes_text = match change {
-            None => false,
-            Some(PayloadChange::Replace(_)) => !texts.text_roots.is_empty(),
-            Some(PayloadChange::Merge { path: None, entries }) => entries.keys().any(affects_text),
-            Some(PayloadChange::Merge { path: Some(path), .. }) => texts.affects_text(path.first_field()),
-            Some(PayloadChange::Remove(paths)) => {
-                paths.iter().any(|path| texts.affects_text(path.first_field()))
+        let mut ordinals = BTreeSet::new();
+        let mut paths: Vec<&str> =
+            updates.values().flat_map(ValueUpdates::paths).map(String::as_str).collect();
+        match target {
+            PatchTarget::Matching(patch, _) => paths.extend(patch.edit.paths().map(String::as_str)),
+            PatchTarget::Keys(patches, options, _) => {
+                for patch in patches {
+                    ordinals.extend(patch.vectors.iter().map(|vector| vector.ordinal));
+                    ordinals.extend(&patch.unset_vectors);
+                    paths.extend(patch.edit.paths().map(String::as_str));
+                }
+                match &options.change {
+                    None => {}
+                    Some(PayloadChange::Replace(_)) => ordinals.extend(derived.fields.keys()),
+                    Some(PayloadChange::Merge { path: None, entries }) => {
+                        paths.extend(entries.keys().map(String::as_str))
+                    }
+                    Some(PayloadChange::Merge { path: Some(path), .. }) => paths.push(path.first_field()),
+                    Some(PayloadChange::Remove(removed)) => {
+                        paths.extend(removed.iter().map(|path| path.first_field()))
+                    }
+                }
             }
-        };
-        changes_text
-            || updates.values().flat_map(ValueUpdates::paths).any(affects_text)
-            || patches.iter().any(|patch| {
-                !patch.vectors.is_empty()
-                    || !patch.unset_vectors.is_empty()
-                    || patch.edit.paths().any(affects_text)
-            })
+        }
+        let roots: BTreeSet<_> = paths.iter().map(|path| path.split('.').next()).collect();
+        let stale = derived
+            .fields
+            .iter()
+            .filter(|(_, texts)| texts.iter().any(|text| roots.contains(&text.split('.').next())));
+        ordinals.extend(stale.map(|(ordinal, _)| ordinal));
+        ordinals
     }
 
     /// Whether the work of the operation depends on the contents of stored records.

@@ -249,8 +249,7 @@ impl PartitionMachine {
                 verdicts.get(&key.to_bytes()).is_none_or(|verdict| verdict.row.is_none())
                     && in_place.is_none_or(|in_place| !in_place.rows.contains_key(&key.to_bytes()))
             };
-            let has_vectors = in_place.is_none_or(|in_place| !in_place.omits_values);
-            self.store.view().request(command.body.read_keys().filter(lacks_row), true, has_vectors);
+            verdicts::request_rows(&self.store.view(), in_place, command.body.read_keys().filter(lacks_row));
         }
         let entry =
             LogEntry { index, request: command.request, rejection_bytes_max: command.rejection_bytes_max };

@@ -11,6 +11,8 @@
 //!   Manifests and Raft snapshots contain both.
 //! * **Unchanged** records are staged as their keys. Such a key represents the stored record, so the machine
 //!   stages a copy of that record before another write or delete removes it.
+//! * **Partly changed** records are staged as their [differences](flotilla_storage::RowDifference), with
+//!   the same protection. They become patches.
 //! * **The placement map decides.** Only the map shows whether a replacement was committed. `Settle`
 //!   transfers this result to the partition. The partition applies committed replacements in order, with one
 //!   log entry each, so that reads never see an intermediate state. Its generation is the one that the last
@@ -39,6 +41,8 @@ use serde::{Deserialize, Serialize};
 
 /// The version of a staged row that represents the stored record of its key.
 pub(super) const UNCHANGED: u64 = u64::MAX;
+/// The version of a staged row that contains the difference from that record.
+pub(super) const DIFFERENT: u64 = u64::MAX - 1;
 
 /// The filter of each open replacement, with its declared fields.
 pub(super) type StagedFilters = BTreeMap<ReplacementId, Arc<(Filter, BTreeMap<String, FieldType>)>>;
@@ -63,8 +67,8 @@ pub enum ReplacementStep {
         id: ReplacementId,
         /// Sequence number of the parts for this partition, from 1.
         sequence: u64,
-        /// The records. A row with a version contains only a key, and represents the stored record with that
-        /// version.
+        /// The records. A row with a version represents the stored record with that version. It contains only
+        /// the key, or a difference.
         rows: Vec<StoredRow>,
     },
     /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time,
@@ -101,6 +105,9 @@ pub struct StagedReplacement {
     /// The staged records that no segment contains, by key.
     #[serde(with = "as_list")]
     pub buffer: BTreeMap<Vec<u8>, StoredRow>,
+    /// The memory that the differences staged since the start of the replica will need as patches, in bytes.
+    #[serde(skip)]
+    pub patch_bytes: u64,
 }
 
 /// The result of a replacement.
@@ -148,6 +155,8 @@ pub struct ReplacementSummary {
     pub staged: Vec<(ReplacementId, Epoch, u64)>,
     /// See [`PartitionReplacements::applied`].
     pub done: Arc<[AppliedReplacement]>,
+    /// The sum of [`StagedReplacement::patch_bytes`].
+    pub patch_bytes: u64,
 }
 
 impl PartitionReplacements {
@@ -155,7 +164,8 @@ impl PartitionReplacements {
     pub fn summary(&self) -> ReplacementSummary {
         let staged = self.staged.iter().map(|staged| (staged.id, staged.epoch, staged.sequence)).collect();
         let done = self.applied.as_slice().into();
-        ReplacementSummary { generation: self.generation, staged, done }
+        let patch_bytes = self.staged.iter().map(|staged| staged.patch_bytes).sum();
+        ReplacementSummary { generation: self.generation, staged, done, patch_bytes }
     }
 
     /// Adds the filters of new replacements, and removes those of ended ones.

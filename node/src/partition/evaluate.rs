@@ -3,9 +3,12 @@
 //! The first attempts run beside the other writes of the partition. If those keep changing the evaluated
 //! records, the last attempt delays them, while it evaluates only the records that have changed.
 
+use std::time::Duration;
+
 use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX};
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
+use flotilla_storage::InPlace;
 use tokio::sync::watch;
 
 use super::Replica;
@@ -23,6 +26,8 @@ const ATTEMPTS_MAX: usize = 8;
 const PATCHED_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
 /// The rows of the concurrent steps of one patch by filter, in all partitions together.
 const STEPS_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
+/// An upsert waits at most this long for the stored records that it may patch.
+const COMPARISON_TIME_MAX: Duration = Duration::from_secs(2);
 /// No patch waits for the memory of rows up to this total size, in bytes.
 const SMALL_PATCH_BYTES_MAX: usize = 128 << 10;
 
@@ -65,6 +70,26 @@ impl Replica {
             }
         }
         Ok(Reply::Rejected(Rejection::NeedsEvaluation))
+    }
+
+    /// Adds the stored records that an upsert may patch to its command, because the state machines must not
+    /// wait for the object store. If that is slow or fails, the upsert writes whole rows.
+    pub(super) async fn add_similar_rows(&self, command: Command) -> Result<Command, ApiError> {
+        let view = self.store.view();
+        let stored = view.clone();
+        let find = move || Ok((InPlace::similar_keys(&stored, command.body.rows()), command));
+        let (keys, mut command) = self.compute(find).await?;
+        if keys.is_empty() || self.store.is_object_store_down() {
+            return Ok(command);
+        }
+        let bytes_max = (MESSAGE_BYTES_MAX / 2).saturating_sub(encoded_size(&command.body));
+        let copy = self.compute(move || Ok(InPlace::copy_rows(&view, &keys, bytes_max)));
+        if let (Some(in_place), Ok(Ok(rows))) =
+            (&mut command.in_place, tokio::time::timeout(COMPARISON_TIME_MAX, copy).await)
+        {
+            in_place.rows = rows;
+        }
+        Ok(command)
     }
 
     async fn evaluate(&self, mut evaluator: Evaluator) -> Result<Evaluator, ApiError> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::{Epoch, LogIndex};
-use flotilla_model::limits::REPLACES_OPEN_MAX;
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, REPLACES_OPEN_MAX};
 use flotilla_model::placement::ReplacementId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_storage::StoredRow;
+use flotilla_storage::{RowDifference, StoredRow};
 
 use super::{Ownership, RecordBatch, Replica};
 use crate::machine::command::Operation;
@@ -18,6 +18,10 @@ use crate::machine::{Rejection, Reply};
 
 /// Retry delay while the partition has too many open replacements.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A commit creates all its patches in memory. They may use this fraction of the replica's share: 1/4, and at
+/// most 1 GiB. Further records are staged whole.
+const PATCH_MEMORY_DIVISOR: u64 = 4;
+const PATCH_BYTES_MAX: u64 = 1 << 30;
 
 impl Replica {
     /// Begins to stage records for a replacement; returns the partition's generation and the log index.
@@ -63,17 +67,28 @@ impl Replica {
         self.step_result(reply)
     }
 
-    /// Reduces the rows that equal their stored records to key and version.
+    /// Reduces the rows that equal their stored records to key and version, and similar ones to differences.
     async fn reduce_unchanged(&self, mut rows: Vec<StoredRow>) -> Result<Vec<StoredRow>, ApiError> {
         let view = self.store.view();
         let slots = self.store.vector_slots();
+        let bytes_max =
+            PATCH_BYTES_MAX.min(self.shared.resources.memory_per_replica() / PATCH_MEMORY_DIVISOR);
+        let may_patch = self.may_patch() && self.published_state.replaces.borrow().patch_bytes < bytes_max;
+        // A difference with its former values can be larger than its row, but the command must fit a message.
+        let mut spare_bytes = (MESSAGE_BYTES_MAX / 2).saturating_sub(rows.iter().map(StoredRow::size).sum());
         self.compute(move || {
             for row in &mut rows {
                 flotilla_meter::charge(4 * row.size());
-                if let Some(stored) =
-                    view.copy_of(&row.key)?.filter(|stored| row.has_content_of(stored, &slots))
-                {
+                let Some((segment, number)) = view.locate(&row.key)? else { continue };
+                let stored = view.copy(segment, number)?;
+                if row.has_content_of(&stored, &slots) {
                     *row = StoredRow::of_key(stored.key, stored.version);
+                } else if may_patch
+                    && let Some(difference) = RowDifference::encode(&stored, segment.write_index(number), row)
+                    && let Some(remaining) = (spare_bytes + row.size()).checked_sub(difference.size())
+                {
+                    spare_bytes = remaining;
+                    *row = difference;
                 }
             }
             Ok(rows)

@@ -210,13 +210,18 @@ impl Replica {
         let vectors = spec.vector_slots.clone();
         let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
         let in_place = self.in_place_rules(&body)?;
-        let command = Command {
+        let mut command = Command {
             vectors,
             rejection_bytes_max,
             stamp,
             in_place,
             ..Command::new(self.collection, request, body)
         };
+        if matches!(command.body, Operation::Upsert(_))
+            && command.in_place.as_ref().is_some_and(|rules| !rules.reads_rows)
+        {
+            command = Box::pin(self.add_similar_rows(command)).await?;
+        }
         if command.body.needs_evaluation() {
             return Box::pin(self.propose_evaluated(command)).await;
         }
@@ -225,20 +230,26 @@ impl Replica {
         self.propose_entry(entry, rows, None).await
     }
 
+    /// Whether new commands patch rows in place.
+    pub(super) fn may_patch(&self) -> bool {
+        self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET) && self.store.is_worth_patching()
+    }
+
     /// Returns the rules by which the operation patches rows in place; `None` if it writes whole rows.
     fn in_place_rules(&self, body: &Operation) -> Result<Option<InPlace>, ApiError> {
-        if !self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET) {
-            if matches!(body, Operation::Patch(_, rules) if !rules.updates.is_empty()) {
-                let reason =
-                    "increment, add and remove require that all nodes are upgraded; retry afterwards";
-                return Err(ApiError::Unavailable(reason.to_owned()));
-            }
-            return Ok(None);
+        if matches!(body, Operation::Patch(_, rules) if !rules.updates.is_empty())
+            && !self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET)
+        {
+            let reason = "increment, add and remove require that all nodes are upgraded; retry afterwards";
+            return Err(ApiError::Unavailable(reason.to_owned()));
         }
         let uses_rows = body.needs_evaluation() || matches!(body, Operation::Upsert(_));
-        Ok((uses_rows && self.store.is_worth_patching()).then(|| {
-            let in_place = InPlace::new(&self.store.spec(), !self.store.uses_objects());
-            InPlace { omits_values: !body.may_copy_vectors(&in_place), ..in_place }
+        Ok((uses_rows && self.may_patch()).then(|| {
+            let ordinals = body.replaced_vectors();
+            let slots = if ordinals.is_empty() { Vec::new() } else { self.store.spec().stored_vectors() };
+            let replaced = (0..).zip(slots).filter(|(ordinal, _)| ordinals.contains(ordinal));
+            let replaced_vectors = replaced.map(|(_, slot)| slot.column).collect();
+            InPlace { replaced_vectors, ..InPlace::new(!self.store.uses_objects()) }
         }))
     }
 

@@ -116,35 +116,25 @@ impl NearestQuery<'_> {
     }
 }
 
-/// Returns a row's vectors, bit-identical to the written ones. The norm of a vector that was not normalized
-/// is 1, even if its block has no norms.
-pub(super) fn stored_vectors<'a>(
-    columns: impl Iterator<Item = Option<VectorColumn<'a>>>,
-    row: u32,
-) -> Vec<StoredVector> {
-    let vectors = (0..).zip(columns).filter_map(|(ordinal, column)| {
-        let column = column?;
-        let slot = column.slot(row)?;
-        let values = [column.words(slot), bytemuck::cast_slice(column.spans_of(slot))].concat();
-        Some(StoredVector { ordinal, norm: column.norm(slot), values })
-    });
-    vectors.collect()
-}
-
-/// Returns a [placeholder](StoredVector::kept) for each vector of a row.
-pub(super) fn kept_vectors<'a>(
-    columns: impl Iterator<Item = Option<VectorColumn<'a>>>,
-    row: u32,
-) -> Vec<StoredVector> {
-    let present =
-        (0..).zip(columns).filter(|(_, column)| column.is_some_and(|column| column.slot(row).is_some()));
-    present.map(|(ordinal, _)| StoredVector::kept(ordinal)).collect()
-}
-
 impl<'a> VectorColumn<'a> {
-    /// Whether the row has exactly this vector. Most other vectors of a file fail on their checksum, before
-    /// any value is read.
+    /// Returns a row's vector, bit-identical to the written one. The norm of a vector that was not normalized
+    /// is 1, even if its block has no norms.
+    pub fn stored_vector(&self, ordinal: u16, row: u32) -> Option<StoredVector> {
+        let slot = self.slot(row)?;
+        let values = [self.words(slot), bytemuck::cast_slice(self.spans_of(slot))].concat();
+        Some(StoredVector { ordinal, norm: self.norm(slot), values })
+    }
+
+    /// Whether the row has exactly this vector.
     pub fn has_vector(&self, row: u32, vector: &StoredVector) -> bool {
+        let (words, _) = vectors::split_spans(&self.shape.spec, &vector.values);
+        self.slot(row).filter(|_| self.may_have_vector(row, vector)).is_some_and(|slot| {
+            bytemuck::cast_slice::<f32, u32>(self.words(slot)) == bytemuck::cast_slice::<f32, u32>(words)
+        })
+    }
+
+    /// Like [`VectorColumn::has_vector`], but reads no values. Most other vectors fail on their checksum.
+    pub fn may_have_vector(&self, row: u32, vector: &StoredVector) -> bool {
         let Some(slot) = self.slot(row) else { return false };
         let (words, spans) = vectors::split_spans(&self.shape.spec, &vector.values);
         self.norm(slot).to_bits() == vector.norm.to_bits()
@@ -152,7 +142,6 @@ impl<'a> VectorColumn<'a> {
                 .checksums
                 .is_none_or(|sums| sums.get(slot as usize) == Some(&slot_checksum(words, vector.norm)))
             && self.spans_of(slot) == spans
-            && bytemuck::cast_slice::<f32, u32>(self.words(slot)) == bytemuck::cast_slice::<f32, u32>(words)
     }
 
     /// Returns the slot of a row; `None` if the row lacks the vector.

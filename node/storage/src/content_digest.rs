@@ -35,10 +35,10 @@ impl ContentDigest {
         self.combine(hashes(row), u128::wrapping_sub);
     }
 
-    /// Replaces the payload of a record that was added. Ignores the vectors.
-    pub fn replace_payload(&mut self, old: &StoredRow, new: &StoredRow) {
-        self.combine(hashes(old).take(1), u128::wrapping_sub);
-        self.combine(hashes(new).take(1), u128::wrapping_add);
+    /// Replaces a record that was added. Ignores the vectors that both versions have as placeholders.
+    pub fn replace(&mut self, old: &StoredRow, new: &StoredRow) {
+        self.remove(old);
+        self.add(new);
     }
 
     /// Adds all records of `other`.
@@ -77,7 +77,7 @@ impl ContentDigest {
 /// Returns the hash of each part of the row, with the position of its sum. Each hash also covers the key.
 fn hashes(row: &StoredRow) -> impl Iterator<Item = (usize, u128)> {
     let key = xxh3_128(&row.key);
-    let vectors = row.vectors.iter().map(move |vector| {
+    let vectors = row.vectors.iter().filter(|vector| !vector.is_kept()).map(move |vector| {
         let part = usize::from(vector.ordinal) + 1;
         part_hash(key, part, bytemuck::cast_slice(&vector.values), vector.norm.to_bits())
     });

@@ -80,6 +80,13 @@ impl PartialMatch {
         self.sure.or(&other.sure);
     }
 
+    /// Uses the result of `other` for these rows.
+    pub(super) fn replace(&mut self, rows: &Bitset, mut other: PartialMatch) {
+        self.and(&PartialMatch::decided(complement(rows)));
+        other.and(&PartialMatch::decided(rows.clone()));
+        self.or(&other);
+    }
+
     fn not(self) -> PartialMatch {
         PartialMatch {
             sure: complement(self.maybe()),

@@ -1,4 +1,6 @@
-//! The top-level fields in which two stored payloads differ.
+//! The top-level fields and the vectors in which two versions of a row differ.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use flotilla_index::postings::push_varint;
@@ -6,16 +8,37 @@ use flotilla_model::projection::Projection;
 use serde::{Deserialize, Serialize};
 
 use crate::payload_reader::{FieldCallback, InvalidPayload, read_text, read_varint, skip_value, take_bytes};
-use crate::row::{for_each_stored_field, push_expiry, split_expiry};
+use crate::row::{StoredRow, StoredVector, for_each_stored_field, push_expiry, split_expiry};
+
+/// Starts the name of a vector. No text contains this byte, so the vectors follow all fields.
+const VECTOR_PREFIX: u8 = 0xff;
 
 /// Fields by ascending name: the name and the stored value of each, both after their length. An empty value
-/// removes the field.
+/// removes the field. The changed vectors follow in the same way, each with its norm and its words.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FieldChanges<'a>(pub &'a [u8]);
 
 /// Returns the first step of a name or a path. A path reaches only top-level fields with the same root.
 pub(crate) fn root_of(name: &str) -> &str {
     name.split_once('.').map_or(name, |(root, _)| root)
+}
+
+/// Returns the name under which changes contain the vector with this ordinal.
+pub(crate) fn vector_name(ordinal: u16) -> [u8; 3] {
+    let [high, low] = ordinal.to_be_bytes();
+    [VECTOR_PREFIX, high, low]
+}
+
+/// The inverse of [`vector_name`]; `None` for the name of a field.
+pub(crate) fn vector_ordinal(name: &[u8]) -> Option<u16> {
+    Some(u16::from_be_bytes(name.strip_prefix(&[VECTOR_PREFIX])?.try_into().ok()?))
+}
+
+/// Returns `None` for a removed vector.
+fn decode_vector(ordinal: u16, value: &[u8]) -> Option<StoredVector> {
+    let (norm, words) = value.as_chunks().0.split_first()?;
+    let values = words.iter().copied().map(f32::from_le_bytes).collect();
+    Some(StoredVector { ordinal, norm: f32::from_le_bytes(*norm), values })
 }
 
 /// Returns the value at the start of `input`, and advances past it.
@@ -42,32 +65,60 @@ impl<'a> FieldChanges<'a> {
         |name, input| take_value(input).map(|value| FieldChanges::push(output, name, value))
     }
 
-    /// Iterates over the names and values. Ends early at invalid bytes, which checksums exclude.
-    pub fn iter(self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
-        let mut rest = self.0;
-        std::iter::from_fn(move || {
-            let name = read_text(&mut rest).ok()?;
-            let len = read_varint(&mut rest).ok()?;
-            Some((name, take_bytes(&mut rest, len).ok()?))
-        })
+    /// Appends a vector, or its removal, to the encoded changes. The ordinals must ascend.
+    pub fn push_vector(output: &mut Vec<u8>, ordinal: u16, vector: Option<&StoredVector>) {
+        push_bytes(output, &vector_name(ordinal));
+        push_varint(output, vector.map_or(0, |vector| 4 + size_of_val(&*vector.values)) as u64);
+        if let Some(vector) = vector {
+            output.extend_from_slice(&vector.norm.to_le_bytes());
+            output.extend_from_slice(bytemuck::cast_slice(&vector.values));
+        }
     }
 
-    pub fn get(self, name: &str) -> Option<&'a [u8]> {
-        self.iter().find(|(other, _)| *other == name).map(|(_, value)| value)
+    /// Iterates over the names and values of the fields and the vectors. Ends early at invalid bytes, which
+    /// checksums exclude.
+    pub fn entries(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let mut rest = self.0;
+        let mut next_bytes = move || {
+            let len = read_varint(&mut rest).ok()?;
+            take_bytes(&mut rest, len).ok()
+        };
+        std::iter::from_fn(move || Some((next_bytes()?, next_bytes()?)))
+    }
+
+    /// Iterates over the names and values of the fields.
+    pub fn iter(self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        self.entries().map_while(|(name, value)| Some((std::str::from_utf8(name).ok()?, value)))
+    }
+
+    pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
+        self.entries().find(|(other, _)| *other == name).map(|(_, value)| value)
+    }
+
+    /// Iterates over the ordinals of the changed vectors, each with whether the row has it afterwards.
+    pub fn vectors(self) -> impl Iterator<Item = (u16, bool)> {
+        self.entries().filter_map(|(name, value)| Some((vector_ordinal(name)?, !value.is_empty())))
+    }
+
+    /// Returns the vector after the changes; `None` if it does not change.
+    pub fn vector(self, ordinal: u16) -> Option<Option<StoredVector>> {
+        self.get(&vector_name(ordinal)).map(|value| decode_vector(ordinal, value))
     }
 
     /// Returns the encoded changes with the effect of these and then of the `later` ones.
     pub fn followed_by(self, later: FieldChanges<'_>) -> Vec<u8> {
         let mut output = Vec::with_capacity(self.0.len() + later.0.len());
-        let mut earlier = self.iter().peekable();
-        for (name, value) in later.iter() {
-            while let Some((other, value)) = earlier.next_if(|(other, _)| *other < name) {
-                FieldChanges::push(&mut output, other, value);
+        let mut push =
+            |(name, value)| [name, value].into_iter().for_each(|part| push_bytes(&mut output, part));
+        let mut earlier = self.entries().peekable();
+        for (name, value) in later.entries() {
+            while let Some(entry) = earlier.next_if(|(other, _)| *other < name) {
+                push(entry);
             }
             earlier.next_if(|(other, _)| *other == name);
-            FieldChanges::push(&mut output, name, value);
+            push((name, value));
         }
-        earlier.for_each(|(name, value)| FieldChanges::push(&mut output, name, value));
+        earlier.for_each(push);
         output
     }
 
@@ -154,6 +205,22 @@ pub(crate) fn field_differences(old: &[u8], new: &[u8]) -> Result<[Vec<u8>; 2], 
     }
     old.for_each(|(removed, value)| compare(removed, value, &[]));
     Ok([before, after])
+}
+
+/// Returns the encoded changes that lead from `old` to `new`; `None` if a payload is invalid.
+pub(crate) fn row_differences(old: &StoredRow, new: &StoredRow) -> Option<Vec<u8>> {
+    let [_, mut changes] = field_differences(&old.payload, &new.payload).ok()?;
+    push_vector_differences(&mut changes, old, new);
+    Some(changes)
+}
+
+/// Appends the vectors that lead from `old` to `new` to encoded changes of fields.
+pub(crate) fn push_vector_differences(changes: &mut Vec<u8>, old: &StoredRow, new: &StoredRow) {
+    let ordinals: BTreeSet<u16> =
+        old.vectors.iter().chain(&new.vectors).map(|vector| vector.ordinal).collect();
+    for ordinal in ordinals.into_iter().filter(|ordinal| old.vector(*ordinal) != new.vector(*ordinal)) {
+        FieldChanges::push_vector(changes, ordinal, new.vector(ordinal));
+    }
 }
 
 #[cfg(test)]

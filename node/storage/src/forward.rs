@@ -35,10 +35,6 @@ macro_rules! forward_row_access {
             self.segment.payload_fault(row)
         }
 
-        fn vector(&self, name: &str, row: u32) -> Result<Option<flotilla_model::record::Vector>, Fault> {
-            self.segment.vector(name, row)
-        }
-
         fn is_indexed(&self, vector: &str) -> bool {
             self.segment.is_indexed(vector)
         }

@@ -58,9 +58,14 @@ pub(super) struct GrowingSegment {
 
 /// Whether a row can be stored: its vectors match the collection's, in ascending order, and its key is valid.
 pub(super) fn fits(row: &StoredRow, shapes: &[VectorShape]) -> bool {
+    !row.has_kept_vectors() && fits_with_kept(row, shapes)
+}
+
+/// Like [`fits`], but allows placeholders for vectors.
+pub(super) fn fits_with_kept(row: &StoredRow, shapes: &[VectorShape]) -> bool {
     let vectors_fit = row.vectors.iter().all(|vector| {
         let shape = shapes.get(usize::from(vector.ordinal));
-        !vector.is_kept() && shape.is_some_and(|shape| vectors::fits(&shape.spec, &vector.values))
+        shape.is_some_and(|shape| vector.is_kept() || vectors::fits(&shape.spec, &vector.values))
     });
     vectors_fit
         && row.vectors.is_sorted_by(|a, b| a.ordinal < b.ordinal)
@@ -77,6 +82,33 @@ impl GrowingSegment {
         }
         (0..).zip(marks).filter(|(_, mark)| **mark != 0).for_each(|(row, mark)| segment.mark(row, *mark));
         Some(segment)
+    }
+
+    /// Creates the rows of a [layer](crate::layers) with one vector of these rows. The version of each one is
+    /// the number of its row in `segment`, plus 1.
+    pub fn layer_of(
+        segment: &dyn SegmentView,
+        ordinal: u16,
+        rows: &[u32],
+        shapes: &[VectorShape],
+    ) -> Result<GrowingSegment, Fault> {
+        let mut copies = Vec::with_capacity(rows.len());
+        for row in rows {
+            let mut copy = StoredRow::of_key(segment.key(*row)?.to_bytes(), u64::from(*row) + 1);
+            copy.vectors.extend(segment.stored_vector(ordinal, *row)?);
+            flotilla_meter::charge(copy.size());
+            if !fits(&copy, shapes) {
+                return Err(Fault::damaged(
+                    "patches",
+                    u64::from(*row),
+                    "a vector does not fit the collection",
+                ));
+            }
+            copies.push(copy);
+        }
+        let mut layer = GrowingSegment::default();
+        layer.append(1, &copies, shapes);
+        Ok(layer)
     }
 
     /// Copies the rows that are not deleted at or before `start` for a manifest, without dropped vectors.
@@ -276,7 +308,7 @@ impl ChunkList {
     /// Binds the chunks to a view at `at` that sees `live` rows.
     pub fn bind(self, at: LogIndex, live: u32, shapes: Shapes) -> Arc<dyn SegmentView> {
         let log = self.patches().until(at);
-        PatchedView::of(Arc::new(self.bind_stored(at, live, shapes)), log, at)
+        PatchedView::of(Arc::new(self.bind_stored(at, live, shapes.clone())), log, at, &shapes)
     }
 
     /// Like [`ChunkList::bind`], without the patches.

@@ -10,8 +10,8 @@
 //! that wrote it. An upsert of an existing key appends a new row and marks the old one deleted **at** that
 //! log index; a delete only marks. A view at log index `at` sees a row if `version <= at` and it is not
 //! deleted at or before `at` (`deleted_at == 0 || deleted_at > at`). Readers therefore see all of a command
-//! or nothing of it, and readers and the writer never block each other. A write that keeps the vectors and
-//! the texts of a row can patch it in place instead: see `patches`.
+//! or nothing of it, and readers and the writer never block each other. A write that keeps a vector or a
+//! long text of a row can patch it in place instead: see `patches`.
 //!
 //! **Invariants.** Only one task applies commands (the state machine). Each key has at most one live row at
 //! each log index. A sealed folder never changes; it is removed only after a manifest without it is durable.
@@ -34,6 +34,7 @@ mod forward;
 pub mod fuzz;
 mod growing;
 mod io_context;
+mod layers;
 mod lazy_codes;
 mod manifest;
 mod masked;
@@ -46,6 +47,7 @@ pub mod payload_reader;
 mod plan;
 pub mod quarantine;
 pub mod row;
+mod row_difference;
 mod sealed;
 mod shape;
 mod sparse;
@@ -68,17 +70,18 @@ use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
+pub use layers::{VectorLayer, VectorSource, WordIndexPart, WordLayer, WordSource};
 pub use manifest::read_machine_state;
 pub use masked::MaskedSegment;
 pub use ownership::{OwnedKeysMissing, OwnershipDiff};
 pub use payload_index::{
     ColumnBuffers, ColumnValue, FieldColumn, PatternReader, TermPrefixes, TextField, TextLengths, WordIndex,
-    WordIndexPart,
 };
 use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
-use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
+use row::{StoredVector, for_each_stored_field};
+pub use row_difference::RowDifference;
 use sealed::SealedFiles;
 pub use sealed::{FileRange, IndexSize, SegmentName, SegmentRead, SumKey};
 pub use sparse::{SparseIndex, SparseStats};
@@ -198,6 +201,10 @@ pub trait SegmentView: Send + Sync {
     fn dead_rows(&self) -> Vec<u32> {
         (0..self.rows()).filter(|row| !self.is_live(*row)).collect()
     }
+    /// Removes those rows from a result of the segment's files that are hidden in this view.
+    fn live_among(&self, rows: FilterMatches) -> FilterMatches {
+        rows
+    }
     /// Returns the row's key.
     fn key(&self, row: u32) -> Result<Key, Fault>;
     /// Returns the version of the row's record, which only the writes of users change.
@@ -205,8 +212,8 @@ pub trait SegmentView: Send + Sync {
     /// Returns the log index of the command that added or last patched the row, also for the server's own
     /// writes. Together with the key, it identifies the content of the row.
     fn write_index(&self, row: u32) -> LogIndex;
-    /// Returns the log index of the command that added the row. Together with the key, it identifies the
-    /// vectors of the row.
+    /// Returns the log index of the command that added the row. Together with the key, it identifies the row
+    /// on all replicas.
     fn origin_index(&self, row: u32) -> LogIndex {
         self.write_index(row)
     }
@@ -241,6 +248,15 @@ pub trait SegmentView: Send + Sync {
     /// Like [`SegmentView::stored`], but reads no vector: each one is [kept](row::StoredVector::kept).
     fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
         self.stored(row).map(StoredRow::without_values)
+    }
+    /// Returns one vector of [`SegmentView::stored`].
+    fn stored_vector(&self, ordinal: u16, row: u32) -> Result<Option<StoredVector>, Fault> {
+        Ok(self.stored(row)?.vectors.into_iter().find(|vector| vector.ordinal == ordinal))
+    }
+    /// Returns the ordinals of the row's vectors that may differ from those in the files of the segment, or
+    /// that a patch may have changed after `at`. Some can occur twice.
+    fn patched_vectors(&self, _row: u32, _at: LogIndex) -> Vec<u16> {
+        Vec::new()
     }
     /// Returns the row's vector of this name as the user wrote it (up to rounding if it was normalized);
     /// `None` if the row has none.
@@ -284,6 +300,15 @@ pub trait SegmentView: Send + Sync {
     /// `None`.
     fn few_matching(&self, _filter: &CompiledFilter, _max: usize) -> Result<Option<Vec<u32>>, Fault> {
         Ok(None)
+    }
+    /// Whether patches have changed the vector in some rows. All searches of the segment then see the former
+    /// values, and the caller must search each [`VectorSource`] instead.
+    fn has_vector_layers(&self, _vector: &str) -> bool {
+        false
+    }
+    /// Returns the layers of a vector, the oldest first. The first call after a patch builds one in memory.
+    fn vector_layers(&self, _vector: &str) -> Result<Vec<VectorLayer>, Fault> {
+        Ok(Vec::new())
     }
     /// Returns the nearest live rows, ordered by distance, then row.
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault>;
@@ -363,6 +388,10 @@ pub trait SegmentView: Send + Sync {
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault>;
     /// Whether the segment stores an index of the words of `field`.
     fn has_words(&self, _field: &TextField) -> bool {
+        false
+    }
+    /// Whether [`SegmentView::words`] may have to index patched texts first.
+    fn indexes_patched_words(&self, _field: &TextField) -> bool {
         false
     }
     /// Returns the sum of a number over the rows that are not live. `sum_of` returns it for some ascending

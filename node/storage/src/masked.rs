@@ -7,13 +7,14 @@ use flotilla_index::{Bitset, Neighbor, Stats};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
-use flotilla_model::record::{Key, Payload};
+use flotilla_model::record::{Key, Payload, Vector};
 
 use crate::forward::forward_row_access;
 use crate::payload_reader::FieldCallback;
+use crate::row::StoredVector;
 use crate::{
     AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentView, SparseStats,
-    StoredRow, SumKey, TextField, WordIndexPart,
+    StoredRow, SumKey, TextField, VectorLayer, WordIndexPart,
 };
 
 /// A scan sorts up to this number of shown rows, instead of passing over the keys of all rows.
@@ -45,6 +46,16 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
 
     fn is_live(&self, row: u32) -> bool {
         self.shown.contains(row)
+    }
+
+    fn live_among(&self, rows: FilterMatches) -> FilterMatches {
+        rows.within(&self.shown)
+    }
+
+    fn dead_rows(&self) -> Vec<u32> {
+        let mut rows = Bitset::full(self.rows() as usize);
+        rows.and_not(&self.shown);
+        rows.iter().collect()
     }
 
     fn version(&self, row: u32) -> LogIndex {
@@ -93,7 +104,7 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
-        Ok(self.segment.matching(filter)?.within(&self.shown))
+        Ok(self.live_among(self.segment.matching(filter)?))
     }
 
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
@@ -107,6 +118,30 @@ impl<S: Deref<Target: SegmentView> + Send + Sync> SegmentView for MaskedSegment<
 
     fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
         self.segment.stored_without_values(row)
+    }
+
+    fn stored_vector(&self, ordinal: u16, row: u32) -> Result<Option<StoredVector>, Fault> {
+        self.segment.stored_vector(ordinal, row)
+    }
+
+    fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
+        self.segment.vector(name, row)
+    }
+
+    fn patched_vectors(&self, row: u32, at: LogIndex) -> Vec<u16> {
+        self.segment.patched_vectors(row, at)
+    }
+
+    fn has_vector_layers(&self, vector: &str) -> bool {
+        self.segment.has_vector_layers(vector)
+    }
+
+    fn vector_layers(&self, vector: &str) -> Result<Vec<VectorLayer>, Fault> {
+        self.segment.vector_layers(vector)
+    }
+
+    fn indexes_patched_words(&self, field: &TextField) -> bool {
+        self.segment.indexes_patched_words(field)
     }
 
     fn patched_after(&self, at: LogIndex) -> Vec<u32> {

@@ -1,14 +1,13 @@
-//! Patches: new versions of a row that share its vectors and its unchanged fields. Decision 0021 has the
-//! reasons.
+//! Patches: new versions of a row that share its unchanged fields and vectors. Decision 0021 has the reasons.
 //!
 //! ```text
-//! write ──> log of the segment ──manifest──> patch file ──fold──> field group, history file
-//!           (in memory)                      (for a restart)      (indexed)    (former values)
+//! write ──> log of the segment ──manifest──> patch file ──fold──> field group, layers, history file
+//!           (in memory)                      (for a restart)      (indexed)            (former values)
 //! ```
 //!
 //! A patch does not delete its row. The row keeps its number, so the vector indexes and the word indexes of
-//! its segment stay valid. Like deletion marks, patches belong to one replica, and follow their rows into a
-//! new segment.
+//! its segment stay valid. [Layers](crate::layers) replace their entries for the changed vectors and texts.
+//! Like deletion marks, patches belong to one replica, and follow their rows into a new segment.
 //!
 //! **Origins.** The *origin* of a row is the log index of the command that wrote it as a whole. Its write
 //! index is that of its last patch. All replicas patch the same rows, so the key and the origin identify a
@@ -19,6 +18,7 @@
 
 mod file;
 mod log;
+mod runs;
 mod view;
 
 use flotilla_model::ids::LogIndex;
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::file::{PatchFile, PatchFileEntry, PatchFileWriter};
 pub(crate) use self::log::PatchLog;
+pub(crate) use self::runs::INCLUDED_ROWS_FACTOR;
 pub(crate) use self::view::PatchedView;
 use crate::field_changes::FieldChanges;
 use crate::row::split_expiry;

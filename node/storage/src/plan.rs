@@ -47,12 +47,14 @@ pub(super) struct SegmentState {
     pub rows: u32,
     /// Number of rows that a merge would keep.
     pub kept: u32,
+    /// Number of rows with a vector in a layer.
+    pub layered: u32,
     /// Size of these rows on disk, in bytes, without vectors that get clusters.
     pub bytes: u64,
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,
     /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped
-    /// vectors, or a damaged or outdated index.
+    /// vectors, large layers, or a damaged or outdated index.
     pub is_stale: bool,
 }
 
@@ -127,17 +129,23 @@ pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<St
 }
 
 /// Returns the merge of all segments into one, or of the smallest ones if all together exceed the limits.
-/// Returns `None` if fewer than two segments fit into one, or if a graph is missing.
+/// If fewer than two fit into one, returns the rewrite of a segment with layers. Returns `None` if there is
+/// none, or if a graph is missing.
 pub(super) fn merge_at_rest(segments: &[SegmentState], limits: &PlanLimits) -> Option<RestMerge> {
     let all = sorted_by_size(segments);
-    let selected = take_fitting(all.iter(), limits);
-    if selected.len() < 2 || all.iter().any(|segment| segment.is_unindexed) {
+    let mut selected = take_fitting(all.iter(), limits);
+    if selected.len() < 2 {
+        let layered = all.iter().filter(|s| s.layered > 0 && s.bytes <= limits.bytes_max);
+        selected = Vec::from_iter(layered.max_by_key(|s| s.layered));
+    }
+    if selected.is_empty() || all.iter().any(|segment| segment.is_unindexed) {
         return None;
     }
     let rows: u64 = selected.iter().map(|s| u64::from(s.kept)).sum();
     let duration = Duration::from_millis(rows * 1_000 / limits.rows_per_second).max(REST_PAUSE_MIN);
     let largest = selected.last().map_or(0, |s| u64::from(s.kept));
-    let excess = largest / (LONG_PAUSE_ROWS_FACTOR * (rows - largest).max(1));
+    let layered = selected.last().map_or(0, |s| u64::from(s.layered));
+    let excess = largest / (LONG_PAUSE_ROWS_FACTOR * (rows - largest + layered).max(1));
     let pause_factor = u32::try_from(excess).unwrap_or(u32::MAX).clamp(1, PAUSE_FACTOR_MAX);
     Some(RestMerge { step: merged(&selected), pause: duration * pause_factor })
 }
@@ -263,7 +271,7 @@ mod tests {
     /// A segment with 1,000 bytes per row.
     fn s(number: u64, kept: u32, is_unindexed: bool) -> SegmentState {
         let bytes = u64::from(kept) * 1_000;
-        SegmentState { number, rows: kept, kept, bytes, is_unindexed, is_stale: false }
+        SegmentState { layered: 0, number, rows: kept, kept, bytes, is_unindexed, is_stale: false }
     }
 
     fn indexed(number: u64, kept: u32) -> SegmentState {

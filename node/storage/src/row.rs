@@ -105,6 +105,32 @@ impl StoredRow {
         self
     }
 
+    /// Returns the vector with this ordinal.
+    pub fn vector(&self, ordinal: u16) -> Option<&StoredVector> {
+        self.vectors.iter().find(|vector| vector.ordinal == ordinal)
+    }
+
+    /// Adds, replaces or removes the vector with this ordinal.
+    pub fn set_vector(&mut self, ordinal: u16, vector: Option<StoredVector>) {
+        let start = self.vectors.partition_point(|other| other.ordinal < ordinal);
+        let end = self.vectors.partition_point(|other| other.ordinal <= ordinal);
+        self.vectors.splice(start..end, vector);
+    }
+
+    /// Whether one of the vectors is a [placeholder](StoredVector::kept).
+    pub fn has_kept_vectors(&self) -> bool {
+        self.vectors.iter().any(StoredVector::is_kept)
+    }
+
+    /// Replaces the placeholders by the vectors of another version of the row.
+    pub fn fill_kept_vectors(&mut self, stored: StoredRow) {
+        for vector in stored.vectors {
+            if self.vector(vector.ordinal).is_some_and(StoredVector::is_kept) {
+                self.set_vector(vector.ordinal, Some(vector));
+            }
+        }
+    }
+
     /// Converts a record that fits the collection. Fails if the collection lacks one of its vectors.
     pub fn from_domain(record: &Record, spec: &CollectionSpec) -> Result<StoredRow, Violation> {
         let vectors = stored_vectors(&record.vectors, spec)?;

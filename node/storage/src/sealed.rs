@@ -17,6 +17,7 @@
 //!   rows.<o>  norms.<o>   row of each slot, if some rows lack the vector; original lengths, if any vector
 //!                         was normalized
 //!   sums.<o>              checksum of each slot's values and length
+//!   last_patch.<o>        log index of the last patch of the vector, then of each part; only if it has one
 //!   payload/              payload index
 //!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the
 //!                         segment is sealed
@@ -48,12 +49,14 @@ mod draft;
 mod draft_options;
 mod expiry_times;
 mod file;
+mod fold_writer;
 mod folded;
 mod graphs;
 mod header;
 mod index_pages;
 mod index_size;
 mod keys;
+mod layer_folder;
 mod links;
 mod parts;
 mod patches;
@@ -87,7 +90,7 @@ use flotilla_env::segment_file::SparseNumbers;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
-pub(super) use folded::{Folded, GroupFolder};
+pub(super) use folded::{Folded, FolderPath, GroupFolder};
 pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
@@ -96,6 +99,7 @@ pub(super) use header::{HEADER, SegmentHeader};
 use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
+pub(super) use layer_folder::LayerFolder;
 use parking_lot::Mutex;
 pub(super) use patches::{PatchEntry, SavedPatches, SegmentPatches};
 use remote::Stubs;
@@ -340,12 +344,10 @@ impl SealedSegment {
 
     /// Whether the segment contains values of a vector that is dropped in `shapes`.
     pub fn has_dropped_values(&self, shapes: &Shapes) -> bool {
-        self.files
-            .header
-            .columns
-            .iter()
-            .zip(&**shapes)
-            .any(|(column, shape)| shape.is_dropped && column.count > 0)
+        let is_dropped = |ordinal: usize| shapes.get(ordinal).is_some_and(|shape| shape.is_dropped);
+        let mut columns = self.files.header.columns.iter().enumerate();
+        columns.any(|(ordinal, column)| is_dropped(ordinal) && column.count > 0)
+            || self.layers().iter().any(|layer| is_dropped(layer.ordinal.into()))
     }
 
     /// Whether any of its vectors can have a graph.
@@ -531,7 +533,7 @@ impl SealedSegment {
     pub fn vector_bytes(&self) -> u64 {
         let graphs: u64 = self.graphs.iter().flatten().map(|(entry, _)| entry.file.len).sum();
         let values: u64 = self.files.columns.iter().map(MappedColumn::searched_bytes).sum();
-        graphs + values
+        graphs + values + self.layers().iter().map(|layer| layer.segment.vector_bytes()).sum::<u64>()
     }
 
     /// Size of the vectors that stay on disk, in bytes.

@@ -46,6 +46,20 @@ impl SparseStats {
         SparseStats { records: 0, containing: vec![0; indices.len()], indices }
     }
 
+    /// Returns empty statistics for the same indices.
+    pub fn emptied(&self) -> SparseStats {
+        SparseStats::new(self.indices.clone())
+    }
+
+    /// Removes records that were added. `other` must have the same indices.
+    pub fn subtract(&mut self, other: &SparseStats) {
+        self.records = self.records.saturating_sub(other.records);
+        self.containing
+            .iter_mut()
+            .zip(&other.containing)
+            .for_each(|(sum, count)| *sum = sum.saturating_sub(*count));
+    }
+
     /// Adds a record with a vector that has these indices.
     pub(super) fn add_record(&mut self, indices: impl Iterator<Item = u32>) {
         let mut indices = indices.peekable();

@@ -27,6 +27,7 @@ mod folding;
 mod history;
 mod in_place;
 mod indexing;
+mod layer_merges;
 mod offloading;
 mod past_views;
 mod reclaim;
@@ -58,6 +59,7 @@ pub use self::adoption::{Adoption, AdoptionError, SegmentList};
 pub use self::apply::WriteCount;
 pub use self::history::HistorySize;
 pub use self::in_place::InPlace;
+pub(crate) use self::in_place::payload_differences;
 pub use self::indexing::{RemoteConditions, WorkConditions, Workload};
 pub use self::offloading::{StoredFile, Upload};
 pub use self::past_views::{ForkedFolder, PastState};
@@ -71,7 +73,7 @@ use super::growing::{GrowingSegment, InlineRows};
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::MANIFEST;
 use super::past::{PastSegment, VectorDrop};
-use super::sealed::{GroupFolder, PART_BYTES_MIN, SealedSegment, SegmentName};
+use super::sealed::{FolderPath, PART_BYTES_MIN, SealedSegment, SegmentName};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
 use super::{Compression, Digest, Fault, OwnershipDiff};
@@ -241,7 +243,7 @@ struct State {
     busy: BTreeSet<u64>,
     retired: Vec<RetiredSegment>,
     /// The folders that later folds have replaced.
-    retired_groups: Vec<Arc<GroupFolder>>,
+    retired_groups: Vec<Arc<FolderPath>>,
     /// The last segments that [`Store::reclaim`] has rewritten. During an erasure, they must not return.
     reclaimed: VecDeque<SegmentName>,
     /// Whether the last seal failed for lack of disk space.
@@ -486,7 +488,7 @@ impl State {
     fn published(&self, at: LogIndex) -> ViewState {
         let sealed = self.sealed.iter().map(|segment| ViewSegment {
             number: segment.number(),
-            segment: Arc::clone(segment).bind(at, segment.live()),
+            segment: Arc::clone(segment).bind(at, segment.live(), &self.shapes),
         });
         let frozen = self.frozen.iter().map(|frozen| (frozen.number, &frozen.rows));
         let in_memory = frozen.chain([(self.growing_number, &self.growing)]);

@@ -305,10 +305,7 @@ def test_publishing_causes_no_deadlock_with_a_migration(sync):
     sync.assert_equal()
 
 
-WRITES_WHOLE_ROWS = pytest.mark.xfail(raises=AssertionError, strict=True, reason="a patch of a text field still writes a whole row")
-
-
-@pytest.mark.parametrize("kind", ["keyword", pytest.param("text", marks=WRITES_WHOLE_ROWS)])
+@pytest.mark.parametrize("kind", ["keyword", "text"])
 def test_unchanged_vectors_are_not_written_again(sync, kind):
     def status():
         return sync.server.call("collections/get", {"name": "t"})["status"]

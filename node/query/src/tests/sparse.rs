@@ -9,7 +9,7 @@ use flotilla_model::fulltext::bm25;
 use flotilla_model::record::{Key, Record, Vector};
 use flotilla_model::schema::{CollectionSpec, Distance, IndexKind, VectorForm, VectorSpec};
 use flotilla_storage::test_data::TestRandom;
-use flotilla_storage::{Options, SegmentView, Store, StoredRow, vectors};
+use flotilla_storage::{InPlace, Options, SegmentView, Store, StoredRow, vectors};
 
 use crate::{PartitionSearch, Statistics, search};
 
@@ -58,7 +58,7 @@ fn pruned_sparse_search_equals_exhaustive_scoring() {
     let vector =
         VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) };
     let spec = Arc::new(CollectionSpec {
-        vectors: [("s".to_owned(), vector)].into(),
+        vectors: [("s".to_owned(), vector), ("t".to_owned(), vector)].into(),
         partitions: 1,
         ..Default::default()
     });
@@ -66,11 +66,13 @@ fn pruned_sparse_search_equals_exhaustive_scoring() {
     let (store, _) = Store::open(dir.path(), spec.clone(), Options::default()).unwrap();
     let mut rng = TestRandom::new(1);
     let mut records = BTreeMap::new();
-    // Later writes replace records of the first two, which are sealed.
-    for (index, step) in (1..).zip([1, 7, 31, 53]) {
+    // Later writes replace records of the first two, which are sealed. The last three patch them instead.
+    for (index, step) in (1..).zip([1, 7, 31, 53, 5, 11, 13]) {
         let rows = (0..7_000_u64).rev().step_by(step).map(|key| {
             let pairs = if rng.one_in(6) { Pairs::new() } else { pairs(&mut rng) };
-            let mut record = Record::new(key).field("n", rng.below(300) as i64);
+            let mut record = Record::new(key)
+                .field("n", rng.below(300) as i64)
+                .vector("t", Vector::Sparse(vec![(1, 1.0)]));
             if !pairs.is_empty() {
                 record = record.vector("s", Vector::Sparse(pairs.clone().into_iter().collect()));
             }
@@ -78,10 +80,11 @@ fn pruned_sparse_search_equals_exhaustive_scoring() {
             records.insert(record.key.clone(), (record, pairs));
             row
         });
-        store.upsert(index, rows.collect()).unwrap();
+        store.upsert_with(index, rows.collect(), (index > 4).then(|| InPlace::new(true)).as_ref()).unwrap();
         store.publish(index);
-        if index <= 2 && store.freeze(index, Vec::new()) {
+        if [1, 2, 5, 6].contains(&index) && store.freeze(index, Vec::new()) {
             store.seal().unwrap();
+            while store.fold_patches(std::time::Duration::MAX, &Default::default()).unwrap() {}
         }
         let view = store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
@@ -100,6 +103,13 @@ fn pruned_sparse_search_equals_exhaustive_scoring() {
                 exhaustive(&passing(&records, &request.filter), &passing(&records, &counted), query);
             expected.truncate(request.limit);
             let hits = search(&segments, &spec, &request).unwrap().hits;
+            for hit in &hits {
+                let segment = segments[hit.segment];
+                assert_eq!(
+                    (&hit.key, hit.version),
+                    (&segment.key(hit.row).unwrap(), segment.version(hit.row))
+                );
+            }
             assert_eq!(
                 hits.into_iter().map(|hit| (hit.distance, hit.key)).collect::<Vec<_>>(),
                 expected,

@@ -3,6 +3,7 @@
 //! scores.
 
 mod exhaustive;
+mod patches;
 mod pruning;
 mod search_box;
 

@@ -126,7 +126,7 @@ fn rules_for_patches_in_place_follow_the_command() {
     let updates = [(0, flotilla_model::patch::Patch::new(9).increment("n", 1).updates)].into();
     let Operation::Patch(target, _) = patch_keys(None, Author::User) else { unreachable!() };
     let in_place = flotilla_storage::InPlace {
-        text_roots: ["t".into()].into(),
+        replaced_vectors: ["t".into()].into(),
         reads_rows: false,
         omits_values: true,
         rows: [(vec![9], (6, StoredRow::of_key(vec![9], 0)))].into(),

@@ -13,7 +13,7 @@ use flotilla_storage::{Fault, InPlace, Store, StoredRow, View, with_requests};
 use super::matching::{KEY_WORK, MatchingRows};
 use super::patch::{PatchError, PatchSchema};
 use super::record_condition::RecordCondition;
-use super::verdicts::{copy_row, record_of, write_index_of};
+use super::verdicts::{copy_row, record_of, request_rows, write_index_of};
 use crate::machine::command::{
     Author, Command, DeleteTarget, FieldTypes, Operation, PatchStep, PatchTarget, Upsert, WriteCondition,
 };
@@ -120,8 +120,7 @@ impl Evaluator {
     /// Evaluates the rows that were written since the last call, or all of them in the first one.
     pub fn run(&mut self) -> Result<(), Fault> {
         let view = self.store.view();
-        let has_vectors = self.command.in_place.as_ref().is_none_or(|in_place| !in_place.omits_values);
-        view.request(self.command.body.read_keys(), true, has_vectors);
+        request_rows(&view, self.command.in_place.as_ref(), self.command.body.read_keys());
         let slots = self.vector_slots();
         // A command that contains its rows is applied and replayed without the object store.
         let mut room = self.store.uses_objects().then(|| RowRoom::new(&self.command, &self.store));
@@ -259,7 +258,8 @@ fn copy_rows(
     }
     let mut verdicts = BTreeMap::new();
     let mut bytes = 0;
-    let has_vectors = in_place.is_none_or(|in_place| !in_place.omits_values);
+    let has_vectors =
+        in_place.is_none_or(|in_place| !in_place.omits_values || !in_place.replaced_vectors.is_empty());
     for (segment, row) in with_requests(matching.iter(), has_vectors) {
         let copy = copy_row(&matching.view, in_place, (segment, row))?;
         meter::charge(copy.size());

@@ -141,12 +141,7 @@ fn apply_edit(
 }
 
 fn set_vectors<'a>(row: &mut StoredRow, vectors: impl Iterator<Item = &'a StoredVector>) {
-    for vector in vectors {
-        match row.vectors.binary_search_by_key(&vector.ordinal, |existing| existing.ordinal) {
-            Ok(index) => row.vectors[index] = vector.clone(),
-            Err(index) => row.vectors.insert(index, vector.clone()),
-        }
-    }
+    vectors.for_each(|vector| row.set_vector(vector.ordinal, Some(vector.clone())));
 }
 
 fn truncate_reason(error: impl ToString) -> PatchError {

@@ -8,14 +8,15 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::ReplacementId;
 use flotilla_raft::machine::{Rejection, Reply};
-use flotilla_storage::{Fault, StoredRow};
+use flotilla_storage::{Fault, RowDifference, StoredRow};
 
 use super::PartitionMachine;
 use super::apply_error::{ApplyError, ApplyResult};
 use super::matching::{KEY_WORK, MatchingRows};
+use super::record_condition::undecodable;
 use crate::machine::evaluation::Evaluation;
 use crate::machine::replacements::{
-    AppliedReplacement, ReplaceRejection, ReplacementStep, StagedReplacement, UNCHANGED,
+    AppliedReplacement, DIFFERENT, ReplaceRejection, ReplacementStep, StagedReplacement, UNCHANGED,
 };
 
 impl PartitionMachine {
@@ -32,7 +33,16 @@ impl PartitionMachine {
             }
             ReplacementStep::Begin { id, epoch, filter, fields } => {
                 let buffer = BTreeMap::new();
-                let new = StagedReplacement { id, epoch, begun: index, filter, fields, sequence: 0, buffer };
+                let new = StagedReplacement {
+                    id,
+                    epoch,
+                    begun: index,
+                    filter,
+                    fields,
+                    sequence: 0,
+                    buffer,
+                    patch_bytes: 0,
+                };
                 self.replaces.begin(new).map_err(Rejection::Replace)?;
                 self.replaces.generation
             }
@@ -63,13 +73,17 @@ impl PartitionMachine {
         let Some(position) = self.replaces.find_part(id, sequence).map_err(Rejection::Replace)? else {
             return Ok(0);
         };
-        // The leader found these rows equal to the stored ones. Another write can have changed those since.
+        // The leader has compared these rows with the stored ones. Another write can have changed those since.
+        let mut patch_bytes = 0;
         for row in rows.iter_mut().filter(|row| row.version != 0) {
             if self.store.version_of(&row.key)? != Some(row.version) {
                 return Err(Rejection::Replace(ReplaceRejection::Changed).into());
             }
-            row.version = UNCHANGED;
+            let difference = RowDifference::decode(row);
+            patch_bytes += difference.as_ref().map_or(0, RowDifference::patch_bytes);
+            row.version = if difference.is_some() { DIFFERENT } else { UNCHANGED };
         }
+        self.replaces.staged[position].patch_bytes += patch_bytes;
         self.replaces.staged[position].sequence = sequence;
         let count = rows.len() as u64;
         rows.into_iter().try_for_each(|row| self.stage_row(index, position, row))?;
@@ -84,7 +98,7 @@ impl PartitionMachine {
         Ok(())
     }
 
-    /// Returns the version of the staged row with this key: [`UNCHANGED`] or any other number.
+    /// Returns the version of the staged row with this key: [`UNCHANGED`], [`DIFFERENT`] or any other number.
     fn staged_version(&self, staged: &StagedReplacement, key: &[u8]) -> Result<Option<u64>, Fault> {
         match staged.buffer.get(key) {
             Some(row) => Ok(Some(row.version)),
@@ -92,8 +106,39 @@ impl PartitionMachine {
         }
     }
 
-    /// Copies the stored records of these keys to the open replacements that have staged them as unchanged.
-    /// Must precede each write of a user and each delete.
+    fn staged_difference(&self, staged: &StagedReplacement, key: &[u8]) -> Result<RowDifference, Fault> {
+        let row = match staged.buffer.get(key) {
+            Some(row) => Some(row.clone()),
+            None => self.store.staged_row(staged.begun, key)?,
+        };
+        row.as_ref()
+            .and_then(RowDifference::decode)
+            .ok_or_else(|| undecodable(&StoredRow::of_key(key.to_vec(), 0)))
+    }
+
+    /// Returns the stored record after a difference.
+    fn changed_row(&self, key: &[u8], difference: &RowDifference) -> Result<StoredRow, Fault> {
+        let row = self.store.row_of(key)?.and_then(|stored| difference.apply(stored));
+        row.ok_or_else(|| undecodable(&StoredRow::of_key(key.to_vec(), 0)))
+    }
+
+    fn write_difference(
+        &mut self,
+        index: LogIndex,
+        staged: &StagedReplacement,
+        key: &[u8],
+    ) -> Result<(), Fault> {
+        let difference = self.staged_difference(staged, key)?;
+        self.stage_copies(index, [key].into_iter())?;
+        if !self.store.apply_difference(index, key, self.new_version(index, key), &difference)? {
+            // The server has added a derived vector meanwhile.
+            self.write(index, vec![self.changed_row(key, &difference)?])?;
+        }
+        Ok(())
+    }
+
+    /// Gives complete rows to the open replacements that refer to the stored records of these keys. Must
+    /// precede each write of a user and each delete.
     pub(super) fn stage_copies<'a>(
         &mut self,
         index: LogIndex,
@@ -105,9 +150,13 @@ impl PartitionMachine {
         let mut can_write = true;
         for key in keys {
             for position in 0..self.replaces.staged.len() {
-                if self.staged_version(&self.replaces.staged[position], key)? == Some(UNCHANGED)
-                    && let Some(row) = self.store.row_of(key)?
-                {
+                let staged = &self.replaces.staged[position];
+                let complete = match self.staged_version(staged, key)? {
+                    Some(UNCHANGED) => self.store.row_of(key)?,
+                    Some(DIFFERENT) => Some(self.changed_row(key, &self.staged_difference(staged, key)?)?),
+                    _ => None,
+                };
+                if let Some(row) = complete {
                     self.stage_row(index, position, row)?;
                     can_write = can_write && self.write_full_buffer(index)?;
                 }
@@ -125,7 +174,7 @@ impl PartitionMachine {
         };
         let staged = &self.replaces.staged[position];
         let rows = staged.buffer.values().map(|row| StoredRow {
-            version: if row.version == UNCHANGED { UNCHANGED } else { self.new_version(index, &row.key) },
+            version: if row.version >= DIFFERENT { row.version } else { self.new_version(index, &row.key) },
             ..row.clone()
         });
         match self.store.stage(index, staged.begun, rows) {
@@ -199,17 +248,21 @@ impl PartitionMachine {
         staged: StagedReplacement,
         applied: &mut AppliedReplacement,
     ) -> Result<(), Fault> {
-        let StagedReplacement { begun, buffer, .. } = staged;
+        let begun = staged.begun;
         let index = applied.index;
         self.store.clone().commit_staged(index, begun, |key, staged_version| {
             let is_written = self.count_staged(key, staged_version, begun, applied)?;
+            if is_written && staged_version == DIFFERENT {
+                return self.write_difference(index, &staged, key).map(|()| false);
+            }
             self.stage_copies(index, is_written.then_some(key).into_iter())?;
             Ok(is_written)
         })?;
         let mut rows = Vec::new();
-        for row in buffer.into_values() {
-            if self.count_staged(&row.key, row.version, begun, applied)? {
-                rows.push(row);
+        for (key, row) in &staged.buffer {
+            match self.count_staged(key, row.version, begun, applied)? {
+                true if row.version == DIFFERENT => self.write_difference(index, &staged, key)?,
+                is_written => rows.extend(is_written.then(|| row.clone())),
             }
         }
         self.write(index, rows).map(drop)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::payload_change::CONDITION_FAILED;
+use flotilla_model::record::Key;
 use flotilla_raft::machine::Rejection;
 use flotilla_storage::{Fault, InPlace, SegmentView, StoredRow, View};
 
@@ -69,6 +70,14 @@ pub(super) fn record_of(
     key: &[u8],
 ) -> Result<Option<StoredRow>, Fault> {
     view.locate(key)?.map(|found| copy_row(view, in_place, found)).transpose()
+}
+
+/// Starts to fetch the parts of these records that [`record_of`] reads from the object store.
+pub(super) fn request_rows(view: &View, in_place: Option<&InPlace>, keys: impl Iterator<Item = Key>) {
+    match in_place {
+        Some(in_place) => in_place.request(view, keys),
+        None => view.request(keys, true, true),
+    }
 }
 
 impl PartitionMachine {

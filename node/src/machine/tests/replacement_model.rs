@@ -9,8 +9,8 @@ use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{Distance, IndexKind, Strategy, VectorSpec};
-use flotilla_storage::Fault;
 use flotilla_storage::row::StoredVector;
+use flotilla_storage::{Fault, InPlace, RowDifference};
 use flotilla_test_env::{Disk, PowerCut};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
@@ -24,7 +24,8 @@ const KEYS: u64 = 40;
 const COMMANDS: usize = 200;
 
 fn spec() -> CollectionSpec {
-    let vectors = [("v".into(), VectorSpec::new(1, Distance::Dot, IndexKind::Flat))].into();
+    let vectors =
+        ["v", "w"].map(|name| (name.into(), VectorSpec::new(1, Distance::Dot, IndexKind::Flat))).into();
     CollectionSpec { name: "c".into(), partitions: 1, vectors, ..Default::default() }
 }
 
@@ -38,6 +39,8 @@ struct Content {
 impl Content {
     fn row(self, key: u64) -> StoredRow {
         let record = Record::new(key).field("set", self.set).field("value", self.value);
+        // All versions share this vector, so that they can be patches.
+        let record = record.vector("w", vec![key as f32]);
         let record = if self.has_vector { record.vector("v", vec![1.0]) } else { record };
         StoredRow::from_domain(&record, &spec()).unwrap()
     }
@@ -59,6 +62,8 @@ struct Model {
     records: BTreeMap<u64, (Content, u64)>,
     open: Vec<OpenReplacement>,
     applied: Vec<AppliedReplacement>,
+    /// The log index of the last write of each record, also by the server.
+    write_indexes: BTreeMap<u64, LogIndex>,
     version_offset: u64,
     log: Vec<Bytes>,
 }
@@ -69,7 +74,8 @@ impl Model {
     }
 
     fn push(&mut self, body: Operation) {
-        self.log.push(Command::new(COLLECTION, None, body).encode().unwrap());
+        let in_place = (!self.index().is_multiple_of(4)).then(|| InPlace::new(true));
+        self.log.push(Command { in_place, ..Command::new(COLLECTION, None, body) }.encode().unwrap());
     }
 
     /// Writes or deletes a record.
@@ -80,6 +86,7 @@ impl Model {
             open.newer.extend((is_user && content.is_some()).then_some(key));
         }
         let version = self.index() + self.version_offset;
+        self.write_indexes.insert(key, self.index());
         match content {
             Some(content) => self.records.insert(key, (content, version)),
             None => self.records.remove(&key),
@@ -164,6 +171,7 @@ impl Model {
     fn fill(&mut self, keys: &[u64]) -> Operation {
         for key in keys {
             self.records.entry(*key).and_modify(|(content, _)| content.has_vector = true);
+            self.write_indexes.insert(*key, self.index());
             let staged = self.open.iter_mut().filter_map(|open| open.staged.get_mut(key));
             staged.for_each(|(content, is_stored)| content.has_vector |= *is_stored);
         }
@@ -189,8 +197,17 @@ impl Model {
             let new =
                 Content { set: open.set, value: random.random_range(0..100), has_vector: random.random() };
             open.staged.insert(*key, (stored.map_or(new, |(content, _)| *content), stored.is_some()));
+            let difference = self.records.get(key).filter(|_| random.random()).map(|(content, version)| {
+                let stored = StoredRow { version: *version, ..content.row(*key) };
+                RowDifference::encode(
+                    &stored,
+                    self.write_indexes.get(key).copied().unwrap_or(0),
+                    &new.row(*key),
+                )
+                .unwrap()
+            });
             rows.push(stored.map_or_else(
-                || new.row(*key),
+                || difference.unwrap_or_else(|| new.row(*key)),
                 |(_, version)| StoredRow::of_key(Key::Number(*key).to_bytes(), *version),
             ));
         }
@@ -247,7 +264,8 @@ fn assert_equal(replica: &TestMachine, model: &Model, context: &str) {
             else {
                 panic!("{context}: {record:?}")
             };
-            let content = Content { set: *set, value: *value, has_vector: !record.vectors.is_empty() };
+            let content = Content { set: *set, value: *value, has_vector: record.vectors.contains_key("v") };
+            assert_eq!(view.stored(segment, row).unwrap(), content.row(*key), "{context}");
             assert_eq!(records.insert(*key, (content, record.version)), None, "{context}");
         }
     }
@@ -258,6 +276,8 @@ fn assert_equal(replica: &TestMachine, model: &Model, context: &str) {
 
 /// Runs one step of background work, which can fail because of the disk.
 fn work(store: &Store, random: &mut SmallRng) -> Result<(), Fault> {
+    store.fold_patches(std::time::Duration::MAX, &Progress::new())?;
+    store.merge_layers(true, &Progress::new())?;
     if random.random_ratio(2, 3) { store.seal().map(drop) } else { store.compact(&Progress::new()).map(drop) }
 }
 

@@ -125,6 +125,8 @@ enum BlobSource {
 pub struct Export {
     rows: OwnedRows,
     base: Option<OwnedRows>,
+    /// The log index of the earlier state, if its view is not available.
+    lost_base_index: u64,
     blobs: Vec<(Blob, BlobSource)>,
     records: u64,
     /// The digest of all records. With `pending_digest`, only the difference to that one.
@@ -136,7 +138,15 @@ pub struct Export {
 impl Export {
     fn new(rows: OwnedRows) -> Export {
         let digest = ContentDigest::default();
-        Export { rows, base: None, blobs: Vec::new(), records: 0, digest, pending_digest: None }
+        Export {
+            rows,
+            base: None,
+            lost_base_index: 0,
+            blobs: Vec::new(),
+            records: 0,
+            digest,
+            pending_digest: None,
+        }
     }
 
     /// Describes all records. Reads the rows of each sealed segment at most once per process, and all other

@@ -16,6 +16,9 @@ const PATCHES_VERSION: u8 = 3;
 /// A page ends with the row that reaches this size, in bytes.
 pub const PAGE_BYTES: usize = 4 << 20;
 
+/// Starts the changes of a patch that contains all fields. No length of a name is encoded like this.
+pub(super) const ALL_FIELDS: [u8; 2] = [0x80, 0x00];
+
 /// Changes of records. The deletions are applied first.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ChangePage {
@@ -28,14 +31,14 @@ pub struct ChangePage {
     pub patched: Vec<RecordPatch>,
 }
 
-/// The new version of a record that has kept its vectors.
+/// The new version of a record that has kept some of its fields or vectors.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecordPatch {
     /// The encoded key.
     pub key: Vec<u8>,
     pub(super) version: u64,
     pub(super) expires_at_ms: Option<u64>,
-    /// The encoded [`FieldChanges`].
+    /// The encoded [`FieldChanges`], after [`ALL_FIELDS`] if the former payload is unknown.
     pub(super) fields: Vec<u8>,
 }
 
@@ -45,17 +48,25 @@ impl RecordPatch {
         self.key.len() + self.fields.len() + size_of::<RecordPatch>()
     }
 
-    /// Returns the record of a view before and after the patch, without the values of its vectors.
+    /// Returns the record of a view before and after the patch, without the values of unchanged vectors.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if the view lacks the record, or the patch is invalid.
     pub fn apply(&self, view: &View) -> Result<[StoredRow; 2], Fault> {
         let found = view.locate(&self.key)?;
         let (segment, row) = found.ok_or_else(|| damaged("a patched record is missing".to_owned()))?;
-        let old = view.copy_without_values(segment, row)?;
-        let payload = FieldChanges(&self.fields).apply(&old.payload, self.expires_at_ms);
+        let mut old = view.copy_without_values(segment, row)?;
+        let (changes, base) = match self.fields.strip_prefix(&ALL_FIELDS) {
+            Some(fields) => (FieldChanges(fields), &[0][..]),
+            None => (FieldChanges(&self.fields), &old.payload[..]),
+        };
+        let payload = changes.apply(base, self.expires_at_ms);
         let payload = payload.map_err(|error| damaged(error.to_string()))?;
-        let new = StoredRow { payload, version: self.version, ..old.clone() };
+        let mut new = StoredRow { payload, version: self.version, ..old.clone() };
+        for (ordinal, _) in changes.vectors() {
+            old.set_vector(ordinal, segment.stored_vector(ordinal, row)?);
+            new.set_vector(ordinal, changes.vector(ordinal).flatten());
+        }
         Ok([old, new])
     }
 }

@@ -126,7 +126,7 @@ impl StagedFolder {
         if !self.kept.is_empty() {
             return Err(page::damaged("the kept keys before it are incomplete".to_owned()));
         }
-        let in_place = may_patch.then(|| InPlace::new(&self.spec, false));
+        let in_place = may_patch.then(|| InPlace::new(true));
         let (store, last) = self.store()?;
         let keys: Option<Vec<Key>> = page.deleted.iter().map(|key| Key::from_bytes(key)).collect();
         let keys = keys.filter(|_| page.written.iter().all(|row| row.decode().is_ok()));
@@ -146,7 +146,7 @@ impl StagedFolder {
                 let [_, mut row] = patch.apply(&view)?;
                 row.decode().map_err(|_| page::damaged("a patched payload is invalid".to_owned()))?;
                 if in_place.is_none() {
-                    row.vectors = view.copy_of(&patch.key)?.map(|old| old.vectors).unwrap_or_default();
+                    view.copy_of(&patch.key)?.into_iter().for_each(|old| row.fill_kept_vectors(old));
                 }
                 rows.push(row);
             }

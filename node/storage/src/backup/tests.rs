@@ -13,10 +13,13 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
+use crate::row::StoredVector;
 use crate::{Fault, Options, Store, StoredRow, View};
 
 fn spec() -> Arc<CollectionSpec> {
-    let vectors = [("v".to_owned(), VectorSpec::new(4, Distance::Cosine, IndexKind::default()))].into();
+    let vectors = ["v", "w"]
+        .map(|name| (name.to_owned(), VectorSpec::new(4, Distance::Cosine, IndexKind::default())))
+        .into();
     Arc::new(CollectionSpec { name: "c".into(), vectors, ..CollectionSpec::default() })
 }
 
@@ -86,7 +89,8 @@ fn change(store: &Store, random: &mut SmallRng) {
     }
 }
 
-/// Sets or removes a field of the existing ones among these records, in place.
+/// Sets or removes a field of the existing ones among these records, in place. After the log index 2, also
+/// changes the second vector of some.
 fn patch(store: &Store, index: u64, keys: &[u64]) {
     let view = store.view();
     let mut rows: Vec<StoredRow> =
@@ -94,8 +98,12 @@ fn patch(store: &Store, index: u64, keys: &[u64]) {
     for row in &mut rows {
         row.replace_payload(&[(format!("f{}", index % 2), (index as i64).into())].into()).unwrap();
         row.version = 0;
+        if index > 2 && row.key.last().is_some_and(|byte| (u64::from(*byte) + index).is_multiple_of(2)) {
+            let vector = StoredVector { ordinal: 1, norm: 1.0, values: vec![index as f32; 4] };
+            row.set_vector(1, (!index.is_multiple_of(5)).then_some(vector));
+        }
     }
-    store.upsert_with(index, rows, Some(&crate::InPlace::new(&spec(), true))).unwrap();
+    store.upsert_with(index, rows, Some(&crate::InPlace::new(true))).unwrap();
 }
 
 #[test]
@@ -115,7 +123,11 @@ fn patched_records_need_no_new_blob_with_vectors() {
     patch(&store, 2, &keys);
     let rows = seal(2);
     let known = first.content().blobs;
-    for export in [Export::complete(rows.clone()).unwrap(), Export::changes(rows, Some(&first)).unwrap()] {
+    let base = BaseState { history_id: 1, log_index: 1, records: 50, owned: slots(0..SLOTS) };
+    let (without_view, _) = Export::changes_without_view(rows.clone(), &base.owned, &base).unwrap().unwrap();
+    for export in
+        [Export::complete(rows.clone()).unwrap(), Export::changes(rows, Some(&first)).unwrap(), without_view]
+    {
         let blobs = export.content().blobs.into_iter().enumerate();
         let new = blobs.filter(|(_, blob)| {
             !known.contains(blob) && blob.files.iter().all(|file| file.path != "MANIFEST")

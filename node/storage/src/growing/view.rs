@@ -13,7 +13,7 @@ use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
 use super::{Chunk, ChunkList};
-use crate::column::{RowVisibility, VectorColumn, stored_vectors};
+use crate::column::{RowVisibility, VectorColumn};
 use crate::evaluate::{FilterNode, RowLookup};
 use crate::payload_filter::PayloadFilter;
 use crate::payload_reader::FieldCallback;
@@ -146,7 +146,7 @@ impl SegmentView for GrowingView {
         let parts = self.chunks.list.iter().map(|chunk| {
             meter::charge(100);
             let index = chunk.lazy_indexes().words(chunk, field).ok_or_else(|| invalid_row(chunk.base()))?;
-            Ok(WordIndexPart { base: chunk.base(), index })
+            Ok(WordIndexPart { base: chunk.base(), index, layers: Vec::new() })
         });
         parts.collect()
     }
@@ -158,10 +158,12 @@ impl SegmentView for GrowingView {
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
         let (chunk, local) = self.chunks.place(row).ok_or_else(|| invalid_row(row))?;
-        let columns = self.shapes.iter().enumerate().map(|(ordinal, shape)| chunk.column(ordinal, shape));
+        let vectors = (0..).zip(&*self.shapes).filter_map(|(ordinal, shape)| {
+            chunk.column(ordinal.into(), shape)?.stored_vector(ordinal, local)
+        });
         Ok(StoredRow {
             key: chunk.key(local).to_vec(),
-            vectors: stored_vectors(columns, local),
+            vectors: vectors.collect(),
             payload: Bytes::copy_from_slice(chunk.payload(local)),
             version: 0,
         })

@@ -14,10 +14,11 @@ use flotilla_model::record::Value;
 use imbl::{OrdMap, OrdSet, Vector};
 use parking_lot::Mutex;
 
+use super::runs::RunCache;
 use super::{Patch, RowState, encode};
-use crate::field_changes::FieldChanges;
-use crate::payload_index::InterimWords;
+use crate::field_changes::{FieldChanges, vector_name, vector_ordinal};
 use crate::payload_reader::{ValueHead, read_head};
+use crate::{SegmentView, TextField, WordLayer};
 
 /// The memory of a patch besides its encoded forms, and that of each of its fields, in bytes.
 const PATCH_BYTES: usize = 160;
@@ -53,7 +54,7 @@ impl Cell {
     }
 }
 
-/// The rows in which patches have changed one top-level field.
+/// The rows in which patches have changed one top-level field, or one vector.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PatchedField {
     pub cells: OrdMap<u32, Cell>,
@@ -80,16 +81,16 @@ pub(super) struct PatchedMatches {
     pub passing: Bitset,
 }
 
-/// The path of a text field, and the number of its changes.
-type TextState = (String, u64);
-
 /// The results of reads, which all copies of a log share.
 #[derive(Default)]
 pub(super) struct ReadCache {
     /// The most recently used is last.
     pub filters: Mutex<Vec<(Arc<CompiledFilter>, Arc<PatchedMatches>)>>,
-    pub words: Mutex<Vec<(TextState, Arc<InterimWords>)>>,
-    /// Whether a filter or an aggregation has read patched values.
+    /// By the field, and the first row and the length of a part of its index.
+    pub words: RunCache<(TextField, u32, u32), WordLayer>,
+    /// By ordinal.
+    pub vectors: RunCache<u16, Arc<dyn SegmentView>>,
+    /// Whether a search, a filter or an aggregation has read patched values.
     pub is_queried: AtomicBool,
 }
 
@@ -106,10 +107,12 @@ pub(crate) struct PatchLog {
     entries: Vector<Entry>,
     /// The encoded state of each patched row, relative to the files of the segment.
     states: OrdMap<u32, Arc<[u8]>>,
-    pub(super) fields: OrdMap<Arc<str>, PatchedField>,
+    pub(super) fields: OrdMap<Arc<[u8]>, PatchedField>,
     /// The expiry time and the row of each of those states that has one.
     expiring: OrdSet<(u64, u32)>,
     bytes: usize,
+    /// The size of the new values of all patches minus that of the former ones, in bytes.
+    growth: i64,
     pub(super) cache: Arc<ReadCache>,
 }
 
@@ -133,6 +136,11 @@ impl PatchLog {
         self.bytes
     }
 
+    /// Returns the size of some records after the patches, given their size before them, in bytes.
+    pub fn grown(&self, bytes: u64) -> u64 {
+        bytes.saturating_add_signed(self.growth)
+    }
+
     /// Whether the patches slow queries down.
     pub fn is_queried(&self) -> bool {
         self.cache.is_queried.load(std::sync::atomic::Ordering::Relaxed)
@@ -140,7 +148,22 @@ impl PatchLog {
 
     /// Iterates over the names of the changed top-level fields.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.fields.keys().map(|name| &**name)
+        self.fields.keys().map_while(|name| std::str::from_utf8(name).ok())
+    }
+
+    /// Iterates over the ordinals of the changed vectors.
+    pub fn vectors(&self) -> impl Iterator<Item = u16> {
+        self.fields.keys().filter_map(|name| vector_ordinal(name))
+    }
+
+    /// Iterates over the rows in which a top-level field has changed, ascending.
+    pub fn rows_of_field(&self, name: &[u8]) -> impl Iterator<Item = u32> + use<'_> {
+        self.fields.get(name).into_iter().flat_map(|field| field.cells.keys().copied())
+    }
+
+    /// The same for a vector.
+    pub fn rows_of_vector(&self, ordinal: u16) -> impl Iterator<Item = u32> {
+        self.rows_of_field(&vector_name(ordinal))
     }
 
     /// Returns the state of a patched row.
@@ -186,6 +209,8 @@ impl PatchLog {
         let bytes = PATCH_BYTES + encoded.len() + self.change(patch.row, patch.after);
         self.entries.push_back(Entry { write_index, patch: encoded, previous });
         self.bytes += bytes;
+        self.growth +=
+            patch.before.map_or(0, |before| patch.after.fields.0.len() as i64 - before.fields.0.len() as i64);
         bytes
     }
 
@@ -195,7 +220,7 @@ impl PatchLog {
         let state = encode(&RowState { fields: FieldChanges(&fields), ..change });
         let mut bytes = state.len();
         self.replace_state(row, Some(state.into()));
-        for (name, value) in change.fields.iter() {
+        for (name, value) in change.fields.entries() {
             if !self.fields.contains_key(name) {
                 self.fields.insert(name.into(), PatchedField::default());
             }
@@ -228,7 +253,7 @@ impl PatchLog {
             let Some(Entry { patch, previous, .. }) = log.entries.pop_back() else { break };
             let Ok(Patch { row, after, .. }) = postcard::from_bytes(&patch) else { continue };
             let fields = previous.as_deref().and_then(decode_state).unwrap_or_default().fields;
-            for (name, _) in after.fields.iter() {
+            for (name, _) in after.fields.entries() {
                 let Some(field) = log.fields.get_mut(name) else { continue };
                 match fields.get(name) {
                     Some(value) => field.cells.insert(row, Cell::of(value)),

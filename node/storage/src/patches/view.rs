@@ -13,24 +13,26 @@ use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
-use flotilla_model::record::{Key, Payload, names_on_path};
+use flotilla_model::record::{Key, Payload, Vector, names_on_path};
 
 use super::log::{PatchLog, PatchedField, PatchedMatches};
+use crate::field_changes::vector_name;
 use crate::filter_cache::cached_bytes;
 use crate::forward::forward_row_access;
+use crate::growing::GrowingSegment;
 use crate::payload_filter::{PayloadFilter, decode_into};
 use crate::payload_index::WordIndexBuilder;
 use crate::payload_reader::FieldCallback;
+use crate::row::StoredVector;
+use crate::shape::{Shapes, ordinal};
 use crate::{
     AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentView, SparseStats,
-    StoredRow, SumKey, TermCounts, TextField, WordIndexPart,
+    StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, WordLayer, vectors,
 };
 
 /// Maximum number of cached filter results of a log, and the maximum size of their filters in bytes.
 const FILTERS_MAX: usize = 16;
 const FILTER_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of cached states of text fields.
-const TEXTS_MAX: usize = 8;
 /// Cost of testing a patched value, in index values read.
 const PATCHED_VALUE_COST: u64 = 16;
 
@@ -39,20 +41,36 @@ pub(crate) struct PatchedView {
     segment: Arc<dyn SegmentView>,
     log: PatchLog,
     at: LogIndex,
+    shapes: Shapes,
 }
 
 impl PatchedView {
     /// Applies the log of a view at `at` to the segment.
-    pub fn of(segment: Arc<dyn SegmentView>, log: PatchLog, at: LogIndex) -> Arc<dyn SegmentView> {
-        if log.is_empty() { segment } else { Arc::new(PatchedView { segment, log, at }) }
+    pub fn of(
+        segment: Arc<dyn SegmentView>,
+        log: PatchLog,
+        at: LogIndex,
+        shapes: &Shapes,
+    ) -> Arc<dyn SegmentView> {
+        if log.is_empty() {
+            segment
+        } else {
+            Arc::new(PatchedView { segment, log, at, shapes: shapes.clone() })
+        }
+    }
+
+    fn record_query(&self) {
+        // The load avoids that all queries write to the same cache line.
+        if !self.log.is_queried() {
+            self.log.cache.is_queried.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the patched ones among these top-level fields.
     fn patched<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<&PatchedField> {
-        let fields: Vec<_> = names.filter_map(|name| self.log.fields.get(name)).collect();
-        // The load avoids that all queries write to the same cache line.
-        if !fields.is_empty() && !self.log.is_queried() {
-            self.log.cache.is_queried.store(true, Ordering::Relaxed);
+        let fields: Vec<_> = names.filter_map(|name| self.log.fields.get(name.as_bytes())).collect();
+        if !fields.is_empty() {
+            self.record_query();
         }
         fields
     }
@@ -61,8 +79,45 @@ impl PatchedView {
         self.patched(names_on_path(path))
     }
 
+    /// Returns the patched fields and vectors that a filter may use. The lookups of missing vectors during a
+    /// fill do not count as queries, because they would cause many small folds.
     fn patched_in(&self, filter: &CompiledFilter) -> Vec<&PatchedField> {
-        self.patched(PayloadFilter::of(filter).fields().names().iter().map(String::as_str))
+        let mut fields = self.patched(PayloadFilter::of(filter).fields().names().iter().map(String::as_str));
+        if filter.uses_vectors() {
+            fields.extend(
+                self.log.vectors().filter_map(|ordinal| self.log.fields.get(&vector_name(ordinal)[..])),
+            );
+        }
+        fields
+    }
+
+    /// Returns the ordinal of a vector, if the log has changed it in some row.
+    fn patched_ordinal(&self, vector: &str) -> Option<u16> {
+        let ordinal = ordinal(&self.shapes, vector)? as u16;
+        self.log.fields.contains_key(&vector_name(ordinal)[..]).then_some(ordinal)
+    }
+
+    /// Returns the vector of a row; `None` if the log has not changed it.
+    fn patched_vector(&self, ordinal: u16, row: u32) -> Option<Option<StoredVector>> {
+        self.log.state(row)?.fields.vector(ordinal)
+    }
+
+    /// Returns a segment in memory with the present vectors of these rows.
+    fn index_vectors(&self, ordinal: u16, rows: &[u32]) -> Result<Arc<dyn SegmentView>, Fault> {
+        let layer = GrowingSegment::layer_of(self, ordinal, rows, &self.shapes)?;
+        Ok(layer.chunks().bind(LogIndex::MAX, layer.live(), self.shapes.clone()))
+    }
+
+    /// Returns the present words of these rows, for a part of the field's index.
+    fn index_words(&self, field: &TextField, part: &WordIndexPart, rows: &[u32]) -> Result<WordLayer, Fault> {
+        let wanted = Projection::of_fields(names_on_path(&field.name));
+        let mut builder = WordIndexBuilder::new(field);
+        for row in rows {
+            builder.skip_to(row - part.base);
+            builder.add(&self.decode(*row, Some(&wanted))?);
+        }
+        let rows = Bitset::with_rows(part.index.rows() as usize, rows.iter().map(|row| row - part.base));
+        Ok(WordLayer { rows: Arc::new(rows), index: Arc::new(builder.finish()?) })
     }
 
     fn decode(&self, row: u32, wanted: Option<&Projection>) -> Result<Payload, Fault> {
@@ -71,8 +126,16 @@ impl PatchedView {
         Ok(payload)
     }
 
-    fn apply_to(&self, row: u32, mut stored: StoredRow) -> Result<StoredRow, Fault> {
+    fn apply_to(&self, row: u32, mut stored: StoredRow, has_values: bool) -> Result<StoredRow, Fault> {
         if let Some(state) = self.log.state(row) {
+            for (ordinal, exists) in state.fields.vectors() {
+                let vector = if has_values {
+                    state.fields.vector(ordinal).flatten()
+                } else {
+                    exists.then(|| StoredVector::kept(ordinal))
+                };
+                stored.set_vector(ordinal, vector);
+            }
             let payload = state.fields.apply(&stored.payload, state.expires_at_ms);
             stored.payload = payload.map_err(|_| self.payload_fault(row))?;
         }
@@ -169,6 +232,11 @@ impl PatchedView {
         let mut passing = Vec::new();
         for row in rows {
             let has_vector = |name: &str| {
+                let changes = self.log.state(row).unwrap_or_default().fields;
+                let ordinal = self.patched_ordinal(name);
+                if let Some((_, exists)) = changes.vectors().find(|(other, _)| Some(*other) == ordinal) {
+                    return exists;
+                }
                 let mut cached = rows_by_vector.borrow_mut();
                 let matching = cached
                     .entry(name.to_owned())
@@ -282,11 +350,50 @@ impl SegmentView for PatchedView {
     }
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
-        self.apply_to(row, self.segment.stored(row)?)
+        self.apply_to(row, self.segment.stored(row)?, true)
     }
 
     fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
-        self.apply_to(row, self.segment.stored_without_values(row)?)
+        self.apply_to(row, self.segment.stored_without_values(row)?, false)
+    }
+
+    fn stored_vector(&self, ordinal: u16, row: u32) -> Result<Option<StoredVector>, Fault> {
+        self.patched_vector(ordinal, row).map_or_else(|| self.segment.stored_vector(ordinal, row), Ok)
+    }
+
+    fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
+        let patched = self.patched_ordinal(name).and_then(|ordinal| self.patched_vector(ordinal, row));
+        let Some(vector) = patched else { return self.segment.vector(name, row) };
+        Ok(vector.map(|StoredVector { ordinal, norm, values }| {
+            meter::read(size_of_val(&*values));
+            vectors::unpack(&self.shapes[usize::from(ordinal)].spec, &values, norm)
+        }))
+    }
+
+    fn patched_vectors(&self, row: u32, at: LogIndex) -> Vec<u16> {
+        let mut ordinals = self.segment.patched_vectors(row, at);
+        ordinals.extend(self.log.state(row).unwrap_or_default().fields.vectors().map(|(ordinal, _)| ordinal));
+        ordinals
+    }
+
+    fn has_vector_layers(&self, vector: &str) -> bool {
+        self.patched_ordinal(vector).is_some() || self.segment.has_vector_layers(vector)
+    }
+
+    fn vector_layers(&self, vector: &str) -> Result<Vec<VectorLayer>, Fault> {
+        let mut layers = self.segment.vector_layers(vector)?;
+        if let Some(ordinal) = self.patched_ordinal(vector) {
+            self.record_query();
+            let name = vector_name(ordinal);
+            let changed = (&[&name[..]][..], 0..self.rows());
+            let runs = self
+                .log
+                .cache
+                .vectors
+                .runs(ordinal, &self.log, changed, |rows| self.index_vectors(ordinal, rows))?;
+            layers.extend(runs.into_iter().map(|run| VectorLayer { segment: run.index, rows: run.rows }));
+        }
+        Ok(layers)
     }
 
     fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
@@ -342,38 +449,30 @@ impl SegmentView for PatchedView {
     }
 
     fn has_words(&self, field: &TextField) -> bool {
-        self.patched_on(&field.name).is_empty() && self.segment.has_words(field)
+        self.segment.has_words(field)
     }
 
-    /// A change of a text field writes a whole row. So the words are patched only if the field was declared
-    /// later, and the background then rewrites the segment.
+    fn indexes_patched_words(&self, field: &TextField) -> bool {
+        !self.patched_on(&field.name).is_empty()
+    }
+
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
-        let changes: u64 = self.patched_on(&field.name).iter().map(|patched| patched.changes).sum();
-        if changes == 0 {
-            return self.segment.words(field);
+        let mut parts = self.segment.words(field)?;
+        if !self.indexes_patched_words(field) {
+            return Ok(parts);
         }
-        let wanted = Projection::of_fields(names_on_path(&field.name));
-        let Some(files) = self.sealed_files() else {
-            let parts = self.segment.words(field)?.into_iter().map(|WordIndexPart { base, index }| {
-                let mut builder = WordIndexBuilder::new(field);
-                for row in base..base + index.rows() {
-                    builder.add(&self.decode(row, Some(&wanted))?);
-                }
-                Ok(WordIndexPart { base, index: Arc::new(builder.finish()?) })
-            });
-            return parts.collect();
-        };
-        let key = (field.name.clone(), changes);
-        let mut cached = self.log.cache.words.lock();
-        let position = cached.iter().position(|(other, _)| *other == key);
-        let words = position.map_or_else(Arc::default, |position| cached.remove(position).1);
-        if cached.len() == TEXTS_MAX {
-            cached.remove(0);
+        let names: Vec<&[u8]> = names_on_path(&field.name).map(str::as_bytes).collect();
+        for part in &mut parts {
+            let key = (field.clone(), part.base, part.index.rows());
+            let changed = (&names[..], part.base..part.base + part.index.rows());
+            let runs = self
+                .log
+                .cache
+                .words
+                .runs(key, &self.log, changed, |rows| self.index_words(field, part, rows))?;
+            part.layers.extend(runs.into_iter().map(|run| run.index));
         }
-        cached.push((key, words.clone()));
-        drop(cached);
-        let index = words.get(field, files.0.dir(), self.rows(), |row| self.decode(row, Some(&wanted)))?;
-        Ok(vec![WordIndexPart { base: 0, index }])
+        Ok(parts)
     }
 
     fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {

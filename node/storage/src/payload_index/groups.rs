@@ -3,6 +3,9 @@
 //! A [`FieldGroup`] is a payload index with all rows of the segment, but only some of their fields. The
 //! newest group with the root of a field has its values and its index. The segment's own index has all other
 //! fields.
+//!
+//! Texts are expensive to index, so a *partial* group has one root for only some rows. It is the file of a
+//! [layer](crate::layers).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,17 +17,19 @@ use flotilla_model::projection::Projection;
 use flotilla_model::record::Payload;
 
 use super::PayloadIndex;
-use crate::Fault;
 use crate::evaluate::{self, FilterIndex, PartialMatch};
 use crate::field_changes::{FieldChanges, root_of};
 use crate::payload_filter::{PayloadFilter, decode_into};
 use crate::payload_reader::{FieldCallback, skip_value};
+use crate::{Fault, TextField, WordIndexPart, WordLayer};
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct FieldGroup {
     /// The first steps of the names of its fields.
     pub roots: BTreeSet<String>,
+    /// The rows of a partial group. Its other rows are empty.
+    pub rows: Option<Arc<Bitset>>,
     pub index: PayloadIndex,
 }
 
@@ -43,9 +48,36 @@ pub(crate) struct Payloads<'a> {
 }
 
 impl<'a> Payloads<'a> {
-    /// Returns the index with the present values at a dotted path.
+    /// Returns the index with the values of all rows at a dotted path. Partial groups can replace some.
     pub fn index_of(self, path: &str) -> &'a PayloadIndex {
-        self.groups.iter().rfind(|group| group.contains(path)).map_or(self.stored, |group| &group.index)
+        let newest = self.groups.iter().rfind(|group| group.rows.is_none() && group.contains(path));
+        newest.map_or(self.stored, |group| &group.index)
+    }
+
+    /// Like [`Payloads::index_of`]; `None` if there are such groups.
+    pub fn only_index_of(self, path: &str) -> Option<&'a PayloadIndex> {
+        self.layers_of(path).next().is_none().then(|| self.index_of(path))
+    }
+
+    /// Iterates over those groups, the oldest first. A fold that writes a complete group removes them.
+    fn layers_of(self, path: &str) -> impl Iterator<Item = (&'a Arc<Bitset>, &'a PayloadIndex)> {
+        let groups = self.groups.iter().filter(move |group| group.contains(path));
+        groups.filter_map(|group| Some((group.rows.as_ref()?, &group.index)))
+    }
+
+    /// Returns the words of a field in all rows.
+    pub fn words(self, field: &TextField) -> Result<WordIndexPart, Fault> {
+        let layers = self
+            .layers_of(&field.name)
+            .map(|(rows, index)| Ok(WordLayer { rows: rows.clone(), index: index.words(field)? }));
+        let layers = layers.collect::<Result<_, Fault>>()?;
+        Ok(WordIndexPart { base: 0, index: self.index_of(&field.name).words(field)?, layers })
+    }
+
+    /// Whether the files contain all indexes of [`Payloads::words`].
+    pub fn has_words(self, field: &TextField) -> bool {
+        let layers = self.layers_of(&field.name).map(|(_, index)| index);
+        layers.chain([self.index_of(&field.name)]).all(|index| index.stored_words(field).is_some())
     }
 
     /// Passes the wanted fields of a row to `each`. Reads only the indexes that can contain one.
@@ -59,6 +91,9 @@ impl<'a> Payloads<'a> {
             return self.stored.file.fields(row, wanted, each);
         };
         let older = Payloads { groups, ..self };
+        if group.rows.as_ref().is_some_and(|rows| !rows.contains(row)) {
+            return older.fields(row, wanted, each);
+        }
         if let Some(names) = wanted.map(Projection::names) {
             match names.iter().filter(|name| group.contains(name)).count() {
                 0 => return older.fields(row, wanted, each),
@@ -146,14 +181,19 @@ impl FilterIndex for Payloads<'_> {
     }
 
     fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault> {
-        self.index_of(&leaf.field).evaluate(leaf)
+        let mut result = self.index_of(&leaf.field).evaluate(leaf)?;
+        for (rows, index) in self.layers_of(&leaf.field) {
+            result.replace(rows, index.evaluate(leaf)?);
+        }
+        Ok(result)
     }
 
     fn cost(&self, leaf: &FieldCondition) -> Result<u64, Fault> {
-        self.index_of(&leaf.field).cost(leaf)
+        let patched: usize = self.layers_of(&leaf.field).map(|(rows, _)| rows.count()).sum();
+        Ok(self.index_of(&leaf.field).cost(leaf)?.saturating_add(patched as u64))
     }
 
     fn evaluate_among(&self, leaf: &FieldCondition, rows: &Bitset) -> Result<Option<PartialMatch>, Fault> {
-        self.index_of(&leaf.field).evaluate_among(leaf, rows)
+        self.only_index_of(&leaf.field).map_or(Ok(None), |index| index.evaluate_among(leaf, rows))
     }
 }

@@ -32,7 +32,7 @@ static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// The interim indexes of one segment.
 #[derive(Default)]
-pub(crate) struct InterimWords {
+pub(super) struct InterimWords {
     /// The oldest is first.
     indexes: Mutex<Vec<(TextField, Arc<InterimIndex>)>>,
 }
@@ -71,7 +71,7 @@ impl InterimIndex {
 impl InterimWords {
     /// Returns the index of a field for the `rows` rows of the payload index in `dir`. Waits while another
     /// read builds it.
-    pub(crate) fn get(
+    pub(super) fn get(
         &self,
         field: &TextField,
         dir: &Path,

@@ -28,7 +28,7 @@ mod writer;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_index::postings::{PostingList, take_varint};
 use flotilla_meter as meter;
@@ -48,14 +48,8 @@ use crate::Fault;
 /// The path of an index without a file.
 const IN_MEMORY: &str = "words in memory";
 
-/// The index of a text field for some adjacent rows of a segment.
-#[derive(Clone, Debug)]
-pub struct WordIndexPart {
-    /// The row of the segment that is row 0 of the index.
-    pub base: u32,
-    /// Also contains the deleted rows.
-    pub index: Arc<WordIndex>,
-}
+/// See [`WordIndex::serial`].
+static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
 
 /// See the module. Reads verify the checksums of the file, and return [`Fault::Damaged`].
 #[derive(Debug)]
@@ -64,6 +58,7 @@ pub struct WordIndex {
     file: VerifiedFile,
     ends: [usize; SECTIONS],
     totals: FieldTotals,
+    serial: u64,
 }
 
 /// The number of words of each row.
@@ -86,7 +81,13 @@ impl WordIndex {
         let footer = footer.map_err(|_| damaged(path, "the footer is incomplete".into()))?;
         let [ends @ .., records, words] = footer.map(u64::from_le_bytes);
         let totals = FieldTotals { records, words };
-        Ok(WordIndex { path: path.to_owned(), file, ends: ends.map(|end| end as usize), totals })
+        let serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
+        Ok(WordIndex { path: path.to_owned(), file, ends: ends.map(|end| end as usize), totals, serial })
+    }
+
+    /// Returns a number that no other index of this process has.
+    pub fn serial(&self) -> u64 {
+        self.serial
     }
 
     /// Number of rows, with and without words.

@@ -41,6 +41,10 @@ pub(super) struct MappedColumn {
     /// The slots with an empty sparse vector, ascending.
     pub empty_slots: Vec<u32>,
     pub device_slot: DeviceSlot,
+    /// No patch after this log index has changed the values. It increases with each merge of such patches.
+    pub last_patch: LogIndex,
+    /// Its value when each part was written. Empty if all are 0.
+    part_patches: Vec<LogIndex>,
 }
 
 impl MappedColumn {
@@ -50,7 +54,13 @@ impl MappedColumn {
         let first_part = header.file(dir, &header::part_name(ordinal, shape, 0))?;
         let table = |name: String| header.file(dir, &name)?.open_checked(dir);
         let is_sparse = shape.spec.form == VectorForm::Sparse;
+        let last_patch = header.files.iter().find(|file| file.name == header::last_patch_name(ordinal));
+        let last_patch = last_patch.map(|file| file.open_checked(dir)).transpose()?;
+        let mut patches =
+            last_patch.iter().flat_map(|file| file.as_chunks().0).map(|word| u64::from_le_bytes(*word));
         let mut mapped = MappedColumn {
+            last_patch: patches.next().unwrap_or(0),
+            part_patches: patches.collect(),
             values: VectorParts::open(dir, header.parts(ordinal), shape)?,
             map: column.has_map.then(|| table(header::rows_name(ordinal))).transpose()?,
             norms: column.has_norms.then(|| table(header::norms_name(ordinal))).transpose()?,
@@ -101,6 +111,11 @@ impl MappedColumn {
             checksums: cast(&self.sums),
             codes,
         }
+    }
+
+    /// Returns the value of [`MappedColumn::last_patch`] when a part was written.
+    pub fn last_patch_of(&self, part: usize) -> LogIndex {
+        self.part_patches.get(part).copied().unwrap_or(0)
     }
 
     /// Number of bytes that searches may access.
@@ -174,21 +189,26 @@ impl SealedSegment {
 
     /// Returns the parts that merges usually link, each with a fingerprint of its content that is the same in
     /// all segments of the partition. Writers can choose vectors with any CRC, so it also covers the keys and
-    /// origins of the rows.
+    /// origins of the rows, and the last patch of the vector.
     pub fn shared_parts(&self) -> Result<Vec<(FileEntry, u128)>, Fault> {
         let mut parts = Vec::new();
         for (ordinal, mapped) in self.files.columns.iter().enumerate() {
             let Some(column) = self.column(ordinal) else { continue };
             let checksums = column.checksums.unwrap_or_default();
-            for (part, slots) in
-                mapped.parts().filter(|(part, _)| part.is_linkable(column.shape, PART_BYTES_MIN))
-            {
+            let linked = mapped
+                .parts()
+                .enumerate()
+                .filter(|(_, (part, _))| part.is_linkable(column.shape, PART_BYTES_MIN));
+            for (number, (part, slots)) in linked {
                 let mut hasher = Xxh3::new();
                 hasher.update(bytemuck::bytes_of(&[
                     ordinal as u64,
                     part.entry.len,
                     u64::from(part.entry.crc),
                 ]));
+                if mapped.last_patch_of(number) > 0 {
+                    hasher.update(&mapped.last_patch_of(number).to_le_bytes());
+                }
                 for slot in slots {
                     let row = column.row_of(slot);
                     let key = self.key_bytes(row)?;

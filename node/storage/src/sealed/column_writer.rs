@@ -3,27 +3,30 @@
 //! A part of a sealed source becomes a hard link if all its slots are kept and it is not small. The merge
 //! does not read it: its length, its checksum and the checksums of its slots are carried over, so damage is
 //! still detected later. The kept slots of all other parts are copied into new parts of limited size. A
-//! deleted row therefore costs one part, and leaves the disk with the source.
+//! deleted row or a patched vector therefore costs one part, and leaves the disk with the source.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use flotilla_env::fs;
-use flotilla_index::{RowLists, inverted};
+use flotilla_index::{Bitset, RowLists, inverted};
+use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::VectorForm;
 
-use super::SealedSegment;
 use super::draft_options::DraftOptions;
 use super::file::{FileEntry, FileWriter};
 use super::header::{
-    ColumnHeader, ends_name, inverted_name, norms_name, part_name, rows_name, spans_name, sums_name,
+    ColumnHeader, ends_name, inverted_name, last_patch_name, norms_name, part_name, rows_name, spans_name,
+    sums_name,
 };
 use super::parts::{MappedPart, VectorParts};
 use super::remote::link_file;
+use super::{SealedSegment, Source};
 use crate::column::{VectorColumn, slot_checksum};
 use crate::growing::ChunkList;
 use crate::io_context::IoContext;
 use crate::shape::VectorShape;
-use crate::{Fault, vectors};
+use crate::{Fault, SegmentView, vectors};
 
 /// A new part ends at this multiple of [`DraftOptions::part_bytes_min`]. By default that is 48 MiB, so a seal
 /// writes one part.
@@ -45,6 +48,16 @@ pub(super) struct ColumnWriter<'a> {
     sums: Vec<u32>,
     ends: Vec<u32>,
     spans: Vec<u32>,
+    last_patch: LogIndex,
+    /// The value that each linked part has had in its source, by its position in `parts`.
+    linked_patches: BTreeMap<usize, LogIndex>,
+}
+
+/// The kept rows of a source in which patches have changed the vector.
+struct PatchedRows<'a> {
+    view: &'a dyn SegmentView,
+    /// Each with its new row, ascending.
+    rows: VecDeque<(u32, u32)>,
 }
 
 impl<'a> ColumnWriter<'a> {
@@ -60,15 +73,61 @@ impl<'a> ColumnWriter<'a> {
             sums: Vec::new(),
             ends: Vec::new(),
             spans: Vec::new(),
+            last_patch: 0,
+            linked_patches: BTreeMap::new(),
         }
     }
 
-    /// Appends the vectors of the rows `kept`, which become the rows from `start` on.
-    pub fn add_frozen(&mut self, chunks: &ChunkList, kept: &[u32], start: u32) -> Result<(), Fault> {
-        for (row, new_row) in kept.iter().zip(start..) {
-            let Some((chunk, local)) = chunks.place(*row) else { continue };
+    /// Appends the vectors of the rows `kept`, which become the rows from `start` on. `view` has the vectors
+    /// of the `patched` rows.
+    pub fn add(
+        &mut self,
+        source: &Source,
+        (kept, start): (&[u32], u32),
+        view: &dyn SegmentView,
+        patched: &Bitset,
+    ) -> Result<(), Fault> {
+        debug_assert!(kept.is_sorted(), "a merge keeps the order of the rows");
+        let rows = kept.iter().copied().zip(start..);
+        let stored = rows.clone().filter(|(row, _)| !patched.contains(*row));
+        let mut patched =
+            PatchedRows { view, rows: rows.filter(|(row, _)| patched.contains(*row)).collect() };
+        let last_write = patched.rows.iter().map(|(row, _)| view.write_index(*row)).max();
+        match source {
+            Source::Frozen(chunks) => self.add_frozen(chunks, stored, &mut patched)?,
+            Source::Sealed(sealed) => self.add_sealed(sealed, stored, &mut patched)?,
+        }
+        // The corrections of a branch have older write indexes than the files.
+        self.last_patch =
+            last_write.map_or(self.last_patch, |last| last.max(self.last_patch.saturating_add(1)));
+        self.add_patched(&mut patched, u32::MAX)
+    }
+
+    /// Appends the patched vectors that precede this new row.
+    fn add_patched(&mut self, patched: &mut PatchedRows<'_>, end: u32) -> Result<(), Fault> {
+        while let Some(&(row, new_row)) = patched.rows.front().filter(|(_, new_row)| *new_row < end) {
+            patched.rows.pop_front();
+            if let Some(vector) = patched.view.stored_vector(self.ordinal as u16, row)? {
+                let (words, spans) = vectors::split_spans(&self.shape.spec, &vector.values);
+                self.copy(words)?;
+                self.push_slot(new_row, (words.len(), spans), vector.norm, slot_checksum(words, vector.norm));
+            }
+        }
+        Ok(())
+    }
+
+    /// `rows` returns each row with its new number.
+    fn add_frozen(
+        &mut self,
+        chunks: &ChunkList,
+        rows: impl Iterator<Item = (u32, u32)>,
+        patched: &mut PatchedRows<'_>,
+    ) -> Result<(), Fault> {
+        for (row, new_row) in rows {
+            let Some((chunk, local)) = chunks.place(row) else { continue };
             let Some(column) = chunk.column(self.ordinal, self.shape) else { continue };
             let Some(slot) = column.slot(local) else { continue };
+            self.add_patched(patched, new_row)?;
             let words = column.words(slot);
             self.copy(words)?;
             self.add_slot(&column, slot, new_row, slot_checksum(words, column.norm(slot)));
@@ -77,16 +136,21 @@ impl<'a> ColumnWriter<'a> {
     }
 
     /// Like [`ColumnWriter::add_frozen`].
-    pub fn add_sealed(&mut self, sealed: &SealedSegment, kept: &[u32], start: u32) -> Result<(), Fault> {
+    fn add_sealed(
+        &mut self,
+        sealed: &SealedSegment,
+        rows: impl Iterator<Item = (u32, u32)>,
+        patched: &mut PatchedRows<'_>,
+    ) -> Result<(), Fault> {
         let Some((mapped, column)) = sealed.files.columns.get(self.ordinal).zip(sealed.column(self.ordinal))
         else {
             return Ok(());
         };
         mapped.verify_tables(sealed.dir(), &sealed.files.header, self.ordinal)?;
+        self.last_patch = self.last_patch.max(mapped.last_patch);
         let checksums = column.checksums.unwrap_or_default();
-        debug_assert!(kept.is_sorted(), "a merge keeps the order of the rows");
-        let mut rows = kept.iter().copied().zip(start..).peekable();
-        for (part, slots) in mapped.parts() {
+        let mut rows = rows.peekable();
+        for (number, (part, slots)) in mapped.parts().enumerate() {
             self.options.check_cancelled()?;
             // The kept slots, each with its new row. Slots and rows both ascend.
             let mut kept_slots = Vec::with_capacity(slots.len());
@@ -95,35 +159,54 @@ impl<'a> ColumnWriter<'a> {
                 while rows.next_if(|(kept, _)| *kept < row).is_some() {}
                 kept_slots.extend(rows.next_if(|(kept, _)| *kept == row).map(|(_, new_row)| (slot, new_row)));
             }
-            if kept_slots.len() == slots.len() && part.is_linkable(self.shape, self.options.part_bytes_min) {
+            let Some((&(_, first_row), &(_, last_row))) = kept_slots.first().zip(kept_slots.last()) else {
+                continue;
+            };
+            self.add_patched(patched, first_row)?;
+            // A patch can also give the vector to a row between two slots.
+            let is_unchanged = kept_slots.len() == slots.len()
+                && patched.rows.front().is_none_or(|(_, new_row)| *new_row > last_row);
+            let mut reader = None;
+            if is_unchanged && part.is_linkable(self.shape, self.options.part_bytes_min) {
                 self.link(
                     part,
                     sealed.stub(&part.entry).is_some_and(|stub| stub.location().is_whole_object()),
                 )?;
-            } else if !kept_slots.is_empty() {
-                let first = column.word_range(slots.start).start;
-                let mut reader = PartReader::open(part)?;
-                for (slot, _) in &kept_slots {
-                    let words = column.word_range(*slot);
+                self.linked_patches.insert(self.parts.len() - 1, mapped.last_patch_of(number));
+            } else {
+                reader = Some(PartReader::open(part)?);
+            }
+            let first = column.word_range(slots.start).start;
+            for (slot, new_row) in kept_slots {
+                if let Some(reader) = &mut reader {
+                    self.add_patched(patched, new_row)?;
+                    let words = column.word_range(slot);
                     self.copy(reader.read(words.start - first..words.end - first)?)?;
                 }
-                reader.finish()?;
-            }
-            for (slot, new_row) in kept_slots {
                 self.add_slot(&column, slot, new_row, checksums[slot as usize]);
             }
+            reader.map_or(Ok(()), PartReader::finish)?;
         }
         Ok(())
     }
 
     fn add_slot(&mut self, source: &VectorColumn<'_>, slot: u32, new_row: u32, checksum: u32) {
+        self.push_slot(
+            new_row,
+            (source.word_range(slot).len(), source.spans_of(slot)),
+            source.norm(slot),
+            checksum,
+        );
+    }
+
+    fn push_slot(&mut self, new_row: u32, (words, spans): (usize, &[u32]), norm: f32, checksum: u32) {
         debug_assert!(self.map.last() < Some(&new_row), "readers find a slot by binary search for its row");
         self.map.push(new_row);
-        self.norms.push(source.norm(slot));
+        self.norms.push(norm);
         self.sums.push(checksum);
-        self.spans.extend_from_slice(source.spans_of(slot));
-        if source.ends.is_some() {
-            let members = (source.word_range(slot).len() / source.rows.dims()) as u32;
+        self.spans.extend_from_slice(spans);
+        if vectors::is_list(&self.shape.spec) {
+            let members = (words / self.shape.words()) as u32;
             self.ends.push(self.ends.last().map_or(members, |end| end.saturating_add(members)));
         }
     }
@@ -185,6 +268,12 @@ impl<'a> ColumnWriter<'a> {
         }
         if self.shape.spec.form == VectorForm::Sparse {
             files.push(self.write_inverted()?);
+        }
+        if self.last_patch > 0 {
+            let parts =
+                (0..self.parts.len()).map(|part| self.linked_patches.get(&part).unwrap_or(&self.last_patch));
+            let indexes: Vec<LogIndex> = std::iter::once(&self.last_patch).chain(parts).copied().collect();
+            files.push(self.write_file(&last_patch_name(self.ordinal), bytemuck::cast_slice(&indexes))?);
         }
         Ok(ColumnHeader { count, has_map, has_norms })
     }

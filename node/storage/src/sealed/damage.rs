@@ -122,18 +122,28 @@ impl SealedSegment {
         // The log in memory has the same patches.
         damage.derived.extend(saved.pending.iter().filter_map(|file| file.patches(self.rows()).err()));
         for folder in saved.folded.iter().flat_map(|folded| &folded.folders) {
-            damage.derived.extend(SegmentHeader::read(&folder.dir).err());
+            damage.derived.extend(SegmentHeader::read(&folder.path.0).err());
             let files: Vec<&FileEntry> = folder.files().iter().collect();
             let mut cursor = folder.checked.lock();
             if bytes_max == u64::MAX {
                 *cursor = FileCursor::default();
             }
-            for (entry, fault) in cursor.advance(&folder.dir, &files, bytes_max) {
+            for (entry, fault) in cursor.advance(&folder.path.0, &files, bytes_max) {
                 if !is_derived(&entry.name) {
                     return Err(fault);
                 }
                 damage.derived.push(fault);
             }
+        }
+        for layer in saved.folded.iter().flat_map(|folded| &folded.layers) {
+            let segment = &layer.segment;
+            let found = if bytes_max == u64::MAX {
+                segment.find_damage()
+            } else {
+                segment.find_damage_in_next(bytes_max)
+            };
+            let SegmentDamage { graph, derived } = found?;
+            damage.derived.extend(derived.into_iter().chain(graph).chain(layer.description_fault()));
         }
         Ok(damage)
     }

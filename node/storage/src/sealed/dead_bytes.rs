@@ -6,7 +6,7 @@
 
 use flotilla_model::ids::LogIndex;
 
-use super::SealedSegment;
+use super::{SealedSegment, SegmentPatches};
 use crate::Fault;
 use crate::shape::VectorShape;
 
@@ -14,6 +14,16 @@ use crate::shape::VectorShape;
 const ROW_BYTES: usize = 32;
 
 impl SealedSegment {
+    /// Returns the approximate size of the live records, in bytes. Patches count with their growth.
+    pub fn stored_bytes(&self) -> u64 {
+        let SegmentPatches { log, saved } = self.patches().clone();
+        let pending: u64 = saved.pending.iter().map(|file| file.entry.len).sum();
+        let bytes = self
+            .disk_bytes()
+            .saturating_sub(pending + saved.folded.map_or(0, |folded| folded.replaced_bytes));
+        (log.grown(bytes) as f64 * f64::from(self.live()) / f64::from(self.rows().max(1))) as u64
+    }
+
     /// Returns the approximate size on disk of the rows deleted at or before `at`, and of the vectors that
     /// are dropped in `shapes`.
     pub fn dead_bytes(&self, at: LogIndex, shapes: &[VectorShape]) -> Result<u64, Fault> {
@@ -39,6 +49,16 @@ impl SealedSegment {
         let folded_bytes = self.folded().map_or(0, |folded| folded.value_bytes());
         dead += folded_bytes.min(self.files.payloads.file.total_bytes());
         total += folded_bytes;
+        dead += self.folded().map_or(0, |folded| folded.replaced_bytes as usize);
+        for layer in self.layers() {
+            let bytes = layer.segment.disk_bytes() as usize;
+            dead += if shapes.get(usize::from(layer.ordinal)).is_some_and(|shape| shape.is_dropped) {
+                bytes
+            } else {
+                0
+            };
+            total += bytes;
+        }
         let share = (dead as f64 / total.max(1) as f64).min(1.0);
         Ok((self.disk_bytes() as f64 * share).ceil() as u64)
     }

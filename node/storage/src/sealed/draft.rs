@@ -13,10 +13,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flotilla_env::fs;
-use flotilla_index::Clusters;
+use flotilla_index::{Bitset, Clusters};
 use flotilla_model::ids::LogIndex;
 
 use super::column_writer::ColumnWriter;
@@ -24,6 +24,7 @@ use super::draft_options::DraftOptions;
 use super::expiry_times::EXPIRIES;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
+use super::remote::link_file;
 use super::versions::{ORIGINS, VERSIONS, WRITE_INDEXES};
 use super::{SealedSegment, Source, keys};
 use crate::column::VectorColumn;
@@ -45,6 +46,17 @@ pub(crate) struct Draft {
     /// Position of each source's first row in the new segment.
     starts: Vec<u32>,
     rows: u32,
+    /// The new segment has received the patches up to this log index, if it exceeds the floor.
+    pub patched_until: LogIndex,
+    /// After the write: the rows of each source with a patched vector, by ordinal.
+    patched_vectors: OnceLock<Vec<BTreeMap<usize, Bitset>>>,
+}
+
+/// A source as it was at the floor.
+struct BoundSource {
+    view: Arc<dyn SegmentView>,
+    /// Whether the payload of a row can differ from the files.
+    has_patched_payloads: bool,
 }
 
 impl Draft {
@@ -104,6 +116,13 @@ impl Draft {
         Ok(())
     }
 
+    /// Returns the size of the files with folded patches after a write index, in bytes.
+    pub fn folded_bytes_after(&self, at: LogIndex) -> u64 {
+        let sources: BTreeMap<_, _> = self.sources.iter().map(|source| (source.address(), source)).collect();
+        let files = sources.into_values().flat_map(|source| source.patches().saved.history);
+        files.filter(|file| file.entry.last > at).map(|file| file.entry.len).sum()
+    }
+
     /// Appends these rows of a source.
     pub fn push(&mut self, source: Source, rows: Vec<u32>) {
         self.starts.push(self.rows);
@@ -120,8 +139,13 @@ impl Draft {
         }
     }
 
+    /// Returns the rows of a source in which patches have changed a vector; `None` if there are none.
+    pub(super) fn patched_rows(&self, source: usize, ordinal: usize) -> Option<&Bitset> {
+        self.patched_vectors.get()?.get(source)?.get(&ordinal)
+    }
+
     /// Returns the clusters of the source with the most kept rows, and the position of each of their vectors
-    /// in the `merged` column; `u32::MAX` for a removed one.
+    /// in the `merged` column; `u32::MAX` for a removed or patched one.
     pub(super) fn largest_clusters(
         &self,
         ordinal: usize,
@@ -132,7 +156,9 @@ impl Draft {
         let clusters = sealed.clusters(ordinal)?;
         let column = sealed.column(ordinal)?;
         let mut positions = vec![u32::MAX; column.rows.len()];
-        for (new_row, &row) in (self.starts[largest]..).zip(&self.kept[largest]) {
+        let patched = self.patched_rows(largest, ordinal);
+        let rows = (self.starts[largest]..).zip(&self.kept[largest]);
+        for (new_row, &row) in rows.filter(|(_, row)| patched.is_none_or(|rows| !rows.contains(**row))) {
             for (from, to) in column.value_rows(row..row + 1).zip(merged.value_rows(new_row..new_row + 1)) {
                 positions[from] = to as u32;
             }
@@ -186,12 +212,8 @@ impl Draft {
         fs::create_dir_all(options.dir).at_path(options.dir)?;
         let mut files = Vec::from(keys::write(options.dir, self.rows, &|row| self.key(row))?);
         options.check_cancelled()?;
-        let mut views = Vec::new();
-        for source in &self.sources {
-            let patches = source.patches();
-            views.push((source.bind(self.floor, options.shapes, &patches)?, patches.is_patched()));
-        }
-        let rows = || self.row_sources().map(|(source, row)| (&*views[source].0, row));
+        let views = self.bind_sources(options)?;
+        let rows = || self.row_sources().map(|(source, row)| (&*views[source].view, row));
         files.extend(write_row_numbers(options.dir, rows, true)?);
         assert!(
             files[2..].iter().all(|file| file.len == 8 * u64::from(self.rows)),
@@ -199,7 +221,7 @@ impl Draft {
         );
         let mut columns = Vec::new();
         for (ordinal, shape) in options.shapes.iter().enumerate() {
-            columns.push(self.write_column(options, ordinal, shape, &mut files)?);
+            columns.push(self.write_column(options, &views, (ordinal, shape), &mut files)?);
         }
         self.write_payloads(options, &views, &mut files)?;
         let header = SegmentHeader {
@@ -216,20 +238,62 @@ impl Draft {
         options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).at_path(options.dir))
     }
 
+    /// Also finds the patched vectors.
+    fn bind_sources(&self, options: &DraftOptions<'_>) -> Result<Vec<BoundSource>, Fault> {
+        let mut bound = Vec::new();
+        let mut patched_vectors = Vec::new();
+        for source in &self.sources {
+            let patches = source.patches();
+            let log = patches.log_at(source.rows(), self.floor)?;
+            let folded = patches.saved.folded.as_deref();
+            let layers = folded.iter().flat_map(|folded| &folded.layers);
+            let layered = layers.flat_map(|layer| layer.rows.iter().map(|row| (layer.ordinal, *row)));
+            let logged =
+                log.vectors().flat_map(|ordinal| log.rows_of_vector(ordinal).map(move |row| (ordinal, row)));
+            let mut vectors = BTreeMap::new();
+            for (ordinal, row) in layered.chain(logged) {
+                vectors
+                    .entry(ordinal.into())
+                    .or_insert_with(|| Bitset::new(source.rows() as usize))
+                    .insert(row);
+            }
+            patched_vectors.push(vectors);
+            let has_fields = log.names().next().is_some() || folded.is_some_and(|folded| folded.has_fields());
+            let view = source.bind_log(self.floor, options.shapes, &patches, log);
+            // A stored payload contains the expiry time of its row.
+            let has_patched_payloads = match source {
+                Source::Sealed(sealed) if patches.is_patched() && !has_fields => {
+                    (0..sealed.rows()).any(|row| {
+                        view.expires_at_ms(row).ok()
+                            != Some(sealed.expiry_times(None).and_then(|times| times.of(row)))
+                    })
+                }
+                _ => patches.is_patched(),
+            };
+            bound.push(BoundSource { view, has_patched_payloads });
+        }
+        let is_first = self.patched_vectors.set(patched_vectors).is_ok();
+        assert!(is_first, "a draft is written once");
+        Ok(bound)
+    }
+
     fn write_column(
         &self,
         options: &DraftOptions<'_>,
-        ordinal: usize,
-        shape: &VectorShape,
+        views: &[BoundSource],
+        (ordinal, shape): (usize, &VectorShape),
         files: &mut Vec<FileEntry>,
     ) -> Result<ColumnHeader, Fault> {
         let mut writer = ColumnWriter::new(options, ordinal, shape);
-        for ((source, kept), start) in self.sources.iter().zip(&self.kept).zip(&self.starts) {
-            match source {
-                _ if shape.is_dropped => {}
-                Source::Frozen(chunks) => writer.add_frozen(chunks, kept, *start)?,
-                Source::Sealed(sealed) => writer.add_sealed(sealed, kept, *start)?,
-            }
+        let none = Bitset::new(0);
+        for (position, source) in self.sources.iter().enumerate().filter(|_| !shape.is_dropped) {
+            let patched = self.patched_rows(position, ordinal).unwrap_or(&none);
+            writer.add(
+                source,
+                (&self.kept[position], self.starts[position]),
+                &*views[position].view,
+                patched,
+            )?;
         }
         writer.finish(self.rows, files)
     }
@@ -246,11 +310,10 @@ impl Draft {
         folders.collect::<Option<_>>().unwrap_or_default()
     }
 
-    /// `views` contains the view of each source, and whether it has patches.
     fn write_payloads(
         &self,
         options: &DraftOptions<'_>,
-        views: &[(Arc<dyn SegmentView>, bool)],
+        views: &[BoundSource],
         files: &mut Vec<FileEntry>,
     ) -> Result<(), Fault> {
         let dir = super::payload_dir(options.dir);
@@ -259,14 +322,28 @@ impl Draft {
             if new_row.is_multiple_of(CANCEL_CHECK_ROWS) {
                 options.check_cancelled()?;
             }
-            match &views[source] {
-                (view, true) => Ok(view.stored_without_values(row)?.payload),
-                (_, false) => self.sources[source].payload(row),
+            let BoundSource { view, has_patched_payloads } = &views[source];
+            if *has_patched_payloads {
+                Ok(view.stored_without_values(row)?.payload)
+            } else {
+                self.sources[source].payload(row)
             }
         });
         let DraftOptions { fields, compression, .. } = *options;
-        let is_patched = views.iter().any(|(_, is_patched)| *is_patched);
+        let is_patched = views.iter().any(|source| source.has_patched_payloads);
         let sources = if is_patched { Vec::new() } else { self.complete_payload_folders(options) };
+        let has_new_vectors =
+            (0..options.shapes.len()).any(|ordinal| self.patched_rows(0, ordinal).is_some());
+        let unchanged = self.complete_source().filter(|source| {
+            has_new_vectors && !sources.is_empty() && !source.has_stubs() && !source.has_outdated_words()
+        });
+        if let Some(source) = unchanged {
+            for entry in source.files().iter().filter(|entry| entry.name.starts_with(super::PAYLOAD_DIR)) {
+                link_file(&entry.path(source.dir()), &entry.path(options.dir), false)?;
+                files.push(entry.clone());
+            }
+            return fs::sync_dir(&dir).at_path(&dir);
+        }
         if !payload_index::merge_complete(&dir, fields, compression, &sources, &|| options.check_cancelled())?
         {
             payload_index::write(&dir, fields, compression, &mut payloads)?;

@@ -121,13 +121,16 @@ impl SealedSegment {
         Some(clusters)
     }
 
-    /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the
-    /// manifest before they are used. Omits those that [clusters must replace](Self::needs_clusters).
-    pub fn link_graphs(&self, source: &SealedSegment, is_remote: bool) -> Result<Vec<GraphEntry>, Fault> {
+    /// Creates hard links to the graphs of the draft's source, if it has the same rows. The caller must add
+    /// them to the manifest before they are used. Omits those that [clusters must
+    /// replace](Self::needs_clusters).
+    pub fn link_graphs(&self, draft: &Draft, is_remote: bool) -> Result<Vec<GraphEntry>, Fault> {
+        let Some(source) = draft.complete_source() else { return Ok(Vec::new()) };
         let from = &source.files.dir;
         let to = &self.files.dir;
         let mut graphs = source.graphs();
         graphs.retain(|graph| !self.files.header.shapes[usize::from(graph.ordinal)].is_dropped);
+        graphs.retain(|graph| draft.patched_rows(0, graph.ordinal.into()).is_none());
         // The replacement of these can be the purpose of the rewrite.
         graphs.retain(|graph| {
             source

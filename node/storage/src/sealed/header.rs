@@ -53,6 +53,11 @@ pub(super) fn ends_name(ordinal: usize) -> String {
     format!("ends.{ordinal}")
 }
 
+/// Name of the file with a log index at or after the last patch of a vector; exists if it was patched.
+pub(super) fn last_patch_name(ordinal: usize) -> String {
+    format!("last_patch.{ordinal}")
+}
+
 pub(super) fn inverted_name(ordinal: usize) -> String {
     format!("inverted.{ordinal}")
 }

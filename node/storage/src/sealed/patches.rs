@@ -8,12 +8,13 @@ use flotilla_model::ids::LogIndex;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 
-use super::SealedSegment;
 use super::expiry_times::ExpiryTimes;
 use super::folded::{Folded, FoldedEntry};
 use super::view::SealedView;
+use super::{LayerFolder, SealedSegment};
 use crate::io_context::IoContext;
 use crate::patches::{Patch, PatchCallback, PatchFile, PatchFileEntry, PatchLog, PatchedView};
+use crate::shape::Shapes;
 use crate::{Fault, SegmentView};
 
 /// The patches of a segment in the manifest.
@@ -153,6 +154,11 @@ impl SealedSegment {
         self.patches().saved.folded.clone()
     }
 
+    /// Returns the layers of all vectors.
+    pub fn layers(&self) -> Vec<Arc<LayerFolder>> {
+        self.folded().map_or_else(Vec::new, |folded| folded.layers.clone())
+    }
+
     /// Opens the files of a manifest. Omits the history up to a file that does not open.
     pub fn open_patches(&self, entry: &PatchEntry) -> Result<(), Fault> {
         let mut log = PatchLog::default();
@@ -178,14 +184,14 @@ impl SealedSegment {
     }
 
     /// Binds the segment to a view at `at` that sees `live` rows. `at` must not precede the durable index.
-    pub fn bind(self: Arc<Self>, at: LogIndex, live: u32) -> Arc<dyn SegmentView> {
+    pub fn bind(self: Arc<Self>, at: LogIndex, live: u32, shapes: &Shapes) -> Arc<dyn SegmentView> {
         let patches = self.patches();
         let folded = patches.saved.folded.clone();
         let log = (!patches.log.is_empty()).then(|| patches.log.until(at));
         drop(patches);
         let view = Arc::new(self.bind_folded(at, live, folded));
         match log {
-            Some(log) => PatchedView::of(view, log, at),
+            Some(log) => PatchedView::of(view, log, at, shapes),
             None => view,
         }
     }

@@ -233,10 +233,16 @@ impl SealedSegment {
         if has_payload {
             self.files.payloads.file.request(row);
         }
-        for (ordinal, mapped) in self.files.columns.iter().enumerate().filter(|_| has_vectors) {
-            if let Some(column) = self.column(ordinal).filter(|_| mapped.values.is_remote()) {
-                column.rows.will_read(column.value_rows(row..row + 1));
-            }
+        (0..self.files.columns.len())
+            .filter(|_| has_vectors)
+            .for_each(|ordinal| self.request_vector(ordinal, row));
+    }
+
+    /// The same for one vector.
+    pub fn request_vector(&self, ordinal: usize, row: u32) {
+        if let Some(column) = self.column(ordinal).filter(|_| self.files.columns[ordinal].values.is_remote())
+        {
+            column.rows.will_read(column.value_rows(row..row + 1));
         }
     }
 }

@@ -13,7 +13,7 @@ use flotilla_model::ids::LogIndex;
 
 use super::draft::CANCEL_CHECK_ROWS;
 use super::{Draft, SealedSegment, Source};
-use crate::field_changes::{FieldChanges, field_differences};
+use crate::field_changes::{FieldChanges, row_differences};
 use crate::growing::ChunkList;
 use crate::patches::{Patch, PatchLog, RowState};
 use crate::shape::{Shapes, remove_dropped};
@@ -174,14 +174,14 @@ impl RowMatcher {
                 && view.version(local_row) == copy.version(row)
                 && view.expires_at_ms(local_row)? == copy.expires_at_ms(row)?);
         }
-        let Ok([_, fields]) = field_differences(&copied.payload, &local.payload) else { return Ok(false) };
+        let Some(fields) = row_differences(&copied, &local) else { return Ok(false) };
         if let Source::Sealed(sealed) = source {
             self.unknown_rows += u64::from(copy.write_index(row) < sealed.versions().write_index(local_row));
         }
         self.room = self.room.and_then(|room| room.checked_sub(CORRECTION_BYTES + 2 * fields.len()));
         let state = RowState::of(&**view, local_row, &local.payload, &[]);
         corrections.extend(self.room.map(|_| Correction { row, state, fields }));
-        Ok(local.vectors == copied.vectors)
+        Ok(true)
     }
 
     /// Whether the copies contain each local row that is live at `floor`.

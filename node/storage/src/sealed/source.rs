@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use flotilla_model::ids::LogIndex;
 
-use super::{SealedSegment, SegmentPatches};
+use super::{Folded, SealedSegment, SegmentPatches};
 use crate::column::VectorColumn;
 use crate::growing::ChunkList;
-use crate::patches::PatchedView;
+use crate::patches::{PatchLog, PatchedView};
 use crate::shape::{Shapes, VectorShape};
 use crate::{Fault, SegmentView};
 
@@ -81,6 +81,17 @@ impl Source {
         shapes: &Shapes,
         patches: &SegmentPatches,
     ) -> Result<Arc<dyn SegmentView>, Fault> {
+        Ok(self.bind_log(at, shapes, patches, patches.log_at(self.rows(), at)?))
+    }
+
+    /// Like [`Source::bind`], with the [log](SegmentPatches::log_at) for `at`.
+    pub fn bind_log(
+        &self,
+        at: LogIndex,
+        shapes: &Shapes,
+        patches: &SegmentPatches,
+        log: PatchLog,
+    ) -> Arc<dyn SegmentView> {
         let view: Arc<dyn SegmentView> = match self {
             Source::Frozen(chunks) => {
                 let live = chunks.marks().filter(|mark| !(1..=at).contains(mark)).count();
@@ -90,20 +101,22 @@ impl Source {
                 Arc::new(sealed.clone().bind_folded(at, sealed.kept_at(at), patches.saved.folded.clone()))
             }
         };
-        Ok(PatchedView::of(view, patches.log_at(self.rows(), at)?, at))
+        PatchedView::of(view, log, at, shapes)
     }
 
     /// Returns a view for reads of single rows, after all commands so far.
     pub fn latest(&self, shapes: &Shapes) -> Arc<dyn SegmentView> {
         match self {
             Source::Frozen(chunks) => chunks.clone().bind(LogIndex::MAX, 0, shapes.clone()),
-            Source::Sealed(sealed) => sealed.clone().bind(LogIndex::MAX, 0),
+            Source::Sealed(sealed) => sealed.clone().bind(LogIndex::MAX, 0, shapes),
         }
     }
 
     /// Returns the column with a vector of the row, and the row's position in it; `None` if it lacks it.
+    /// Ignores the log.
     pub fn column_of<'a>(
         &'a self,
+        folded: Option<&'a Folded>,
         row: u32,
         ordinal: usize,
         shape: &'a VectorShape,
@@ -113,7 +126,10 @@ impl Source {
                 let (chunk, local) = chunks.place(row)?;
                 (chunk.column(ordinal, shape)?, local)
             }
-            Source::Sealed(sealed) => (sealed.column(ordinal)?, row),
+            Source::Sealed(sealed) => {
+                let (segment, row) = sealed.holder_of(folded, ordinal, row);
+                (segment.column(ordinal)?, row)
+            }
         };
         column.slot(row).map(|_| (column, row))
     }

@@ -18,8 +18,8 @@ use flotilla_model::record::{Key, Payload, Vector};
 
 use super::super::payload_reader::FieldCallback;
 use super::versions::RowVersions;
-use super::{Folded, SealedSegment, header, keys};
-use crate::column::{AcceptedVectors, RowVisibility, VectorColumn, kept_vectors, stored_vectors};
+use super::{Folded, LayerFolder, SealedSegment, header, keys};
+use crate::column::{AcceptedVectors, RowVisibility, VectorColumn};
 use crate::evaluate::RowLookup;
 use crate::field_changes::collect_payload;
 use crate::filter_cache::FilterCache;
@@ -28,7 +28,7 @@ use crate::row::StoredVector;
 use crate::shape::ordinal;
 use crate::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
-    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, vectors,
+    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, vectors,
 };
 
 /// A sealed segment as a view sees it. All its row versions are older than the view.
@@ -79,20 +79,49 @@ impl SealedView {
         RowVisibility { deleted_at: &self.sealed.deleted_at, at: self.at, rows, base: 0 }
     }
 
-    /// Returns the columns by ordinal. Fails if one of the row's vectors does not match its checksum.
-    fn verified_columns(&self, row: u32) -> Result<Vec<Option<VectorColumn<'_>>>, Fault> {
-        let shapes = &self.sealed.files.header.shapes;
-        (0..shapes.len()).map(|ordinal| self.verified_column(ordinal, row)).collect()
+    /// Iterates over the ordinals of the stored vectors and of those in layers.
+    fn ordinals(&self) -> impl Iterator<Item = u16> {
+        let layers = self.folded.iter().flat_map(|folded| &folded.layers);
+        0..layers.map(|layer| layer.ordinal + 1).fold(self.sealed.files.columns.len() as u16, u16::max)
     }
 
-    fn verified_column(&self, ordinal: usize, row: u32) -> Result<Option<VectorColumn<'_>>, Fault> {
-        let Some(column) = self.sealed.column(ordinal) else { return Ok(None) };
-        if column.is_intact(row) {
-            return Ok(Some(column));
-        }
-        let slot = column.slot(row).unwrap_or_default();
-        let path = self.sealed.part_path(ordinal, slot);
-        Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
+    /// Returns the column with the present vector of a row, and its row there; `None` if the row lacks it.
+    fn column_of(&self, ordinal: u16, row: u32) -> Option<(&SealedSegment, VectorColumn<'_>, u32)> {
+        let (segment, row) = self.sealed.holder_of(self.folded.as_deref(), ordinal.into(), row);
+        let column = segment.column(ordinal.into())?;
+        column.slot(row).map(|_| (segment, column, row))
+    }
+
+    /// Reads that vector. Fails if it does not match its checksum.
+    fn read_vector<T>(
+        &self,
+        ordinal: u16,
+        row: u32,
+        read: impl Fn(&VectorColumn<'_>, u32) -> Option<T>,
+    ) -> Result<Option<T>, Fault> {
+        let Some((segment, column, row)) = self.column_of(ordinal, row) else { return Ok(None) };
+        objects::reading(|| {
+            if column.is_intact(row) {
+                return Ok(read(&column, row));
+            }
+            let slot = column.slot(row).unwrap_or_default();
+            let path = segment.part_path(ordinal.into(), slot);
+            Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
+        })
+    }
+
+    /// Iterates over the layers of a vector, the oldest first.
+    fn layers(&self, vector: &str) -> impl Iterator<Item = &Arc<LayerFolder>> {
+        let layers = self.folded.iter().flat_map(|folded| &folded.layers);
+        layers.filter(move |layer| layer.name() == vector)
+    }
+
+    fn rows_with_vector(&self, vector: &str) -> Bitset {
+        let rows = self.rows() as usize;
+        let stored = self.ordinal(vector).and_then(|ordinal| self.sealed.column(ordinal));
+        let mut found = stored.map_or_else(|| Bitset::new(rows), |column| column.row_set(rows));
+        self.layers(vector).for_each(|layer| layer.update_rows_with_vector(&mut found));
+        found
     }
 
     fn ordinal(&self, vector: &str) -> Option<usize> {
@@ -213,29 +242,53 @@ impl SegmentView for SealedView {
     }
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
-        let vectors = objects::reading(|| Ok(stored_vectors(self.verified_columns(row)?.into_iter(), row)))?;
-        self.with_vectors(row, vectors)
+        let vectors = self.ordinals().filter_map(|ordinal| self.stored_vector(ordinal, row).transpose());
+        self.with_vectors(row, vectors.collect::<Result<_, _>>()?)
     }
 
     fn stored_without_values(&self, row: u32) -> Result<StoredRow, Fault> {
-        let columns = (0..self.sealed.files.columns.len()).map(|ordinal| self.sealed.column(ordinal));
-        self.with_vectors(row, kept_vectors(columns, row))
+        let present = self.ordinals().filter(|ordinal| self.column_of(*ordinal, row).is_some());
+        self.with_vectors(row, present.map(StoredVector::kept).collect())
+    }
+
+    fn stored_vector(&self, ordinal: u16, row: u32) -> Result<Option<StoredVector>, Fault> {
+        self.read_vector(ordinal, row, |column, row| column.stored_vector(ordinal, row))
     }
 
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
-        let Some(ordinal) = self.ordinal(name) else { return Ok(None) };
-        objects::reading(|| Ok(self.verified_column(ordinal, row)?.and_then(|column| column.vector(row))))
+        let stored = self.ordinal(name).map(|ordinal| ordinal as u16);
+        let ordinal = stored.or_else(|| self.layers(name).next().map(|layer| layer.ordinal));
+        ordinal.map_or(Ok(None), |ordinal| self.read_vector(ordinal, row, |column, row| column.vector(row)))
+    }
+
+    fn patched_vectors(&self, row: u32, at: LogIndex) -> Vec<u16> {
+        let layers = self.folded.iter().flat_map(|folded| &folded.layers);
+        let folded = layers.filter(|layer| layer.position(row).is_some()).map(|layer| layer.ordinal);
+        let merged = (0..).zip(&self.sealed.files.columns).filter(|(_, column)| column.last_patch > at);
+        folded.chain(merged.map(|(ordinal, _)| ordinal)).collect()
+    }
+
+    fn has_vector_layers(&self, vector: &str) -> bool {
+        self.layers(vector).next().is_some()
+    }
+
+    fn vector_layers(&self, vector: &str) -> Result<Vec<VectorLayer>, Fault> {
+        let layers = self.layers(vector).map(|layer| {
+            let view = layer.segment.clone().bind_stored(0, layer.segment.rows());
+            VectorLayer { segment: Arc::new(view), rows: layer.rows.clone() }
+        });
+        Ok(layers.collect())
     }
 
     fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
-        self.payloads().index_of(field).column(field)
+        self.payloads().only_index_of(field).map_or(Ok(None), |index| index.column(field))
     }
 
     fn term_counts(&self, field: &str, terms_max: usize) -> Result<Option<TermCounts>, Fault> {
         if self.live < self.sealed.rows() {
             return Ok(None);
         }
-        self.payloads().index_of(field).term_counts(field, terms_max)
+        self.payloads().only_index_of(field).map_or(Ok(None), |index| index.term_counts(field, terms_max))
     }
 
     fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
@@ -251,7 +304,7 @@ impl SegmentView for SealedView {
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
-        let super::Files { keys, header, .. } = &*self.sealed.files;
+        let keys = &self.sealed.files.keys;
         let payloads = self.payloads();
         let lookup = RowLookup {
             rows: self.rows(),
@@ -259,9 +312,7 @@ impl SegmentView for SealedView {
             row_of: &|key| {
                 if self.sealed.has_repeated_keys { self.find(key) } else { keys.find(&key.to_bytes()) }
             },
-            rows_with_vector: &|name| {
-                Some(self.sealed.column(ordinal(&header.shapes, name)?)?.row_set(self.rows() as usize))
-            },
+            rows_with_vector: &|name| Some(self.rows_with_vector(name)),
         };
         if self.sealed.has_repeated_keys {
             // The row of a key depends on the view, so the cache must not keep the result.
@@ -277,7 +328,8 @@ impl SegmentView for SealedView {
 
     fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {
         let CompiledFilter::Leaf(leaf) = filter else { return Ok(None) };
-        let mut rows = self.payloads().index_of(&leaf.field).few_matching(filter, max)?;
+        let Some(index) = self.payloads().only_index_of(&leaf.field) else { return Ok(None) };
+        let mut rows = index.few_matching(filter, max)?;
         if let Some(rows) = rows.as_mut().filter(|_| self.live < self.rows()) {
             rows.retain(|row| self.is_live(*row));
         }
@@ -285,11 +337,11 @@ impl SegmentView for SealedView {
     }
 
     fn has_words(&self, field: &TextField) -> bool {
-        self.payloads().index_of(&field.name).stored_words(field).is_some()
+        self.payloads().has_words(field)
     }
 
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
-        Ok(vec![WordIndexPart { base: 0, index: self.payloads().index_of(&field.name).words(field)? }])
+        Ok(vec![self.payloads().words(field)?])
     }
 
     fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {

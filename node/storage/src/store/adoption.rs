@@ -318,12 +318,19 @@ impl Store {
         let mut matcher = RowMatcher::new(&sources, shapes.clone(), floor, CORRECTION_BYTES_MAX)?;
         let mut added = Vec::new();
         for copy in &adoption.copies {
-            let (draft, log) = matcher.compare(copy, progress)?;
+            let (mut draft, log) = matcher.compare(copy, progress)?;
             // An earlier attempt can have left its own result.
             let earlier = std::mem::take(&mut *copy.patches());
             remove_files(earlier.saved.history);
+            earlier
+                .saved
+                .folded
+                .iter()
+                .flat_map(|folded| folded.paths())
+                .try_for_each(|path| remove_folder(&path.0))?;
             self.copy_patch_history(copy, &draft);
             copy.patches().log = log;
+            self.fold_later_patches(copy, &mut draft, progress)?;
             added.push((copy.clone(), Some(draft)));
         }
         if matcher.room.is_none() {

@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use super::in_place::InPlace;
 use super::{DurableMachine, Fault, FrozenState, Options, RowLocation, State, Store};
+use crate::field_changes::FieldChanges;
 use crate::growing::{GrowingSegment, fits};
 use crate::past::VectorDrop;
-use crate::patches::Patch;
+use crate::patches::{Patch, RowState};
 use crate::row::StoredRow;
 use crate::sealed::Source;
 use crate::shape::remove_dropped;
-use crate::{OwnershipDiff, digest};
+use crate::{OwnershipDiff, RowDifference, digest};
 
 /// Maximum number of frozen states that wait for the background. When it is reached, the growing segment
 /// keeps growing, and [`Store::needs_seal`] makes the caller slow the writers down.
@@ -50,6 +51,7 @@ impl std::ops::AddAssign for WriteCount {
 
 pub(super) struct LiveRow {
     location: RowLocation,
+    write_index: LogIndex,
     version: u64,
     /// The row's contribution to the rolling digest.
     mark: u128,
@@ -100,9 +102,7 @@ impl Store {
         let patched: Vec<LiveRow> = patched.collect::<Result<_, _>>()?;
         assert_eq!(patched.len(), changes.len(), "only the writer deletes rows");
         for (live, change) in patched.into_iter().zip(&changes) {
-            state.digest.remove(live.mark);
-            state.digest.add(digest::row_mark(&change.key, index));
-            state.patch(live.location, change.to_patch());
+            state.patch(live, &change.key, change.to_patch());
         }
         let inserted = replaced.iter().filter(|live| live.is_none()).count() as u64;
         replaced.into_iter().flatten().for_each(|row| state.mark(row, index));
@@ -116,6 +116,32 @@ impl Store {
         state.last_change = index;
         state.last_applied = state.last_applied.max(index);
         Ok(WriteCount { affected, inserted })
+    }
+
+    /// Patches the record with this key by the command at `index`. Returns false and does nothing unless it is
+    /// still the row from which the difference was computed.
+    ///
+    /// # Errors
+    /// If a sealed segment is damaged or cannot be read.
+    pub fn apply_difference(
+        &self,
+        index: LogIndex,
+        key: &[u8],
+        version: u64,
+        difference: &RowDifference,
+    ) -> Result<bool, Fault> {
+        let mut state = self.state.lock();
+        let Some(live) = state.find(key)?.filter(|live| live.write_index == difference.write_index) else {
+            return Ok(false);
+        };
+        let [before, after] = difference.changes.each_ref().map(|changes| FieldChanges(changes));
+        let expires_at_ms = state.expires_at_ms(&live.location);
+        let before =
+            RowState { write_index: live.write_index, version: live.version, expires_at_ms, fields: before };
+        let after =
+            RowState { write_index: index, version, expires_at_ms: difference.expires_at_ms, fields: after };
+        state.patch(live, key, Patch { row: 0, after, before: Some(before) });
+        Ok(true)
     }
 
     /// Adds and drops vectors, as part of the command at `index`. Ignores changes that the store contains.
@@ -393,14 +419,24 @@ impl State {
                 let (write_index, version) =
                     patched.unwrap_or((chunk.write_index(local), chunk.version(local)));
                 let location = position.map_or(RowLocation::Growing(row), |at| RowLocation::Frozen(at, row));
-                return Ok(Some(LiveRow { location, version, mark: digest::row_mark(key, write_index) }));
+                return Ok(Some(LiveRow {
+                    location,
+                    write_index,
+                    version,
+                    mark: digest::row_mark(key, write_index),
+                }));
             }
         }
         for (position, sealed) in self.sealed.iter().enumerate().rev() {
             if let Some(row) = sealed.live_row(key)? {
                 let (write_index, version) = sealed.last_write_of(row);
                 let location = RowLocation::Sealed(position, row);
-                return Ok(Some(LiveRow { location, version, mark: digest::row_mark(key, write_index) }));
+                return Ok(Some(LiveRow {
+                    location,
+                    write_index,
+                    version,
+                    mark: digest::row_mark(key, write_index),
+                }));
             }
         }
         Ok(None)
@@ -418,9 +454,12 @@ impl State {
         }
     }
 
-    fn patch(&mut self, location: RowLocation, patch: Patch<'_>) {
+    fn patch(&mut self, live: LiveRow, key: &[u8], patch: Patch<'_>) {
+        self.digest.remove(live.mark);
+        self.digest.add(digest::row_mark(key, patch.after.write_index));
+        self.last_change = patch.after.write_index;
         self.new_patches += 1;
-        self.new_patch_bytes += match location {
+        self.new_patch_bytes += match live.location {
             RowLocation::Growing(row) => self.growing.patch(&Patch { row, ..patch }),
             RowLocation::Frozen(position, row) => self.frozen[position].rows.patch(&Patch { row, ..patch }),
             RowLocation::Sealed(position, row) => {

@@ -191,8 +191,14 @@ impl Store {
         if claim.segments.iter().any(|segment| segment.has_stubs() && segment.kept_at(floor) > 0) {
             self.download(&mut claim, progress)?;
         }
-        let sources = claim.segments.iter().cloned().map(Source::Sealed).collect();
-        let draft = Draft::new(sources, floor);
+        let mut draft = Draft::empty(floor);
+        match &claim.segments[..] {
+            [only] if matches!(kind, MergeKind::Regular | MergeKind::AtRest) && only.keeps_deleted_rows() => {
+                draft.push(Source::Sealed(only.clone()), (0..only.rows()).collect())
+            }
+            segments => draft = Draft::new(segments.iter().cloned().map(Source::Sealed).collect(), floor),
+        }
+        let is_complete = draft.complete_source().is_some();
         let added = match draft.rows() {
             0 => Vec::new(),
             _ => {
@@ -212,15 +218,20 @@ impl Store {
                     MergeKind::Reclaim | MergeKind::Erase => false,
                 };
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
-                let merged = self.clean_up_if_failed(number, merged)?;
+                let merged = Arc::new(self.clean_up_if_failed(number, merged)?);
                 self.copy_patch_history(&merged, &draft);
-                vec![(Arc::new(merged), Some(draft))]
+                self.clean_up_if_failed(number, self.fold_later_patches(&merged, &mut draft, progress))?;
+                vec![(merged, Some(draft))]
             }
         };
         let removed = claim.segments.iter().map(|segment| segment.number()).collect();
         let sources: Vec<Source> = claim.segments.iter().cloned().map(Source::Sealed).collect();
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
-        let past = self.keep_dead_rows(&sources, &[], floor, &shapes);
+        let past = if is_complete {
+            PastChange::default()
+        } else {
+            self.keep_dead_rows(&sources, &[], floor, &shapes)
+        };
         drop(sources);
         self.clean_up_if_failed(
             number,
@@ -234,7 +245,7 @@ impl Store {
 
     /// Fails if the merged segment would leave too little disk space for the log: a full disk stops all
     /// writes, not only the merge.
-    fn has_space_for(&self, segments: &[Arc<SealedSegment>]) -> Result<(), Fault> {
+    pub(super) fn has_space_for(&self, segments: &[Arc<SealedSegment>]) -> Result<(), Fault> {
         let needed = self.merge_bytes(segments);
         let free = self.free_bytes()?;
         if needed <= free {
@@ -301,7 +312,7 @@ impl Store {
         is_free.then(|| SegmentClaim { store: self, segments: vec![segment] })
     }
 
-    fn index_build<'a>(&self, kind: MergeKind, progress: &'a Progress) -> IndexBuild<'a> {
+    pub(super) fn index_build<'a>(&self, kind: MergeKind, progress: &'a Progress) -> IndexBuild<'a> {
         let rows_min = self.options.graph_rows_min();
         let coarse_rows_max =
             if kind == MergeKind::FirstIndex { self.state.lock().coarse_rows_max() } else { 0 };
@@ -323,11 +334,9 @@ impl Store {
         progress: &Progress,
     ) -> Result<SealedSegment, Fault> {
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
-        let mut merged = self.write(number, draft, &shapes, progress)?;
-        if let Some(source) = draft.complete_source() {
-            let is_remote = self.state.lock().conditions.remote.is_some();
-            merged = merged.with_graphs(&merged.link_graphs(source, is_remote)?);
-        }
+        let merged = self.write(number, draft, &shapes, progress)?;
+        let is_remote = self.state.lock().conditions.remote.is_some();
+        let merged = merged.with_graphs(&merged.link_graphs(draft, is_remote)?);
         let build = self.index_build(kind, progress);
         let _build_guard = self.graph_builds.begin(merged.build_bytes(build.scale));
         let draft = (kind != MergeKind::Erase).then_some(draft);
@@ -394,7 +403,9 @@ impl Store {
         assert!(next.shapes.len() >= commit.shapes.len(), "the manifest must keep all vector ordinals");
         for (segment, draft) in &change.added {
             copy_deletions(segment, draft.as_ref());
-            draft.iter().try_for_each(|draft| copy_patches(segment, draft, (draft.floor(), next.applied)))?;
+            if let Some(draft) = draft {
+                copy_patches(segment, draft, (draft.floor().max(draft.patched_until), next.applied))?;
+            }
         }
         let state = self.state.lock();
         assert_eq!(state.durable, commit.applied, "each committed manifest is followed by its swap");
@@ -499,7 +510,8 @@ impl Store {
         // The new segment lacks rows that were deleted up to the durable index. An older view would need
         // them.
         assert!(at >= durable.applied, "the published log index {at} is older than the manifest");
-        let added = change.added.iter().map(|(segment, _)| view_segment(segment, at)).collect();
+        let added =
+            change.added.iter().map(|(segment, _)| view_segment(segment, at, &published.shapes)).collect();
         let swapped: ViewState = published.with_replaced(&change.removed, added);
         self.published.store(Arc::new(swapped));
         drop(state);
@@ -551,19 +563,15 @@ fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
     }
 }
 
-/// Returns the approximate size of the segment's live rows on disk, in bytes.
-pub(super) fn live_bytes(segment: &SealedSegment) -> u64 {
-    live_share(segment, segment.disk_bytes())
-}
-
+/// Returns the part of these bytes that belongs to the live rows of a segment.
 pub(super) fn live_share(segment: &SealedSegment, bytes: u64) -> u64 {
     (bytes as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
 }
 
 /// Binds the segment to a view at `at`, which may be older than deletions that are already applied.
-fn view_segment(segment: &Arc<SealedSegment>, at: LogIndex) -> ViewSegment {
+fn view_segment(segment: &Arc<SealedSegment>, at: LogIndex, shapes: &Shapes) -> ViewSegment {
     let live = segment.kept_at(at);
-    ViewSegment { number: segment.number(), segment: Arc::clone(segment).bind(at, live) }
+    ViewSegment { number: segment.number(), segment: Arc::clone(segment).bind(at, live, shapes) }
 }
 
 /// Segments that one background call works on exclusively.

@@ -3,18 +3,21 @@
 //! A fold writes the changed fields of all rows, so it waits until a share of them is patched. Each replica
 //! folds for itself. A fold needs no claim, because the log must also stay short during a long merge.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_index::Progress;
 
 use super::background::SegmentChange;
-use super::saved_patches::{Fold, remove_files};
+use super::saved_patches::{Fold, append_patches, remove_files, unused_folders};
 use super::{Options, State, Store};
 use crate::Fault;
 use crate::io_context::remove_folder;
-use crate::patches::{PatchFile, PatchFileWriter};
-use crate::sealed::{DraftOptions, GroupFolder, SavedPatches, SealedSegment, SegmentPatches};
+use crate::patches::{PatchFile, PatchFileWriter, PatchLog, encode};
+use crate::sealed::{
+    Draft, DraftOptions, FolderPath, GroupFolder, SavedPatches, SealedSegment, SegmentPatches,
+};
 
 /// A segment is folded when it has a patch for this fraction of its rows: 1/2. If queries read the patched
 /// values, it is 1/16, and at rest 1/256.
@@ -28,6 +31,8 @@ const ROW_DURATION: Duration = Duration::from_micros(3);
 const PENDING_FILES_MAX: usize = 32;
 /// All logs together may have this multiple of [`Options::seal_bytes`] before the largest one is folded.
 const MEMORY_SEALS: usize = 4;
+/// A new segment folds the patches that have arrived during its build in at most this number of rounds.
+const CATCH_UP_ROUNDS_MAX: usize = 4;
 /// Writers wait at this multiple, of at least [`STALL_BYTES_MIN`].
 pub(super) const STALL_SEALS: usize = 16;
 pub(super) const STALL_BYTES_MIN: usize = 4 << 20;
@@ -38,11 +43,14 @@ const SMALL_FILE_BYTES: u64 = 4 << 20;
 const INCLUDED_BYTES_FACTOR: u64 = 4;
 
 /// Returns the time without writes after which a fold of the segment is due; `None` if it never is.
-fn pause_before_fold(segment: &SealedSegment) -> Option<Duration> {
+fn pause_before_fold(segment: &SealedSegment, options: &Options) -> Option<Duration> {
     let rows = segment.rows() as usize;
     let SegmentPatches { log, saved } = &*segment.patches();
     let divisor = if log.is_queried() { QUERIED_ROWS_DIVISOR } else { ROWS_DIVISOR };
-    if saved.count * divisor >= rows || saved.pending.len() >= PENDING_FILES_MAX {
+    // Searches index the patched texts and vectors in memory.
+    let is_large = log.is_queried()
+        && saved.pending.iter().map(|file| file.entry.len).sum::<u64>() >= options.seal_bytes as u64 / 2;
+    if saved.count * divisor >= rows || is_large || saved.pending.len() >= PENDING_FILES_MAX {
         return Some(Duration::ZERO);
     }
     (saved.count * REST_ROWS_DIVISOR >= rows).then(|| REST_PAUSE_MIN + ROW_DURATION * segment.rows())
@@ -60,47 +68,133 @@ impl Store {
     /// Same as [`Store::compact`].
     pub fn fold_patches(&self, pause: Duration, progress: &Progress) -> Result<bool, Fault> {
         let _fold_guard = self.folding.lock();
-        let mut state = self.state.lock();
+        let state = self.state.lock();
         let due = state.next_fold(&self.options).filter(|(pause_min, _)| *pause_min <= pause);
         let Some((_, segment)) = due else { return Ok(false) };
         let SegmentPatches { log, saved } = segment.patches().clone();
         let durable = state.durable;
-        let number = state.take_number();
-        let shapes = state.shapes.clone();
-        let spec = state.spec.clone();
         drop(state);
         let log = log.until(durable);
         assert_eq!(log.len(), saved.count, "the manifest contains the patches up to its log index");
-        let dir = &GroupFolder::path(segment.dir(), number);
+        self.change_folders(&segment, progress, |options, take_number| {
+            self.commit_fold(self.write_fold(
+                &segment,
+                SegmentPatches { log, saved },
+                options,
+                take_number,
+            )?)
+        })?;
+        segment.drop_caches();
+        drop(segment);
+        self.remove_retired();
+        Ok(true)
+    }
+
+    /// Calls `write` with a function that returns the numbers of new folders in a segment. Removes them unless
+    /// it returns true.
+    pub(super) fn change_folders(
+        &self,
+        segment: &SealedSegment,
+        progress: &Progress,
+        write: impl FnOnce(&DraftOptions<'_>, &dyn Fn() -> u64) -> Result<bool, Fault>,
+    ) -> Result<(), Fault> {
+        let state = self.state.lock();
+        let shapes = &Arc::clone(&state.durable_shapes);
+        let spec = state.spec.clone();
+        drop(state);
         let Options { compression, part_bytes_min, .. } = self.options;
         let options = DraftOptions {
-            dir,
-            number,
-            shapes: &shapes,
+            dir: segment.dir(),
+            number: segment.number(),
+            shapes,
             fields: &spec.fields,
             compression,
             part_bytes_min,
             progress,
         };
-        let result = segment.fold(saved.folded.clone(), &log, &options).and_then(|folded| {
-            let [included, history] =
-                self.write_history(&segment, &SegmentPatches { log, saved: saved.clone() })?;
-            self.commit_fold(Fold {
-                segment: segment.clone(),
-                folded: Arc::new(folded),
-                base: saved,
-                included,
-                history,
-            })
+        let numbers = RefCell::new(Vec::new());
+        let result = write(&options, &|| {
+            let number = self.state.lock().take_number();
+            numbers.borrow_mut().push(number);
+            number
         });
-        // After other errors, the manifest on disk may already contain the folder.
+        // After other errors, the manifest on disk may already contain the folders.
         if !matches!(result, Ok(true) | Err(Fault::Io { is_full: false, .. })) {
-            remove_folder(dir)?;
+            numbers
+                .take()
+                .into_iter()
+                .try_for_each(|number| remove_folder(&GroupFolder::path(segment.dir(), number)))?;
         }
-        segment.drop_caches();
-        drop(segment);
-        self.remove_retired();
-        result.map(|_| true)
+        result.map(drop)
+    }
+
+    fn write_fold(
+        &self,
+        segment: &Arc<SealedSegment>,
+        patches: SegmentPatches,
+        options: &DraftOptions<'_>,
+        take_number: &dyn Fn() -> u64,
+    ) -> Result<Fold, Fault> {
+        let folded =
+            Arc::new(segment.fold(patches.saved.folded.clone(), &patches.log, options, take_number)?);
+        let [included, history] = self.write_history(segment, &patches)?;
+        Ok(Fold { segment: segment.clone(), folded, base: patches.saved, included, history })
+    }
+
+    /// Gives a new segment the patches that its sources have folded since the floor of its draft, if they are
+    /// too large for its log. The commit adds the rest.
+    pub(super) fn fold_later_patches(
+        &self,
+        segment: &Arc<SealedSegment>,
+        draft: &mut Draft,
+        progress: &Progress,
+    ) -> Result<(), Fault> {
+        let bytes_max = self.options.seal_bytes;
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            let after = draft.floor().max(draft.patched_until);
+            if draft.folded_bytes_after(after) <= bytes_max as u64 {
+                break;
+            }
+            let until = self.durable_index();
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            draft.for_each_patch((after, until), &mut |patch, _| {
+                let encoded = encode(&patch);
+                bytes += encoded.len();
+                batch.push((patch.after.write_index, encoded));
+                if bytes < bytes_max {
+                    return Ok(());
+                }
+                bytes = 0;
+                self.fold_unlisted(segment, std::mem::take(&mut batch), progress)
+            })?;
+            self.fold_unlisted(segment, batch, progress)?;
+            draft.patched_until = until;
+        }
+        Ok(())
+    }
+
+    /// Folds the log and these encoded patches of a segment that no manifest and no view contains.
+    fn fold_unlisted(
+        &self,
+        segment: &Arc<SealedSegment>,
+        batch: Vec<(u64, Vec<u8>)>,
+        progress: &Progress,
+    ) -> Result<(), Fault> {
+        append_patches(segment, batch);
+        let patches = segment.patches().clone();
+        if patches.log.is_empty() {
+            return Ok(());
+        }
+        self.change_folders(segment, progress, |options, take_number| {
+            let fold = self.write_fold(segment, patches, options, take_number)?;
+            let mut saved = fold.base.clone();
+            fold.apply_to(&mut saved);
+            let unused = unused_folders(&fold.base, &saved);
+            *segment.patches() = SegmentPatches { log: PatchLog::default(), saved };
+            remove_files(fold.included);
+            unused.iter().try_for_each(|path| remove_folder(&path.0)).map(|()| true)
+        })
     }
 
     /// Writes the patches of a log as history. Returns the small earlier files that it has included, and the
@@ -132,7 +226,7 @@ impl Store {
     }
 
     /// Returns false if a merge has replaced the segment meanwhile.
-    fn commit_fold(&self, fold: Fold) -> Result<bool, Fault> {
+    pub(super) fn commit_fold(&self, fold: Fold) -> Result<bool, Fault> {
         let mut commit = self.commit.lock();
         let present =
             self.state.lock().sealed.iter().find(|other| other.has_same_files(&fold.segment)).cloned();
@@ -152,9 +246,9 @@ impl Store {
     pub(super) fn remove_retired_groups(&self) {
         let mut state = self.state.lock();
         let unused = state.retired_groups.extract_if(.., |folder| Arc::strong_count(folder) == 1);
-        let unused: Vec<Arc<GroupFolder>> = unused.collect();
+        let unused: Vec<Arc<FolderPath>> = unused.collect();
         drop(state);
-        for dir in unused.into_iter().map(|folder| folder.dir.clone()) {
+        for dir in unused.into_iter().map(|folder| folder.0.clone()) {
             if let Err(fault) = remove_folder(&dir) {
                 tracing::warn!(%fault, "cannot remove folded patches; the next start removes them");
             }
@@ -190,7 +284,8 @@ impl State {
             let largest = foldable.max_by_key(|segment| segment.patches().log.bytes());
             return largest.map(|segment| (Duration::ZERO, segment.clone()));
         }
-        let due = foldable.filter_map(|segment| Some((pause_before_fold(segment)?, segment.clone())));
+        let due =
+            foldable.filter_map(|segment| Some((pause_before_fold(segment, options)?, segment.clone())));
         due.min_by_key(|(pause, _)| *pause)
     }
 }

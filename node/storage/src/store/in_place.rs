@@ -9,18 +9,19 @@ use std::sync::Arc;
 use flotilla_env::objects;
 use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::record::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{RowLocation, State, Store};
-use crate::field_changes::{FieldChanges, field_differences, root_of};
+use crate::field_changes::{FieldChanges, field_differences};
+use crate::growing::fits_with_kept;
 use crate::patches::{Patch, RowState};
 use crate::row::StoredVector;
-use crate::sealed::Source;
+use crate::sealed::{SegmentPatches, Source};
 use crate::shape::Shapes;
-use crate::{Fault, SegmentView, StoredRow, View};
+use crate::{Fault, SegmentView, StoredRow, View, with_requests};
 
-/// A record without vectors is patched if at least this many bytes of it stay. A smaller one is cheap to
+/// A record that keeps no vector is patched if at least this many bytes of it stay. A smaller one is cheap to
 /// write again.
 const KEPT_BYTES_MIN: usize = 1 << 10;
 /// The former and the new values of an upsert may have this multiple of its size, because both stay in
@@ -30,12 +31,12 @@ const CHANGED_BYTES_FACTOR: usize = 4;
 /// Lets a command patch rows in place. Log entries contain it, and its rules must not change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InPlace {
-    /// The first steps of the paths of the text fields. A change of one of them writes a whole row.
-    pub text_roots: BTreeSet<String>,
+    /// The column names of the vectors that the command may replace or remove. A patch contains their former
+    /// values, so the command sees these in any case.
+    pub replaced_vectors: BTreeSet<String>,
     /// Whether the store may read a record to compare it with a new one. False with an object store.
     pub reads_rows: bool,
-    /// Whether the command sees records with [kept](StoredVector::kept) vectors. The leader sets it if no
-    /// record can need a whole row afterwards.
+    /// Whether the command sees the other vectors as [placeholders](StoredVector::kept).
     pub omits_values: bool,
     /// Records that the command changes, each with its write index, by key. The store need not read them.
     pub rows: BTreeMap<Vec<u8>, (LogIndex, StoredRow)>,
@@ -60,6 +61,7 @@ impl RowChange {
 /// A segment with a stored row.
 struct StoredSegment {
     source: Source,
+    patches: SegmentPatches,
     view: Arc<dyn SegmentView>,
 }
 
@@ -71,27 +73,72 @@ pub(super) struct Comparison<'a> {
     stored: Vec<Option<(Arc<StoredSegment>, u32)>>,
 }
 
-fn has_kept_vectors(row: &StoredRow) -> bool {
-    row.vectors.iter().any(StoredVector::is_kept)
-}
-
 impl InPlace {
-    /// Returns the rules for a collection.
-    pub fn new(spec: &CollectionSpec, reads_rows: bool) -> InPlace {
-        let texts = spec.fields.iter().filter(|(_, kind)| kind.is_text());
-        let mut in_place = InPlace { reads_rows, ..InPlace::default() };
-        in_place.add_texts(texts.map(|(path, _)| path));
-        in_place
+    /// Returns the rules for a command that replaces no vector.
+    pub fn new(reads_rows: bool) -> InPlace {
+        InPlace { reads_rows, omits_values: true, ..InPlace::default() }
     }
 
-    /// Treats the fields at these dotted paths as texts.
-    pub fn add_texts<'a>(&mut self, paths: impl Iterator<Item = &'a String>) {
-        self.text_roots.extend(paths.map(|path| root_of(path).to_owned()));
+    /// Returns the ordinals of [`InPlace::replaced_vectors`].
+    fn replaced_ordinals(&self, view: &View) -> impl Iterator<Item = u16> {
+        let shapes = (0..).zip(&**view.shapes());
+        shapes.filter(|(_, shape)| self.replaced_vectors.contains(&shape.name)).map(|(ordinal, _)| ordinal)
     }
 
-    /// Whether a change at this dotted path can change a text field.
-    pub fn affects_text(&self, path: &str) -> bool {
-        self.text_roots.contains(root_of(path))
+    /// Starts to fetch the parts of these records that [`InPlace::copy`] reads, if the view is remote.
+    pub fn request(&self, view: &View, keys: impl Iterator<Item = Key>) {
+        if !view.is_remote() {
+            return;
+        }
+        for (segment, row) in keys.filter_map(|key| view.locate(&key.to_bytes()).ok()?) {
+            segment.request(row, true, !self.omits_values);
+            if let Some(files) = segment.sealed_files() {
+                self.replaced_ordinals(view).for_each(|ordinal| files.0.request_vector(ordinal.into(), row));
+            }
+        }
+    }
+
+    /// Returns the keys of those rows that may keep a vector or a long payload of their stored record. Reads
+    /// only checksums from sealed segments, so nothing is downloaded.
+    pub fn similar_keys(view: &View, rows: &[StoredRow]) -> Vec<Key> {
+        let similar = rows.iter().filter(|new| {
+            let is_large = !new.vectors.is_empty() || new.payload.len() >= KEPT_BYTES_MIN;
+            let found = is_large.then(|| view.locate(&new.key).ok()?).flatten();
+            let Some((segment, row)) = found else { return false };
+            meter::charge(new.size());
+            let patched = segment.patched_vectors(row, LogIndex::MAX);
+            let files = segment.sealed_files();
+            // Tests whether the row may have this value, or any one.
+            let may_have = |ordinal: u16, value: Option<&StoredVector>| match &files {
+                Some(files) if !patched.contains(&ordinal) => files.0.column(ordinal.into()).is_some_and(|column| {
+                    value.map_or(column.slot(row).is_some(), |value| column.may_have_vector(row, value))
+                }),
+                _ => matches!(segment.stored_vector(ordinal, row), Ok(Some(old)) if value.is_none_or(|value| *value == old)),
+            };
+            if new.vectors.is_empty() {
+                (0..).zip(&**view.shapes()).all(|(ordinal, shape)| shape.is_dropped || !may_have(ordinal, None))
+            } else {
+                new.vectors.iter().any(|vector| may_have(vector.ordinal, Some(vector)))
+            }
+        });
+        similar.filter_map(|row| Key::from_bytes(&row.key)).collect()
+    }
+
+    /// Returns [`InPlace::rows`] for the first of these records, up to `bytes_max` or the first failed read.
+    pub fn copy_rows(
+        view: &View,
+        keys: &[Key],
+        bytes_max: usize,
+    ) -> BTreeMap<Vec<u8>, (LogIndex, StoredRow)> {
+        let found = keys.iter().filter_map(|key| view.locate(&key.to_bytes()).ok()?);
+        let mut bytes = 0;
+        let rows = with_requests(found, true).map_while(|(segment, row)| {
+            let copy = view.copy(segment, row).ok()?;
+            meter::charge(copy.size());
+            bytes += copy.size() + copy.key.len();
+            (bytes <= bytes_max).then(|| (copy.key.clone(), (segment.write_index(row), copy)))
+        });
+        rows.collect()
     }
 
     /// Returns a [copy](View::copy) of a row as the command sees it.
@@ -99,23 +146,19 @@ impl InPlace {
         let carried = if self.rows.is_empty() { None } else { self.rows.get(&segment.key(row)?.to_bytes()) };
         match carried {
             Some((write_index, copy)) if *write_index == segment.write_index(row) => Ok(copy.clone()),
-            _ if self.omits_values => view.copy_without_values(segment, row),
+            _ if self.omits_values => {
+                let mut copy = view.copy_without_values(segment, row)?;
+                // A record that keeps no vector gets a whole row, which needs no former value.
+                let has_several = copy.vectors.len() > 1;
+                for ordinal in self.replaced_ordinals(view) {
+                    if has_several && copy.vector(ordinal).is_some() {
+                        copy.set_vector(ordinal, segment.stored_vector(ordinal, row)?);
+                    }
+                }
+                Ok(copy)
+            }
             _ => view.copy(segment, row),
         }
-    }
-
-    /// Returns the changed fields before and after a write with the stored vectors; `None` if it needs a row.
-    fn differences(&self, old: &[u8], new: &StoredRow) -> Option<[Vec<u8>; 2]> {
-        meter::charge(old.len() + new.payload.len());
-        let [before, after] = field_differences(old, &new.payload).ok()?;
-        let changed_bytes = before.len() + after.len();
-        let is_cheaper = if new.vectors.is_empty() {
-            new.payload.len().saturating_sub(after.len()) >= changed_bytes.max(KEPT_BYTES_MIN)
-        } else {
-            has_kept_vectors(new) || changed_bytes <= CHANGED_BYTES_FACTOR * new.size()
-        };
-        let keeps_texts = FieldChanges(&after).iter().all(|(name, _)| !self.affects_text(name));
-        (is_cheaper && keeps_texts).then_some([before, after])
     }
 
     /// Returns `None` if none of the rows can patch the one that it replaces.
@@ -129,7 +172,7 @@ impl InPlace {
         let stored = rows.iter().zip(replaced).map(|(row, location)| {
             let location = location?;
             let is_large = !row.vectors.is_empty() || row.payload.len() >= KEPT_BYTES_MIN;
-            if !is_large || !(self.reads_rows || has_kept_vectors(row) || self.rows.contains_key(&row.key)) {
+            if !is_large || !(self.reads_rows || row.has_kept_vectors() || self.rows.contains_key(&row.key)) {
                 return None;
             }
             let (segment, number) = match location {
@@ -139,7 +182,11 @@ impl InPlace {
             };
             let segment = segments.entry(segment).or_insert_with(|| {
                 let (source, _) = state.source_of(location);
-                Arc::new(StoredSegment { view: source.latest(&state.shapes), source })
+                Arc::new(StoredSegment {
+                    view: source.latest(&state.shapes),
+                    patches: source.patches(),
+                    source,
+                })
             });
             Some((segment.clone(), number))
         });
@@ -180,41 +227,89 @@ impl Comparison<'_> {
         (segment, row): (&StoredSegment, u32),
         carried: Option<&StoredRow>,
     ) -> Result<Option<RowChange>, Fault> {
-        let StoredSegment { source, view } = segment;
-        let may_read = self.in_place.reads_rows || has_kept_vectors(new);
+        let view = &*segment.view;
+        let may_read = self.in_place.reads_rows || new.has_kept_vectors();
         // Each version of a row needs its own write index.
         if view.write_index(row) == index || !may_read && carried.is_none() {
             return Ok(None);
         }
-        for (ordinal, shape) in self.shapes.iter().enumerate().filter(|(_, shape)| !shape.is_dropped) {
-            let vector = new.vectors.iter().find(|vector| usize::from(vector.ordinal) == ordinal);
-            let is_equal = match (vector, source.column_of(row, ordinal, shape)) {
-                (Some(vector), Some((column, row))) => {
-                    vector.is_kept()
-                        || carried.is_some_and(|old| old.vectors.contains(vector))
-                        || self.in_place.reads_rows && column.has_vector(row, vector)
+        let mut changed = Vec::new();
+        let mut keeps_vector = false;
+        let mut replaces_vector = false;
+        for (ordinal, _) in (0..).zip(&*self.shapes).filter(|(_, shape)| !shape.is_dropped) {
+            let vector = new.vector(ordinal);
+            match self.is_stored((segment, row), ordinal, vector, carried) {
+                Some(true) => keeps_vector = true,
+                None if vector.is_none() => {}
+                None if vector.is_some_and(StoredVector::is_kept) => return Ok(None),
+                is_equal => {
+                    replaces_vector |= is_equal.is_some();
+                    changed.push(ordinal);
                 }
-                (vector, column) => vector.is_none() && column.is_none(),
-            };
-            if !is_equal {
-                return Ok(None);
             }
+        }
+        if replaces_vector && !keeps_vector || !fits_with_kept(new, &self.shapes) {
+            return Ok(None);
         }
         let old = match carried {
             Some(old) => old.payload.clone(),
             None => view.stored_without_values(row)?.payload,
         };
-        Ok(self.in_place.differences(&old, new).map(|fields| {
-            let version = if new.version == 0 { index } else { new.version };
-            let after = RowState {
-                write_index: index,
-                version,
-                expires_at_ms: new.expires_at_ms(),
-                ..Default::default()
+        let Some([mut before, mut after]) = payload_differences(&old, new, keeps_vector) else {
+            return Ok(None);
+        };
+        for ordinal in changed {
+            let former = match carried.map(|old| old.vector(ordinal)) {
+                Some(vector) if vector.is_none_or(|vector| !vector.is_kept()) => vector.cloned(),
+                _ => view.stored_vector(ordinal, row)?,
             };
-            RowChange { key: new.key.clone(), states: [RowState::of(&**view, row, &old, &[]), after], fields }
-        }))
+            FieldChanges::push_vector(&mut before, ordinal, former.as_ref());
+            FieldChanges::push_vector(&mut after, ordinal, new.vector(ordinal));
+        }
+        let version = if new.version == 0 { index } else { new.version };
+        let state = RowState {
+            write_index: index,
+            version,
+            expires_at_ms: new.expires_at_ms(),
+            ..Default::default()
+        };
+        let states = [RowState::of(view, row, &old, &[]), state];
+        Ok(Some(RowChange { key: new.key.clone(), states, fields: [before, after] }))
     }
+
+    /// Returns whether a row is known to have this value of a vector; `None` if it lacks the vector.
+    fn is_stored(
+        &self,
+        (segment, row): (&StoredSegment, u32),
+        ordinal: u16,
+        new: Option<&StoredVector>,
+        carried: Option<&StoredRow>,
+    ) -> Option<bool> {
+        let is_known =
+            new.is_some_and(|new| new.is_kept() || carried.is_some_and(|old| old.vectors.contains(new)));
+        // Without `reads_rows`, the result must not depend on whether this replica has the value in memory.
+        let compared = new.filter(|_| !is_known && self.in_place.reads_rows);
+        let SegmentPatches { log, saved } = &segment.patches;
+        if let Some(patched) = log.state(row).and_then(|state| state.fields.vector(ordinal)) {
+            return patched.map(|old| is_known || compared == Some(&old));
+        }
+        let shape = &self.shapes[usize::from(ordinal)];
+        let (column, row) = segment.source.column_of(saved.folded.as_deref(), row, ordinal.into(), shape)?;
+        Some(is_known || compared.is_some_and(|new| column.has_vector(row, new)))
+    }
+}
+
+/// Returns the changed fields before and after a write; `None` if a whole row is cheaper.
+pub(crate) fn payload_differences(old: &[u8], new: &StoredRow, keeps_vector: bool) -> Option<[Vec<u8>; 2]> {
+    meter::charge(old.len() + new.payload.len());
+    let [before, after] = field_differences(old, &new.payload).ok()?;
+    let changed_bytes = before.len() + after.len();
+    let is_cheaper = if keeps_vector {
+        new.has_kept_vectors() || changed_bytes <= CHANGED_BYTES_FACTOR * new.size()
+    } else {
+        new.payload.len().saturating_sub(after.len()) >= changed_bytes.max(KEPT_BYTES_MIN)
+    };
+    is_cheaper.then_some([before, after])
 }
 
 /// Replaces the kept vectors of a row by those of the stored record, which the command can contain.
@@ -223,20 +318,18 @@ fn fill_kept_vectors(
     carried: Option<&StoredRow>,
     read: impl FnOnce() -> Result<StoredRow, Fault>,
 ) -> Result<(), Fault> {
-    if !has_kept_vectors(row) {
-        return Ok(());
-    }
-    let stored = carried.filter(|old| !has_kept_vectors(old)).cloned().map_or_else(read, Ok)?;
-    for vector in stored.vectors {
-        let kept = row.vectors.iter_mut().find(|new| new.ordinal == vector.ordinal && new.is_kept());
-        if let Some(kept) = kept {
-            *kept = vector;
-        }
+    if row.has_kept_vectors() {
+        row.fill_kept_vectors(carried.filter(|old| !old.has_kept_vectors()).cloned().map_or_else(read, Ok)?);
     }
     Ok(())
 }
 
 impl Store {
+    /// Whether a read of a remote segment would probably fail.
+    pub fn is_object_store_down(&self) -> bool {
+        self.state.lock().conditions.remote.is_some_and(|remote| remote.is_store_down)
+    }
+
     /// Whether patches would save work. The few rows of a small partition stay whole, so that its manifest
     /// can contain them.
     pub fn is_worth_patching(&self) -> bool {

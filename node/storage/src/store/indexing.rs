@@ -167,6 +167,7 @@ impl State {
                 number: segment.number(),
                 rows: segment.rows().saturating_mul(weight),
                 kept: kept.saturating_mul(weight),
+                layered: segment.layered_rows().saturating_mul(weight),
                 bytes: live_share(segment, segment.disk_bytes() - segment.clustered_bytes(scale)),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
@@ -176,6 +177,7 @@ impl State {
                     || segment.has_dropped_values(&self.durable_shapes)
                     || remote.is_some()
                         && (0..self.shapes.len()).any(|ordinal| segment.needs_clusters(ordinal))
+                    || segment.has_large_layers()
                     || segment.needs_rewrite(),
             }
         });

@@ -306,7 +306,8 @@ impl State {
             let others = self.sealed.iter().filter(|other| other.number() != segment.number());
             let smaller =
                 others.map(|other| u64::from(other.live())).filter(|rows| *rows <= segment.live().into());
-            segment.has_stubs() && u64::from(segment.live()) > REST_GROWTH_DIVISOR * smaller.sum::<u64>()
+            let new_rows = smaller.sum::<u64>() + u64::from(segment.layered_rows());
+            segment.has_stubs() && u64::from(segment.live()) > REST_GROWTH_DIVISOR * new_rows
         };
         self.sealed.iter().filter(is_settled).map(|segment| segment.number()).collect()
     }

@@ -292,7 +292,11 @@ impl Store {
                         (0..segment.rows()).filter(|row| !rows.contains(*row)).collect()
                     };
                     // The caller's schema is outdated, so the branch could not open the segment.
-                    if segment.column(shapes.len()).is_some() {
+                    let mut layers = part.patches.saved.folded.iter().flat_map(|folded| &folded.layers);
+                    if segment.column(shapes.len()).is_some()
+                        || layers.any(|layer| layer.segment.column(shapes.len()).is_some())
+                        || part.patches.log.vectors().any(|ordinal| usize::from(ordinal) >= shapes.len())
+                    {
                         return Err(Fault::Cancelled);
                     }
                     if deleted.len() < segment.rows().into() {

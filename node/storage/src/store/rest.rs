@@ -88,10 +88,11 @@ impl Store {
 }
 
 impl State {
-    /// Whether several segments with search indexes exist, the background is not working on them, and it will
-    /// not seal more rows.
+    /// Whether several segments with search indexes or layers exist, the background is not working on them,
+    /// and it will not seal more rows.
     fn can_merge_at_rest(&self, options: &Options) -> bool {
         let is_idle = self.busy.is_empty() && self.frozen.is_empty() && !self.is_worth_sealing(options);
-        is_idle && self.has_search_indexes() && self.sealed.len() > 1
+        let has_layers = self.sealed.iter().any(|segment| segment.layered_rows() > 0);
+        is_idle && (self.has_search_indexes() && self.sealed.len() > 1 || has_layers)
     }
 }

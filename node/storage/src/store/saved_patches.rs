@@ -14,7 +14,7 @@ use flotilla_model::ids::LogIndex;
 use super::{State, Store};
 use crate::Fault;
 use crate::patches::{Patch, PatchFile, PatchFileWriter, PatchLog, encode};
-use crate::sealed::{Draft, Folded, PatchEntry, SavedPatches, SealedSegment, SegmentPatches};
+use crate::sealed::{Draft, Folded, FolderPath, PatchEntry, SavedPatches, SealedSegment, SegmentPatches};
 
 /// The result of a fold, before the manifest contains it.
 pub(super) struct Fold {
@@ -29,7 +29,7 @@ pub(super) struct Fold {
 
 impl Fold {
     /// Changes the files of its segment. Returns the number of patches that leave the log.
-    fn apply_to(&self, saved: &mut SavedPatches) -> usize {
+    pub fn apply_to(&self, saved: &mut SavedPatches) -> usize {
         saved.folded = Some(self.folded.clone());
         saved.pending.drain(..self.base.pending.len());
         saved.count -= self.base.count;
@@ -73,10 +73,7 @@ impl NextPatches {
             }
             let old = std::mem::replace(&mut patches.saved, saved);
             removed.extend(unlisted(&old, &patches.saved));
-            let folders = patches.saved.folded.as_ref().map_or(&[][..], |folded| &folded.folders);
-            let old_folders = old.folded.iter().flat_map(|folded| &folded.folders);
-            let replaced = old_folders.filter(|old| folders.iter().all(|new| !Arc::ptr_eq(old, new)));
-            state.retired_groups.extend(replaced.cloned());
+            state.retired_groups.extend(unused_folders(&old, &patches.saved));
         }
         removed
     }
@@ -93,6 +90,13 @@ impl NextPatches {
 /// Returns the files of `old` that `new` lacks.
 fn unlisted(old: &SavedPatches, new: &SavedPatches) -> Vec<Arc<PatchFile>> {
     old.files().filter(|file| new.files().all(|other| !Arc::ptr_eq(file, other))).cloned().collect()
+}
+
+/// Returns the folders of `old` that `new` lacks.
+pub(super) fn unused_folders(old: &SavedPatches, new: &SavedPatches) -> Vec<Arc<FolderPath>> {
+    let [old, new] =
+        [old, new].map(|saved| Vec::from_iter(saved.folded.iter().flat_map(|folded| folded.paths())));
+    old.into_iter().filter(|path| new.iter().all(|other| !Arc::ptr_eq(path, other))).cloned().collect()
 }
 
 pub(super) fn remove_files(files: Vec<Arc<PatchFile>>) {
@@ -114,12 +118,17 @@ pub(super) fn copy_patches(
         copied.push((patch.after.write_index, encode(&patch)));
         Ok(())
     })?;
+    append_patches(segment, copied);
+    Ok(())
+}
+
+/// Appends encoded patches to the log of a segment, in the order of their write indexes.
+pub(super) fn append_patches(segment: &SealedSegment, mut copied: Vec<(LogIndex, Vec<u8>)>) {
     copied.sort_by_key(|(write_index, _)| *write_index);
     let mut patches = segment.patches();
     for patch in copied.iter().filter_map(|(_, bytes)| postcard::from_bytes::<Patch>(bytes).ok()) {
         patches.log.push(&patch);
     }
-    Ok(())
 }
 
 impl Store {

@@ -20,7 +20,7 @@ use super::{State, Store};
 use crate::growing::{GrowingSegment, fits};
 use crate::manifest::SegmentOrigin;
 use crate::sealed::{Draft, SealedSegment, Source};
-use crate::{Fault, StoredRow, digest};
+use crate::{Fault, SegmentView as _, StoredRow, digest};
 
 /// The buffers of all partitions of a collection start with the size of this number of full segments.
 const FULL_BUFFERS: u32 = 4;
@@ -112,6 +112,12 @@ impl Store {
         Ok(state.find_staged(set, key)?.map(|(segment, row)| segment.versions().version(row)))
     }
 
+    /// Returns that row, without its version.
+    pub fn staged_row(&self, set: u64, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+        let found = self.state.lock().find_staged(set, key)?.map(|(segment, row)| (segment.clone(), row));
+        found.map(|(segment, row)| segment.bind_stored(0, 0).stored(row)).transpose()
+    }
+
     /// Removes the key's row from the segments of `set`, by the command at `index`.
     pub fn unstage(&self, index: LogIndex, set: u64, key: &[u8]) -> Result<(), Fault> {
         if let Some((segment, row)) = self.state.lock().find_staged(set, key)? {
@@ -172,7 +178,7 @@ impl State {
         open.map(|staged| &staged.segment)
     }
 
-    fn find_staged(&self, set: u64, key: &[u8]) -> Result<Option<(&SealedSegment, u32)>, Fault> {
+    fn find_staged(&self, set: u64, key: &[u8]) -> Result<Option<(&Arc<SealedSegment>, u32)>, Fault> {
         for segment in self.open_segments(set) {
             if let Some(row) = segment.live_row(key)? {
                 return Ok(Some((segment, row)));

@@ -1,6 +1,6 @@
 //! Sums up the segments of a store.
 
-use super::{Store, background};
+use super::Store;
 
 /// Size and indexing progress of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -60,7 +60,8 @@ impl Store {
             status.records += u64::from(rows.live());
             status.growing_rows += u64::from(rows.rows());
             status.unindexed_vectors += if has_graphs { u64::from(rows.rows()) } else { 0 };
-            status.stored_bytes += rows.live_bytes() as u64;
+            let bytes = rows.patches().grown(rows.live_bytes() as u64);
+            status.stored_bytes += if rows.live() > 0 { bytes } else { 0 };
             status.memory_bytes += rows.bytes() as u64;
         }
         status.memory_bytes += state.patch_bytes() as u64;
@@ -73,6 +74,14 @@ impl Store {
             indexable += segment_indexable;
             unindexed += segment_unindexed;
             status.unindexed_vectors += segment_unindexed;
+            for (layer_unindexed, layer_indexable) in
+                sealed.layers().iter().map(|layer| layer.segment.unindexed(rows_min))
+            {
+                indexable += layer_indexable;
+                unindexed += layer_unindexed;
+                status.unindexed_vectors += layer_unindexed;
+                status.waiting_vectors += layer_unindexed;
+            }
             status.records += u64::from(sealed.live());
             if sealed.lacks_index_of(&state.spec.fields) {
                 status.stale_records += u64::from(sealed.live());
@@ -80,7 +89,7 @@ impl Store {
             let remote_bytes = sealed.remote_bytes();
             status.remote_bytes += remote_bytes;
             status.disk_bytes += sealed.disk_bytes() - remote_bytes;
-            status.stored_bytes += background::live_bytes(sealed);
+            status.stored_bytes += sealed.stored_bytes();
             status.warm_bytes += sealed.vector_bytes() - sealed.cold_bytes();
             status.cold_bytes += sealed.cold_bytes();
             status.clustered_bytes += sealed.clustered_bytes(scale);

@@ -38,7 +38,7 @@ use flotilla_model::schema::CollectionSpec;
 
 use super::*;
 use crate::test_data::{self, TestRandom};
-use crate::{FilterMatches, Method, NearestQuery, StoredRow};
+use crate::{FilterMatches, Method, NearestQuery, SegmentView, StoredRow, VectorSource};
 
 const DIMS: usize = 8;
 const KEYS: usize = 60;
@@ -67,27 +67,42 @@ fn open(dir: &Path) -> (Store, RestoredState) {
 enum Command {
     Upsert(Vec<Record>),
     Delete(Vec<Key>),
-    /// Gives the existing ones of these records a new payload and expiry time, in place.
+    /// Gives the existing ones of these records a new payload and expiry time, in place. Also sets their
+    /// vectors, and removes those that are empty.
     Patch(Vec<Record>),
 }
 
 fn patch(rng: &mut TestRandom, rows: usize) -> Command {
-    let record = |rng: &mut TestRandom| Record {
-        payload: test_data::payload(rng),
-        expires_at_ms: rng.one_in(4).then(|| 1 + rng.below(9) as u64),
-        ..Record::new(test_data::key(rng, KEYS))
+    let record = |rng: &mut TestRandom| {
+        let key = test_data::key(rng, KEYS);
+        let mut record = Record { payload: test_data::payload(rng), ..Record::new(key) };
+        record.expires_at_ms = rng.one_in(4).then(|| 1 + rng.below(9) as u64);
+        match rng.below(12) {
+            0..3 => record.vector("a", rng.floats(DIMS)),
+            3 | 4 => record.vector("b", rng.floats(2)),
+            5 => record.vector(["a", "b"][rng.below(2)], Vec::<f32>::new()),
+            _ => record,
+        }
     };
     Command::Patch((0..rows).map(|_| record(rng)).collect())
 }
 
+fn is_removal(vector: &Vector) -> bool {
+    vector.dense().is_some_and(<[f32]>::is_empty)
+}
+
 /// Patches with the values of the vectors at odd log indexes, and without them at even ones.
 fn apply_patch(store: &Store, index: LogIndex, records: &[Record]) -> Result<WriteCount, Fault> {
-    let in_place = InPlace { omits_values: index.is_multiple_of(2), ..InPlace::new(&spec(), true) };
+    let in_place = InPlace { omits_values: index.is_multiple_of(2), ..InPlace::new(true) };
     let view = store.view();
     let mut patched = Vec::new();
-    for new in rows(records) {
+    for (new, record) in rows(records).into_iter().zip(records) {
         if let Some((segment, row)) = view.locate(&new.key)? {
-            patched.push(StoredRow { vectors: in_place.copy(&view, segment, row)?.vectors, ..new });
+            let mut row = StoredRow { vectors: in_place.copy(&view, segment, row)?.vectors, ..new.clone() };
+            for (vector, values) in new.vectors.into_iter().zip(record.vectors.values()) {
+                row.set_vector(vector.ordinal, (!is_removal(values)).then_some(vector));
+            }
+            patched.push(row);
         }
     }
     store.upsert_with(index, patched, Some(&in_place))
@@ -128,7 +143,10 @@ impl Oracle {
             }
             Command::Patch(records) => {
                 let with_vectors = records.iter().filter_map(|new| {
-                    Some(Record { vectors: self.0.get(&new.key)?.vectors.clone(), ..new.clone() })
+                    let mut vectors = self.0.get(&new.key)?.vectors.clone();
+                    vectors.extend(new.vectors.clone());
+                    vectors.retain(|_, vector| !is_removal(vector));
+                    Some(Record { vectors, ..new.clone() })
                 });
                 self.apply(index, &Command::Upsert(with_vectors.collect()))
             }
@@ -183,6 +201,9 @@ fn compare_gets(view: &View, oracle: &Oracle) {
         assert_eq!(segment.expires_at_ms(row).unwrap(), record.expires_at_ms);
         let stored = crate::row::encode_expiring(&record.payload, record.expires_at_ms).unwrap();
         assert_eq!(segment.stored_without_values(row).unwrap().payload, stored);
+        let row_of_record = StoredRow::from_domain(record, &spec()).unwrap();
+        assert_eq!(segment.stored(row).unwrap(), row_of_record);
+        assert_eq!(segment.stored_without_values(row).unwrap(), row_of_record.without_values());
         for name in ["a", "b"] {
             let actual = segment.vector(name, row).unwrap();
             let expected = record.vectors.get(name);
@@ -245,8 +266,8 @@ fn matches(filter: &CompiledFilter, record: &Record) -> bool {
     filter.matches_record(&record.key, &record.payload, &|name| record.vectors.contains_key(name))
 }
 
-fn compare_nearest(
-    view: &View,
+fn compare_nearest<'a>(
+    view: &'a View,
     oracle: &Oracle,
     vector: &str,
     filter: Option<&CompiledFilter>,
@@ -266,11 +287,23 @@ fn compare_nearest(
     expected.sort_by(f32::total_cmp);
     let limit = 1 + rng.below(30);
     expected.truncate(limit);
-    let rows = filter.map(|filter| matching(view, filter));
+    let of = |segment: &'a dyn SegmentView| {
+        segment.has_vector_layers(vector).then(|| VectorSource::of(segment, vector))
+    };
+    let layered: Vec<_> = view.segments().map(|segment| of(segment).transpose().unwrap()).collect();
+    let mut sources = Vec::new();
+    for (segment, layered) in view.segments().zip(&layered) {
+        let rows = filter.map(|filter| segment.matching(filter).unwrap());
+        match layered {
+            Some(own) => sources.extend(
+                own.iter().map(|source| (&*source.view, rows.as_ref().map(|rows| source.select(rows)))),
+            ),
+            None => sources.push((segment, rows)),
+        }
+    }
     for method in [Method::Exact, Method::Codes, Method::Graph { ef: 500 }] {
         let mut actual = Vec::new();
-        for (ordinal, segment) in view.segments().enumerate() {
-            let rows = rows.as_ref().map(|rows| &rows[ordinal]);
+        for (segment, rows) in sources.iter().map(|(segment, rows)| (*segment, rows.as_ref())) {
             let request = NearestQuery {
                 vector,
                 query: &query,

@@ -2,7 +2,7 @@
 //!
 //! A row's version is the log index of its write on all replicas, so the versions show the written rows.
 //! Deleted rows leave no trace. If some earlier records are gone, the export therefore lists the keys of the
-//! remaining ones.
+//! remaining ones. A patched row is among them, and also gets a patch with all its fields.
 //!
 //! The content digest requires a read of all records. The export does not wait for it: see [`PendingDigest`].
 
@@ -46,29 +46,34 @@ impl Export {
         // The rows of a moving slot arrive before the partition owns them.
         let gained = owned_keys.difference(&base.owned);
         let mut written = Vec::new();
+        let mut patched = Vec::new();
         let mut kept = RoaringTreemap::new();
         for (ordinal, segment) in (0..).zip(rows.view.segments()) {
             for row in 0..segment.rows() {
                 if !rows.contains(segment, row)? {
                     continue;
                 }
-                if segment.write_index(row) > base.log_index
+                if segment.origin_index(row) > base.log_index
                     || !gained.is_empty() && gained.contains(&segment.key(row)?.to_bytes())
                 {
                     written.push((ordinal, row));
                 } else {
                     kept.insert(u64::from(ordinal) << 32 | u64::from(row));
+                    patched
+                        .extend((segment.write_index(row) > base.log_index).then_some([(ordinal, row); 2]));
                 }
             }
         }
         if rows.view.at < base.log_index || kept.len() > base.records {
             return Ok(None);
         }
-        let mut export = Export { records: kept.len(), ..Export::new(rows.clone()) };
+        let mut export =
+            Export { records: kept.len(), lost_base_index: base.log_index, ..Export::new(rows.clone()) };
         if kept.len() < base.records {
             export.add_kept(&kept, &base.owned)?;
         }
         export.add_written(&written)?;
+        export.add_patched(&patched)?;
         let (result, pending) = watch::channel(None);
         export.digest = ContentDigest::default();
         export.pending_digest = Some(pending);

@@ -93,6 +93,13 @@ impl WordIndexBuilder {
         self.occurrences.len() * OCCURRENCE_BYTES + self.form_bytes + size_of_val(&*self.lengths)
     }
 
+    /// Adds rows without words, so that the next row has this number.
+    pub(crate) fn skip_to(&mut self, row: u32) {
+        debug_assert!(self.lengths.len() <= row as usize, "the rows ascend");
+        meter::charge(row as usize - self.lengths.len());
+        self.lengths.resize(row as usize, 0);
+    }
+
     /// Adds the next row. Values other than texts have no words.
     pub(crate) fn add(&mut self, payload: &Payload) {
         let row = self.lengths.len() as u32;
@@ -155,7 +162,7 @@ impl WordIndexBuilder {
         let mut next = starts.clone();
         let mut inverted = vec![[0; 2]; self.occurrences.len()];
         let mut occurrences = self.occurrences.iter();
-        for (row, length) in (0..).zip(&self.lengths) {
+        for (row, length) in (0..).zip(&self.lengths).filter(|(_, length)| **length > 0) {
             meter::charge(5 * *length as usize);
             for [number, position] in occurrences.by_ref().take(*length as usize) {
                 inverted[next[*number as usize]] = [row, *position];

@@ -39,7 +39,7 @@ pub(super) struct SectionWriter<'a, 'b> {
 impl<'a, 'b> SectionWriter<'a, 'b> {
     /// `path` is the file of the sink, if it has one.
     pub(super) fn new(lengths: &'a [u16], sink: &'a mut ByteSink<'b>, path: Option<&'a Path>) -> Self {
-        let buffer: Vec<u8> = lengths.iter().flat_map(|length| length.to_le_bytes()).collect();
+        let buffer: Vec<u8> = bytemuck::cast_slice(lengths).to_vec();
         let ends = vec![buffer.len() as u64];
         let list = PostingsWriter::default();
         let [offsets, texts] = [path; 2].map(SpillBuffer::new);

@@ -7,6 +7,8 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::FieldType;
 
 use super::*;
+use crate::sealed::{Draft, Source};
+use crate::store::background::SegmentChange;
 use crate::{PastState, TextField};
 
 const ROWS: u64 = 30;
@@ -31,12 +33,16 @@ impl Patched {
     }
 
     fn without_history(text_fields: &[&str]) -> Patched {
+        Patched::with_options(text_fields, options())
+    }
+
+    fn with_options(text_fields: &[&str], options: Options) -> Patched {
         let mut spec = test_data::spec(DIMS as u32);
         spec.fields
             .extend(text_fields.iter().map(|name| (name.to_string(), FieldType::Text(Analyzer::LEGACY))));
         let dir = tempfile::tempdir().unwrap();
-        let in_place = InPlace::new(&spec, true);
-        let options = Options { compression: Compression::None, ..options() };
+        let in_place = InPlace::new(true);
+        let options = Options { compression: Compression::None, ..options };
         let (store, _) = Store::open(dir.path(), Arc::new(spec), options).unwrap();
         let patched = Patched { dir, store, in_place };
         patched.write((0..ROWS).map(record));
@@ -109,14 +115,143 @@ fn folds_without_a_history_leave_no_files_of_patches() {
 }
 
 #[test]
-fn other_vector_or_text_needs_a_whole_row() {
+fn only_a_row_that_keeps_no_vector_is_written_whole() {
     let patched = Patched::new(&["body"]);
     let mut vector = TestRandom::new(1).floats(DIMS);
     vector[0] = vector[0].next_up().next_up();
     let changed =
-        [record(1).vector("a", vector), record(2).field("body", "new"), record(3).vector("b", vec![1.0; 2])];
-    patched.write(changed.into_iter().chain([record(4).field("n", 1)]));
-    assert_eq!(patched.store.status().growing_rows, 3);
+        [record(2).field("body", "new"), record(3).vector("b", vec![1.0; 2]), record(4).field("n", 1)];
+    patched.write(changed.into_iter());
+    assert_eq!(patched.store.status().growing_rows, 0);
+    patched.write([record(1).vector("a", vector)].into_iter());
+    assert_eq!(patched.store.status().growing_rows, 1);
+}
+
+#[test]
+fn changed_text_is_indexed_alone() {
+    let patched = Patched::new(&["body", "title"]);
+    let words = |name| {
+        let parts =
+            patched.store.view().segment(0).unwrap().words(&TextField::new(name, &Analyzer::LEGACY)).unwrap();
+        parts[0].indexes().map(|index| (index.totals().records, index.serial())).collect::<Vec<_>>()
+    };
+    let body = words("body");
+    // The group of five rows stays beside that of one. With 1/4 of the rows, one group replaces all.
+    for (keys, records) in [(0..5, &[0, 5][..]), (5..6, &[0, 5, 1]), (6..8, &[8])] {
+        patched.write(keys.map(|key| record(key).field("title", "new")));
+        patched.settle();
+        assert_eq!(words("title").iter().map(|(records, _)| *records).collect::<Vec<_>>(), records);
+        assert_eq!(words("body"), body);
+    }
+    assert_eq!(["vectors.0", "graph.0"].map(|part| patched.count_files(part)), [1; 2]);
+}
+
+#[test]
+fn new_vector_for_all_rows_links_all_other_data() {
+    let patched = Patched::new(&["body"]);
+    patched.store.delete(2, &[Key::Number(0)]).unwrap();
+    patched.store.publish(2);
+    let before = patched.dir.path().join("before");
+    let segment = patched.store.view().segment(0).unwrap().sealed_files().unwrap().0;
+    segment.link_into(&before).unwrap();
+    drop(segment);
+    for keys in [1..10, 10..20, 20..ROWS] {
+        assert!(!patched.store.compact(&Progress::new()).unwrap());
+        patched.write(keys.map(|key| record(key).vector("b", vec![key as f32; 2])));
+        patched.settle();
+    }
+    assert!(patched.store.compact(&Progress::new()).unwrap());
+    let view = patched.store.view();
+    let segment = view.segment(0).unwrap();
+    assert!(!segment.has_vector_layers("b") && segment.live() == 29);
+    assert_eq!(segment.vector("b", 7).unwrap(), Some(Vector::Dense(vec![7.0; 2])));
+    let dir = segment.sealed_files().unwrap().0.dir().to_owned();
+    let names = fs::read_tree(&before).unwrap().files;
+    let shared = names
+        .iter()
+        .filter(|name| ["vectors.0", "graph.0", "payload/"].iter().any(|start| name.starts_with(start)));
+    assert!(shared.clone().count() > 5);
+    shared.for_each(|name| assert_eq!(fs::link_count(&dir.join(name)).unwrap(), 2, "{name}"));
+    let past = patched.store.past_view(&PastState { at: 1, ..Default::default() }, &PastState::default());
+    let past = past.unwrap().unwrap();
+    assert_eq!((past.live(), past.segment(0).unwrap().vector("b", 7).unwrap()), (ROWS, None));
+}
+
+#[test]
+fn quota_counts_the_growth_of_records_and_not_their_patches() {
+    let patched = Patched::new(&[]);
+    patched.write([record(ROWS)].into_iter());
+    let write = |key, text: &str| {
+        patched.write([record(key).field("text", text.repeat(10_000))].into_iter());
+        patched.store.status().stored_bytes
+    };
+    // The first record is sealed, and the second one is not.
+    for key in [1, ROWS] {
+        let before = patched.store.status().stored_bytes;
+        let after = write(key, "x");
+        assert!((10_000..10_100).contains(&(after - before)), "{before} {after}");
+        assert_eq!([write(key, "y"), write(key, "z")], [after; 2]);
+    }
+}
+
+#[test]
+fn erasure_removes_an_overwritten_vector() {
+    let patched = Patched::new(&[]);
+    let secret = "secretxy";
+    let values: Vec<f32> =
+        secret.as_bytes().as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)).collect();
+    for vector in [values, vec![1.0; 2]] {
+        patched.write([record(1).vector("b", vector)].into_iter());
+        patched.settle();
+    }
+    assert!(patched.contains(secret));
+    patched.store.erase_history(3).unwrap();
+    while patched.store.reclaim(ReclaimGoal::Erase(3), &Progress::new()).unwrap() != ReclaimOutcome::Reached {
+    }
+    assert!(!patched.contains(secret));
+}
+
+/// A fill during a long merge must not end in the memory of the new segment.
+#[test]
+fn new_segment_folds_the_patches_since_its_floor() {
+    let patched = Patched::with_options(&["body"], Options { seal_bytes: 500, ..options() });
+    patched.store.allow_history();
+    let claim =
+        patched.store.claim_one(patched.store.view().segment(0).unwrap().identity().unwrap()).unwrap();
+    let mut draft = Draft::new(vec![Source::Sealed(claim.segments[0].clone())], 1);
+    let shapes = patched.store.state.lock().shapes.clone();
+    let number = patched.store.state.lock().take_number();
+    let merged = Arc::new(patched.store.write(number, &draft, &shapes, &Progress::new()).unwrap());
+    for n in 1..=3 {
+        patched.write(
+            (0..ROWS).map(|key| record(key).field("body", format!("t{n}")).vector("b", vec![n as f32; 2])),
+        );
+        patched.settle();
+    }
+    patched.store.fold_later_patches(&merged, &mut draft, &Progress::new()).unwrap();
+    let change = SegmentChange {
+        removed: vec![claim.segments[0].number()],
+        added: vec![(merged.clone(), Some(draft))],
+        ..Default::default()
+    };
+    patched.store.commit_change(change).unwrap();
+    assert!(merged.patches().log.is_empty());
+    drop((claim, merged));
+    let Patched { dir, store, .. } = patched;
+    let spec = store.spec();
+    drop(store);
+    let (store, _) = Store::open(dir.path(), spec, options()).unwrap();
+    for n in 1..=3 {
+        let view = store.past_view(&PastState { at: n + 1, ..Default::default() }, &PastState::default());
+        let view = view.unwrap().unwrap();
+        for key in 0..ROWS {
+            assert_eq!(field(&view, key, "body"), Some(format!("t{n}").into()));
+            assert_eq!(
+                view.segment(0).unwrap().vector("b", key as u32).unwrap(),
+                Some(Vector::Dense(vec![n as f32; 2]))
+            );
+        }
+    }
 }
 
 #[test]
@@ -157,10 +292,14 @@ fn erasure_removes_overwritten_values_and_keeps_the_vectors() {
 fn text_field_that_is_declared_later_has_the_patched_words() {
     let patched = Patched::new(&[]);
     let words = |view: &View| -> u64 {
-        let parts = view
-            .segments()
-            .flat_map(|segment| segment.words(&TextField::new("body", &Analyzer::LEGACY)).unwrap());
-        parts.map(|part| part.index.totals().words).sum()
+        let field = TextField::new("body", &Analyzer::LEGACY);
+        let parts: Vec<_> = view.segments().flat_map(|segment| segment.words(&field).unwrap()).collect();
+        let counts = parts.iter().flat_map(|part| part.sources()).map(|source| {
+            let outdated =
+                source.outdated.iter().map(|row| u64::from(source.index.lengths().unwrap().of(row)));
+            source.index.totals().words - outdated.sum::<u64>()
+        });
+        counts.sum()
     };
     patched.write([record(ROWS)].into_iter());
     let first = patched.store.view();

@@ -65,9 +65,11 @@ fn run_until_disk_stops(dir: &Path, states: &[(Command, Oracle)]) -> (LogIndex, 
             return (last_sealed, last_attempted);
         }
         loop {
-            match (store.build_graph(&Progress::new()), store.compact(&Progress::new())) {
-                (Ok(false), Ok(false)) => break,
-                (Ok(_), Ok(_)) => {}
+            let progress = &Progress::new();
+            match (store.merge_layers(false, progress), store.build_graph(progress), store.compact(progress))
+            {
+                (Ok(false), Ok(false), Ok(false)) => break,
+                (Ok(_), Ok(_), Ok(_)) => {}
                 _ => return (last_sealed, last_attempted),
             }
         }

@@ -126,7 +126,7 @@ fn packed_codes_and_patched_rows_are_searched_together() {
             Record::new(n).field("n", 99 - n as i64 % 100).vector("a", TestRandom::new(n + 1).floats(DIMS));
         StoredRow::from_domain(&record, &coded_spec()).unwrap()
     };
-    let in_place = InPlace::new(&coded_spec(), true);
+    let in_place = InPlace::new(true);
     store.upsert_with(2, (0..ROWS).step_by(3).map(patched).collect(), Some(&in_place)).unwrap();
     store.publish(2);
     let view = store.view();

@@ -17,7 +17,10 @@ pub(super) struct RandomHistory {
     merged: usize,
     indexed: usize,
     folded: usize,
+    layer_merges: usize,
     keeps_past: bool,
+    /// Whether the segments collect many layers before a merge.
+    prefers_patches: bool,
     /// The log index of the last erasure.
     pub erased: LogIndex,
 }
@@ -41,7 +44,9 @@ impl RandomHistory {
             merged: 0,
             indexed: 0,
             folded: 0,
+            layer_merges: 0,
             keeps_past: false,
+            prefers_patches: seed % 3 == 1,
             erased: 0,
         }
     }
@@ -95,6 +100,15 @@ impl RandomHistory {
 
     pub fn step(&mut self) {
         let progress = Progress::new();
+        if self.prefers_patches && self.index() > 12 && self.rng.one_in(3) {
+            let command = patch(&mut self.rng, 30);
+            self.command(command);
+            self.store().freeze(self.index(), machine(self.index()));
+            while self.store().seal().unwrap().is_some() {}
+            while self.store().fold_patches(Duration::MAX, &progress).unwrap() {}
+            self.layer_merges += usize::from(self.store().merge_layers(false, &progress).unwrap());
+            return;
+        }
         match self.rng.below(26) {
             0..=6 => {
                 let rows = 1 + self.rng.below(12);
@@ -115,7 +129,10 @@ impl RandomHistory {
             13..=14 => {
                 self.store().seal().unwrap();
             }
-            15 => self.indexed += usize::from(self.store().build_graph(&progress).unwrap()),
+            15 => {
+                self.indexed += usize::from(self.store().build_graph(&progress).unwrap());
+                self.layer_merges += usize::from(self.store().merge_layers(false, &progress).unwrap());
+            }
             16 if self.rng.one_in(2) => {
                 if self.keeps_past {
                     self.erased = self.index();
@@ -163,6 +180,7 @@ fn random_histories_match_the_map() {
     let mut merged = 0;
     let mut indexed = 0;
     let mut folded = 0;
+    let mut layer_merges = 0;
     for seed in 0..12 {
         let mut history = RandomHistory::new(seed);
         for _ in 0..195 {
@@ -176,8 +194,9 @@ fn random_histories_match_the_map() {
         merged += history.merged;
         indexed += history.indexed;
         folded += history.folded;
+        layer_merges += history.layer_merges;
     }
-    assert!(folded > 30, "only {folded} folds");
+    assert!(folded > 30 && layer_merges > 10, "only {folded} folds, and {layer_merges} merges of layers");
     assert!(reopened > 20 && merged > 20 && indexed > 2, "too few steps: {reopened} {merged} {indexed}");
 }
 
@@ -201,6 +220,7 @@ fn concurrent_background_work_loses_no_writes() {
             while !is_done() {
                 store.compact(&Progress::new()).unwrap();
                 store.build_graph(&Progress::new()).unwrap();
+                store.merge_layers(false, &Progress::new()).unwrap();
                 std::thread::yield_now();
             }
         });
