@@ -35,7 +35,9 @@ use crate::history::{Call, Freshness, Key, NEVER, Operation, OperationKind, Outc
 use crate::seed::{Seed, unit_vector};
 use crate::wait::eventually;
 
-/// Dimensions of the vector `default`.
+/// The vector that only patches write. The field of the same name contains its seed.
+const SECOND: &str = "second";
+/// Dimensions of both vectors.
 pub const DIMS: usize = 8;
 /// Maximum number of keys per call.
 const BATCH_MAX: usize = 4;
@@ -109,8 +111,10 @@ impl WorkloadOptions {
 /// The schema that the clients expect.
 pub fn collection(name: &str, partitions: u32) -> v1::CollectionSpec {
     let mut fields = ["value", "key", "base"].map(|field| (field, v1::FieldType::Integer)).to_vec();
-    fields.push(("words", v1::FieldType::Text));
-    v1::CollectionSpec { partitions, ..api::collection(name, DIMS as u32, fields) }
+    fields.extend(["words", "note"].map(|field| (field, v1::FieldType::Text)));
+    let mut spec = api::collection(name, DIMS as u32, fields);
+    spec.vectors.insert(SECOND.to_owned(), spec.vectors["default"].clone());
+    v1::CollectionSpec { partitions, ..spec }
 }
 
 /// Returns the key as sent to the server. Even keys are numbers and odd keys are text. Each kind sorts like
@@ -129,7 +133,13 @@ fn patched_record(key: Key, base: u64, value: u64) -> v1::Record {
     let fields = [("value", value), ("key", key), ("base", base)];
     let mut payload = fields.map(|(name, value)| (name, api::int(value as i64))).to_vec();
     payload.push(("words", api::text(format!("the record of {}", word(key)))));
+    payload.extend((value != base).then(|| ("note", note(value))));
     api::record(wire_key(key), unit_vector(base, DIMS), payload)
+}
+
+/// Returns the text that a patch to this value writes.
+fn note(value: u64) -> v1::Value {
+    api::text(format!("patched to {value:x}"))
 }
 
 /// Returns a word that only the record of this key contains.

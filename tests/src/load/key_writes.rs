@@ -13,11 +13,12 @@ use rand::Rng as _;
 use tonic::Status;
 
 use super::{
-    CallAnswer, Client, KeyEffect, coverage_indexes, filter_by_keys, outcome, patched_record, record,
-    wire_key,
+    CallAnswer, Client, DIMS, KeyEffect, SECOND, coverage_indexes, filter_by_keys, note, outcome,
+    patched_record, record, wire_key,
 };
 use crate::api::{self, int_of, vector_of};
 use crate::history::{Key, Operation, OperationKind, Outcome, Precondition};
+use crate::seed::unit_vector;
 
 /// Some patches increment a field of their own with this prefix. One that is applied twice leaves a 2.
 const COUNTER_PREFIX: &str = "count-";
@@ -134,7 +135,9 @@ impl Client {
         let variant = self.rng.random_range(0..8);
         let request = self.request_id();
         let value = self.next_value();
-        let set: BTreeMap<String, v1::Value> = [("value".to_owned(), api::int(value as i64))].into();
+        let set: BTreeMap<String, v1::Value> =
+            [("value".to_owned(), api::int(value as i64)), ("note".to_owned(), note(value))].into();
+        let second = (variant >= 4).then_some(SECOND.to_owned());
         let intended = |key: &Key| {
             let (expect, version) = match self.known_condition(*key) {
                 condition @ (Precondition::Value(_), _) if variant < 2 => condition,
@@ -151,7 +154,12 @@ impl Client {
             (self.work.has_increments && variant % 2 == 1).then(|| format!("{COUNTER_PREFIX}{value:x}"));
         let patch = |intended: &IntendedWrite| v1::Patch {
             key: Some(wire_key(intended.key)),
-            set: set.clone(),
+            set: set.clone().into_iter().chain(second.clone().zip(Some(api::int(value as i64)))).collect(),
+            vectors: second
+                .clone()
+                .zip(Some(v1::Vector { values: unit_vector(value, DIMS), ..Default::default() }))
+                .into_iter()
+                .collect(),
             if_version: intended.version,
             increment: counter.iter().map(|name| (name.clone(), api::int(1))).collect(),
             ..Default::default()
@@ -188,9 +196,15 @@ impl Client {
         let counters = found.payload.keys().filter(|name| name.starts_with(COUNTER_PREFIX));
         written.payload.extend(counters.map(|name| (name.clone(), api::int(1))));
         let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-4;
-        let actual = vector_of(found);
-        let expected = vector_of(&written);
-        let is_same_vector = actual.len() == expected.len() && actual.iter().zip(expected).all(is_close);
+        let seed = int_of(found, SECOND);
+        written.payload.extend(seed.map(|seed| (SECOND.to_owned(), api::int(seed))));
+        let second = seed.map_or_else(Vec::new, |seed| unit_vector(seed as u64, DIMS));
+        let found_second = found.vectors.get(SECOND).map_or(&[][..], |vector| &vector.values);
+        let is_same_vector = [(vector_of(found), vector_of(&written)), (found_second, &second)]
+            .into_iter()
+            .all(|(actual, expected)| {
+                actual.len() == expected.len() && actual.iter().zip(expected).all(is_close)
+            });
         let expires = self.time_to_live(key, base).is_some();
         if found.payload != written.payload || !is_same_vector || found.expires_at_ms.is_some() != expires {
             self.report_invalid_answer(format!(
