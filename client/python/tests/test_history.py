@@ -60,3 +60,18 @@ def test_delete_in_batches_is_one_step(db, items):
     fill(items, 3)
     items.delete([0, *range(10, 2_000), 1])
     assert db.undo(items.name, dry_run=True).added == 2
+
+
+def test_publication_is_atomic_and_never_forced(db, items):
+    with db.publish(items.name, "job") as branch:
+        fill(branch, 2)
+        assert items.count() == 0
+    with pytest.raises(ZeroDivisionError), db.publish(items.name, "job") as branch:
+        branch.delete([0])
+        raise ZeroDivisionError
+    assert (items.count(), db.collections(prefix="job")) == (2, [])
+    with pytest.raises(FlotillaError, match="changed"), db.publish(items.name, "job") as branch:
+        branch.delete([0])
+        fill(items, 3)
+    assert (items.count(), branch.count()) == (3, 1)
+    db.delete_collection("job")

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
-from collections.abc import AsyncGenerator, Awaitable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
 
 from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
 from ._collection import AsyncCollection, Collection
-from ._errors import AlreadyExistsError, NotFoundError, error_with_code, invalid, warn
+from ._errors import AlreadyExistsError, FlotillaError, NotFoundError, error_with_code, invalid, warn
 from ._filters import FilterLike
 from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
@@ -426,6 +427,22 @@ class Client:
 
     __getitem__ = collection
     __iter__ = None
+
+    @contextlib.contextmanager
+    def publish(self, name: str, branch: str) -> Generator[Collection, None, None]:
+        """Creates a branch for a `with` block, and promotes it at the end. An exception deletes it instead.
+
+        Raises:
+            InvalidArgumentError: The collection has changed meanwhile. The branch then remains.
+        """
+        collection = self.branch(name, branch)
+        try:
+            yield collection
+        except BaseException:
+            with contextlib.suppress(FlotillaError):
+                self.delete_collection(branch)
+            raise
+        self.promote(branch)
 
     @property
     def url(self) -> str:
