@@ -128,7 +128,7 @@ pub struct ScanPage {
 
 impl ScanPage {
     fn from_response(response: v1::ScanResponse) -> Result<ScanPage> {
-        let v1::ScanResponse { records, next, coverage, state_changed } = response;
+        let v1::ScanResponse { records, next, coverage, state_changed, .. } = response;
         Ok(ScanPage {
             records: records_from_response(records)?,
             next: Some(next).filter(|next| !next.is_empty()),

@@ -58,7 +58,7 @@ impl Client {
             collection: collection.to_owned(),
             filter: Some(filter_to_wire(&filter)),
             request: Some(v1::RequestId { serial: 1, ..request_id::new_client_id() }),
-            records: Vec::new(),
+            ..Default::default()
         };
         let messages = stream::iter([first]).chain(batches.map(|records| {
             let records = records.iter().map(|record| record_to_encoded(record).into()).collect();

@@ -49,6 +49,9 @@ pub struct UpsertRequest {
     /// Whether to leave the derived vectors to the background fill.
     #[prost(bool, tag = "9")]
     pub defer_embedding: bool,
+    /// Instead of records: messages of an Arrow IPC stream.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub table: Bytes,
 }
 
 /// [`v1::ReplaceRequest`].
@@ -66,6 +69,9 @@ pub struct ReplaceRequest {
     /// Encoded new records.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub records: Vec<Bytes>,
+    /// Instead of records: messages of an Arrow IPC stream.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub table: Bytes,
 }
 
 /// [`v1::GetResponse`].
@@ -90,6 +96,8 @@ pub struct ScanResponse {
     pub coverage: Option<v1::Coverage>,
     /// Whether this page or an earlier one shows a partition in another state than the first page.
     pub state_changed: bool,
+    /// Instead of records: messages of an Arrow IPC stream.
+    pub table: Bytes,
 }
 
 /// Implemented by hand, because a page can contain thousands of records. The derived code would clone each
@@ -115,6 +123,9 @@ impl prost::Message for ScanResponse {
         if self.state_changed {
             encoding::bool::encode(4, &self.state_changed, buf);
         }
+        if !self.table.is_empty() {
+            encoding::bytes::encode(5, &self.table, buf);
+        }
     }
 
     fn merge_field(
@@ -129,6 +140,7 @@ impl prost::Message for ScanResponse {
             2 => encoding::string::merge(kind, &mut self.next, buf, context),
             3 => encoding::message::merge(kind, self.coverage.get_or_insert_default(), buf, context),
             4 => encoding::bool::merge(kind, &mut self.state_changed, buf, context),
+            5 => encoding::bytes::merge(kind, &mut self.table, buf, context),
             _ => encoding::skip_field(kind, tag, buf, context),
         }
     }
@@ -138,7 +150,8 @@ impl prost::Message for ScanResponse {
         let coverage =
             self.coverage.as_ref().map_or(0, |coverage| encoding::message::encoded_len(3, coverage));
         let state_changed = if self.state_changed { encoding::bool::encoded_len(4, &true) } else { 0 };
-        encoding::bytes::encoded_len_repeated(1, &self.records) + next + coverage + state_changed
+        let table = if self.table.is_empty() { 0 } else { encoding::bytes::encoded_len(5, &self.table) };
+        encoding::bytes::encoded_len_repeated(1, &self.records) + next + coverage + state_changed + table
     }
 
     fn clear(&mut self) {
@@ -236,7 +249,6 @@ pub struct PipelineResponse {
 
 /// [`v1::pipeline_response::Response`].
 #[derive(Clone, PartialEq, prost::Oneof)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each search")]
 pub enum Answer {
     /// The read failed.
     #[prost(message, tag = "1")]
@@ -284,10 +296,20 @@ mod tests {
         let expected = v1::GetResponse { records: records.clone(), coverage: coverage() };
         assert_eq!(v1::GetResponse::decode(&*response.encode_to_vec()).unwrap(), expected);
         assert_eq!(GetResponse::decode(&*expected.encode_to_vec()).unwrap(), response);
-        let page =
-            ScanResponse { records: bytes, next: "x".into(), coverage: coverage(), state_changed: true };
-        let expected =
-            v1::ScanResponse { records, next: "x".into(), coverage: coverage(), state_changed: true };
+        let page = ScanResponse {
+            records: bytes,
+            next: "x".into(),
+            coverage: coverage(),
+            state_changed: true,
+            table: "t".into(),
+        };
+        let expected = v1::ScanResponse {
+            records,
+            next: "x".into(),
+            coverage: coverage(),
+            state_changed: true,
+            table: "t".into(),
+        };
         assert_eq!(v1::ScanResponse::decode(&*page.encode_to_vec()).unwrap(), expected);
         assert_eq!(ScanResponse::decode(&*expected.encode_to_vec()).unwrap(), page);
     }
@@ -369,6 +391,7 @@ mod tests {
             defer_embedding: false,
             undo_step: 4,
             sync_term: 3,
+            table: "t".into(),
         };
         let decoded = UpsertRequest::decode(&*expected.encode_to_vec()).unwrap();
         let decoded_records = bytes.clone();
@@ -384,13 +407,22 @@ mod tests {
                 condition,
                 defer_embedding: false,
                 undo_step: 4,
-                sync_term: 3
+                sync_term: 3,
+                table: "t".into()
             }
         );
         let filter = Some(v1::Filter::default());
-        let expected =
-            v1::ReplaceRequest { collection: collection.clone(), filter: filter.clone(), request, records };
+        let expected = v1::ReplaceRequest {
+            collection: collection.clone(),
+            filter: filter.clone(),
+            request,
+            records,
+            table: "t".into(),
+        };
         let decoded = ReplaceRequest::decode(&*expected.encode_to_vec()).unwrap();
-        assert_eq!(decoded, ReplaceRequest { collection, filter, request, records: bytes });
+        assert_eq!(
+            decoded,
+            ReplaceRequest { collection, filter, request, records: bytes, table: "t".into() }
+        );
     }
 }

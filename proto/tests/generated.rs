@@ -32,18 +32,26 @@ const FILES: [&str; 11] = [
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
 const QDRANT_FILES: [&str; 3] = ["qdrant/points.proto", "qdrant/health.proto", "qdrant/snapshots.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 20] = [
     ".flotilla.peer.v1",
     ".flotilla.shard.v1.CallResult.read_response",
     ".flotilla.shard.v1.EncodedRead.request",
     ".flotilla.shard.v1.GetResponse.records",
     ".flotilla.shard.v1.ScanResponse.records",
+    ".flotilla.shard.v1.ScanRequest.table_schema",
+    ".flotilla.shard.v1.TablePage.data",
     ".flotilla.shard.v1.SearchResponse.records",
     ".flotilla.shard.v1.Records.records",
     ".flotilla.shard.v1.RecordsIf.records",
     ".flotilla.shard.v1.ReplacePart.records",
     ".flotilla.v1.FilePiece.data",
+    ".flotilla.v1.PatchRequest.table",
     ".flotilla.v1.ReadCutResponse.data",
+    ".flotilla.v1.ReplaceRequest.table",
+    ".flotilla.v1.ScanPlan.schema",
+    ".flotilla.v1.ScanResponse.table",
+    ".flotilla.v1.TableOptions.schema",
+    ".flotilla.v1.UpsertRequest.table",
     ".flotilla.v1.StagedChanges.page",
 ];
 /// Messages that `src/passed.rs` defines by hand, with encoded records.

@@ -4,24 +4,12 @@
 use std::time::Duration;
 
 use flotilla_model::limits::TTL_MS_MAX;
-use time::OffsetDateTime;
+use flotilla_table::scalars::rfc3339_from_nanos;
 
 /// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0.
 /// Returns `None` outside the years 0 to 9999, which RFC 3339 cannot represent.
 pub fn rfc3339(micros: i64) -> Option<String> {
     rfc3339_from_nanos(i128::from(micros) * 1_000)
-}
-
-/// Like [`rfc3339`], for nanoseconds. The fraction has 3, 6 or 9 digits.
-pub fn rfc3339_from_nanos(nanos: i128) -> Option<String> {
-    let datetime = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok()?;
-    if !(0..=9999).contains(&datetime.year()) {
-        return None;
-    }
-    let (hour, minute, second, fraction) = datetime.to_hms_nano();
-    let fraction = format!(".{fraction:09}");
-    let fraction = fraction.trim_end_matches("000").trim_end_matches('.');
-    Some(format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}Z", datetime.date()))
 }
 
 /// Parses a duration: an integer and a unit `s`, `m`, `h`, `d` or `w`. Can be used as clap value parser.

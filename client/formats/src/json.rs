@@ -3,38 +3,13 @@
 use flotilla_model::record::{FLOAT_INTEGERS_END, Key, Payload, Record, Value, Vector};
 use serde_json::{Map, Number};
 
-mod rounding;
 mod strict;
 
-pub use rounding::is_rounded;
-pub use strict::{
-    NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, find_number, is_number_too_large,
-};
+pub use flotilla_table::json::{check_numbers, find_number, is_rounded, payload_from, value_from};
+pub use strict::{NUMBER_TOO_LARGE, UniqueNames, exact_from, is_number_too_large};
 
 /// The types of a key, for error messages.
 pub const KEY_FORMAT: &str = "a key must be text or an integer";
-
-/// Converts JSON to a value. Integers outside -2^63 to 2^64 - 1 become floats.
-pub fn value_from(json: serde_json::Value) -> Value {
-    match json {
-        serde_json::Value::Null => Value::Null,
-        serde_json::Value::Bool(truth) => Value::Bool(truth),
-        serde_json::Value::Number(number) => number_from(&number),
-        serde_json::Value::String(text) => Value::Text(text),
-        serde_json::Value::Array(items) => Value::List(items.into_iter().map(value_from).collect()),
-        serde_json::Value::Object(fields) => Value::Map(payload_from(fields)),
-    }
-}
-
-fn number_from(number: &Number) -> Value {
-    let integer = number.as_i64().map(Value::Int).or_else(|| number.as_u64().map(Value::unsigned));
-    integer.or_else(|| number.as_f64().map(Value::Float)).unwrap_or(Value::Null)
-}
-
-/// Converts a JSON object to a payload.
-pub fn payload_from(fields: Map<String, serde_json::Value>) -> Payload {
-    fields.into_iter().map(|(name, value)| (name, value_from(value))).collect()
-}
 
 /// Converts a value to JSON.
 pub fn value_to(value: &Value) -> serde_json::Value {

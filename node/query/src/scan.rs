@@ -31,12 +31,18 @@ pub struct KeyRange {
     pub after: Option<Key>,
     /// Only keys that are written with this prefix; `None` for all keys.
     pub prefix: Option<String>,
+    /// Only smaller keys; `None` ends at the greatest.
+    pub before: Option<Key>,
 }
 
 impl KeyRange {
     /// Creates the range of all keys greater than `key`.
     pub fn after(key: Option<Key>) -> KeyRange {
-        KeyRange { after: key, prefix: None }
+        KeyRange { after: key, ..KeyRange::default() }
+    }
+
+    fn ends_before(&self, key: &Key) -> bool {
+        self.before.as_ref().is_some_and(|before| before <= key)
     }
 
     fn has_prefix(&self, key: Option<&Key>) -> bool {
@@ -79,7 +85,7 @@ pub fn scan(
         let passing = segments.iter().map(|segment| MatchingRows::of(*segment, filter, matching_max));
         let passing = passing.collect::<Result<Vec<MatchingRows>, Fault>>()?;
         if passing.iter().map(MatchingRows::count).sum::<usize>() <= matching_max {
-            return scan_matching(segments, passing, range.after.as_ref(), limit);
+            return scan_matching(segments, passing, range, limit);
         }
         page_filter.passing = passing.into_iter().map(Some).collect();
     }
@@ -88,7 +94,7 @@ pub fn scan(
     while page.len() <= limit {
         if !range.has_prefix(key.as_ref()) {
             key = range.next_start(key.as_ref());
-            let Some(start) = &key else { break };
+            let Some(start) = key.as_ref().filter(|start| !range.ends_before(start)) else { break };
             for (number, segment) in segments.iter().enumerate() {
                 if let Some(row) = segment.find(start)?
                     && page_filter.passes(number, start, row)?
@@ -127,6 +133,9 @@ fn add_adjacent(
     }
     while let Some(Reverse((key, number, row))) = heads.pop() {
         meter::charge(50);
+        if range.ends_before(&key) {
+            break;
+        }
         if !range.has_prefix(Some(&key)) {
             return Ok(Some(key));
         }
@@ -191,7 +200,7 @@ impl MatchingRows {
 fn scan_matching(
     segments: &[&dyn SegmentView],
     passing: Vec<MatchingRows>,
-    after: Option<&Key>,
+    range: &KeyRange,
     limit: usize,
 ) -> Result<(Vec<PageRow>, bool), Fault> {
     let found_max = limit.saturating_mul(2).max(SELECTED_ROWS_MIN);
@@ -206,7 +215,7 @@ fn scan_matching(
                 segment.prefetch(*ahead, PrefetchPart::Key);
             }
             let key = segment.key(row)?;
-            if after.is_none_or(|after| key > *after) {
+            if range.after.as_ref().is_none_or(|after| key > *after) && !range.ends_before(&key) {
                 found.push((key, number, row));
             }
             if found.len() >= found_max {

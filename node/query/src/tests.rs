@@ -234,7 +234,7 @@ proptest! {
         let mut paged = Vec::new();
         let mut after = begin.clone();
         loop {
-            let range = KeyRange { after, prefix: Some(prefix.clone()) };
+            let range = KeyRange { after, prefix: Some(prefix.clone()), before: None };
             let (page, more) = scan(&views, filter.as_ref(), &range, limit).unwrap();
             prop_assert!(page.len() == limit || !more);
             paged.extend(page.into_iter().map(|(key, segment, row)| {
@@ -260,7 +260,7 @@ fn prefix_page_includes_equal_key() {
     segments[1].rows.push(row(6, [0.0, 0.0]));
     let views = views(&segments);
     let page = |prefix: &str, after: Option<&str>, limit| {
-        let range = KeyRange { after: after.map(Key::from), prefix: Some(prefix.to_owned()) };
+        let range = KeyRange { after: after.map(Key::from), prefix: Some(prefix.to_owned()), before: None };
         let (rows, more) = scan(&views, None, &range, limit).unwrap();
         let keys = rows.iter().map(|(key, ..)| key.to_string());
         (keys.collect::<Vec<String>>().join(" "), more)
@@ -298,7 +298,7 @@ fn prefix_pages_contain_numbers() {
             let mut found = Vec::new();
             let mut after = None;
             loop {
-                let range = KeyRange { after, prefix: Some(prefix.to_owned()) };
+                let range = KeyRange { after, prefix: Some(prefix.to_owned()), before: None };
                 let (rows, more) = scan(&views, None, &range, limit).unwrap();
                 found.extend(rows.into_iter().map(|(key, ..)| key));
                 if !more {

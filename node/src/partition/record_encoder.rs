@@ -1,4 +1,4 @@
-//! Encodes rows of segments as the requested records. Stored payloads are converted directly, without
+//! Encodes rows of segments as the requested records, or as a page of a table. Stored payloads are converted directly, without
 //! building a record.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use flotilla_proto::convert::{FieldEncoder, RecordWithoutPayload, ValueEncoder, 
 use flotilla_query::ROWS_AHEAD;
 use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, for_each_field};
 use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, encode_payload};
+use flotilla_table::PageBuilder;
 
 use super::RecordParts;
 
@@ -43,31 +44,88 @@ pub(super) fn encode_rows<'a>(
     bytes_max: usize,
     memory: Reservation,
 ) -> Result<EncodedRecords, Fault> {
-    let segments: Vec<&dyn SegmentView> = view.segments().collect();
     let mut encoder = RecordEncoder::new(spec, parts, rows.len(), memory);
+    visit_rows(view, parts, rows, |segment, row, key| {
+        encoder.add(segment, row, key)?;
+        Ok(encoder.bytes() < bytes_max)
+    })?;
+    Ok(encoder.finish())
+}
+
+/// Like [`encode_rows`], but returns one page of a table, and the number of its rows.
+pub(super) fn encode_table<'a>(
+    view: &View,
+    spec: &CollectionSpec,
+    parts: &RecordParts,
+    rows: impl ExactSizeIterator<Item = RowPosition<'a>> + Clone,
+    schema: &Bytes,
+    mut memory: Reservation,
+) -> Result<(EncodedRecords, usize), Fault> {
+    let mut page = match PageBuilder::new(schema, spec) {
+        Ok(page) => page,
+        Err(violation) => return Ok((Err(violation.into()), 0)),
+    };
+    let vectors = spec.vectors.iter().filter(|_| parts.vectors);
+    let vectors: Vec<_> = vectors
+        .map(|(name, vector)| (name.as_str(), vector, spec.column_name(name), spec.vector_ordinal(name)))
+        .collect();
+    let requested = RecordParts { vectors: parts.vectors && !schema.is_empty(), ..parts.clone() };
+    let mut fits = Ok(());
+    visit_rows(view, &requested, rows, |segment, row, key| {
+        if parts.payload {
+            payload(parts, segment, row, &mut |name, value| page.add_field(name, value))?;
+        }
+        for &(name, vector, column, ordinal) in &vectors {
+            let exists = || {
+                let stored = segment.stored_without_values(row)?;
+                Ok(stored.vectors.iter().any(|vector| Some(vector.ordinal.into()) == ordinal))
+            };
+            page.add_vector((name, vector), exists, || segment.vector(column, row))?;
+        }
+        fits = page.finish_row(key, segment.expires_at_ms(row)?);
+        Ok(fits.is_ok() && !page.is_full())
+    })?;
+    let count = page.rows();
+    let pages = fits.and_then(|()| page.finish()).map_err(ApiError::from).and_then(|data| {
+        memory.grow_for_records(data.len())?;
+        let mut pages = vec![Bytes::from(data)];
+        memory.attach(&mut pages);
+        Ok(pages)
+    });
+    Ok((pages, count))
+}
+
+/// Calls `visit` with each row until it returns false.
+fn visit_rows<'a>(
+    view: &View,
+    parts: &RecordParts,
+    rows: impl Iterator<Item = RowPosition<'a>> + Clone,
+    mut visit: impl FnMut(&dyn SegmentView, u32, &Key) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    let segments: Vec<&dyn SegmentView> = view.segments().collect();
     let prefetch = |(_, segment, row): RowPosition<'_>, part| segments[segment].prefetch(row, part);
-    if view.is_remote() {
-        let first = rows.clone().take(REQUESTED_ROWS_MAX);
-        first.for_each(|(_, segment, row)| segments[segment].request(row, parts.payload, parts.vectors));
-    }
     // Prefetches the first rows together, so that their cache misses overlap.
     rows.clone().take(2 * ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::PartOffsets));
     rows.clone().take(ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::Parts));
     let mut offsets_ahead = rows.clone().skip(2 * ROWS_AHEAD);
     let mut parts_ahead = rows.clone().skip(ROWS_AHEAD);
-    for (key, segment, row) in rows {
+    let mut unrequested = view.is_remote().then(|| rows.clone());
+    for (position, (key, segment, row)) in rows.enumerate() {
+        if let Some(rows) = unrequested.as_mut().filter(|_| position.is_multiple_of(REQUESTED_ROWS_MAX)) {
+            let next = rows.take(REQUESTED_ROWS_MAX);
+            next.for_each(|(_, segment, row)| segments[segment].request(row, parts.payload, parts.vectors));
+        }
         if let Some(ahead) = offsets_ahead.next() {
             prefetch(ahead, PrefetchPart::PartOffsets);
         }
         if let Some(ahead) = parts_ahead.next() {
             prefetch(ahead, PrefetchPart::Parts);
         }
-        encoder.add(segments[segment], row, key)?;
-        if encoder.bytes() >= bytes_max {
+        if !visit(segments[segment], row, key)? {
             break;
         }
     }
-    Ok(encoder.finish())
+    Ok(())
 }
 
 pub(super) struct RecordEncoder<'a> {

@@ -12,12 +12,14 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::key_to_wire;
+use flotilla_proto::shard;
 use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, View};
 
 use super::compute::try_read_inline;
 use super::read_view::ReadView;
-use super::record_encoder::{EncodedRecords, encode_rows};
+use super::record_encoder::{EncodedRecords, encode_rows, encode_table};
 use super::{ReadTerms, RecordParts, Replica};
 
 /// At most this number of records are encoded on the calling task.
@@ -54,6 +56,8 @@ pub struct ScanQuery {
     pub parts: RecordParts,
     /// Whether to keep the view for the following pages.
     pub keep_view: bool,
+    /// Requests a page of a table instead of records: see [`PageBuilder::new`](flotilla_table::PageBuilder::new).
+    pub table_schema: Option<Bytes>,
 }
 
 /// Sort order of a page, and the end of the previous page.
@@ -70,7 +74,9 @@ pub enum ScanStart {
 pub struct RecordPage {
     /// The records, encoded for the wire.
     pub records: Vec<Bytes>,
-    /// The sort position of each record; empty if the order is by key.
+    /// Instead of records, if there are any.
+    pub table: Option<shard::TablePage>,
+    /// The sort position of each record, or of the last row of the table; empty if the order is by key.
     pub positions: Vec<Vec<u8>>,
     /// Whether more records follow.
     pub has_more: bool,
@@ -128,13 +134,20 @@ impl PageReader {
         })
     }
 
-    fn read(&self, found: &PageRows) -> Result<EncodedRecords, Fault> {
+    /// Returns the records or the only page of a table, and the number of their rows.
+    fn read(&self, found: &PageRows) -> Result<(EncodedRecords, usize), Fault> {
         let mut memory = Reservation::empty();
         if let Err(refusal) = memory.grow(found.positions.iter().map(Vec::len).sum()) {
-            return Ok(Err(refusal));
+            return Ok((Err(refusal), 0));
         }
         let rows = found.rows.iter().map(|(key, segment, row)| (key, *segment, *row));
-        encode_rows(&self.read.view, &self.spec, &self.scan.parts, rows, PAGE_BYTES, memory)
+        let ScanQuery { parts, table_schema, .. } = &self.scan;
+        if let Some(schema) = table_schema.as_ref().filter(|_| !found.rows.is_empty()) {
+            return encode_table(&self.read.view, &self.spec, parts, rows, schema, memory);
+        }
+        let records = encode_rows(&self.read.view, &self.spec, parts, rows, PAGE_BYTES, memory)?;
+        let count = records.as_ref().map_or(0, Vec::len);
+        Ok((records, count))
     }
 }
 
@@ -144,23 +157,28 @@ impl Replica {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
         let kept_view = (scan.keep_view && read_terms.ownership.past.is_none()).then(|| read.view.clone());
+        let is_table = scan.table_schema.is_some();
         let page = PageReader { read, spec: self.store.spec(), scan };
         let found = page.runs_inline().then(|| try_read_inline(|| page.find())).flatten();
         let mut found = found.transpose().map_err(|fault| self.read_failed(&fault))?;
-        let is_short = found.as_ref().is_some_and(|found| found.rows.len() <= INLINE_ROWS_MAX);
+        let is_short = !is_table && found.as_ref().is_some_and(|found| found.rows.len() <= INLINE_ROWS_MAX);
         let read = self.compute_unless_cheap(is_short, move || {
             let found = found.take().map_or_else(|| page.find(), Ok)?;
             Ok((page.read(&found)?, found))
         });
-        let (records, found) = read.await?;
-        let records = records?;
+        let ((records, count), found) = read.await?;
+        let mut records = records?;
         let PageRows { rows, mut positions, has_more } = found;
-        let has_more = has_more || records.len() < rows.len();
-        positions.truncate(records.len());
-        if let Some(view) = kept_view.filter(|_| has_more || !records.is_empty()) {
+        let has_more = has_more || count < rows.len();
+        positions.truncate(count);
+        if let Some(view) = kept_view.filter(|_| has_more || count > 0) {
             self.views.insert_for_scan(&view, has_more);
         }
-        Ok(RecordPage { records, positions, has_more, at: log_index })
+        let table = records.pop_if(|_| is_table).map(|data| {
+            positions.drain(..positions.len().saturating_sub(1));
+            shard::TablePage { data, rows: count as u32, last: Some(key_to_wire(&rows[count - 1].0)) }
+        });
+        Ok(RecordPage { records, table, positions, has_more, at: log_index })
     }
 
     /// Returns the number of records that match the filter, and the view's log index.

@@ -245,12 +245,14 @@ pub(super) fn start_from_wire(
     request: shard::ScanRequest,
     spec: &CollectionSpec,
 ) -> Result<ScanStart, Violation> {
-    let shard::ScanRequest { order_by, descending, order_from, then_by, after, key_prefix, .. } = request;
+    let shard::ScanRequest { order_by, descending, order_from, then_by, after, before, key_prefix, .. } =
+        request;
     let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by)?.check(spec)? else {
         let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
+        let before = before.map(|key| key_from_wire("before", Some(key))).transpose()?;
         let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
         prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;
-        return Ok(ScanStart::Key(KeyRange { after, prefix }));
+        return Ok(ScanStart::Key(KeyRange { after, prefix, before }));
     };
     if !key_prefix.is_empty() {
         return Err(Violation::new("key_prefix", "cannot be combined with order_by"));

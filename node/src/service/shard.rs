@@ -411,6 +411,7 @@ impl shard_server::Shard for ShardService {
         let limit = request.limit;
         let view = request.view;
         let keep = request.keep;
+        let table_schema = request.table_schema.take();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer(target.as_ref());
         if limit == 0 || limit > LIMIT_MAX {
@@ -425,7 +426,8 @@ impl shard_server::Shard for ShardService {
             let mut memory = Reservation::empty();
             let filter = compiled(filter, shared_filter, &spec, &mut memory).await?;
             let start = start_from_wire(request, &spec)?;
-            let scan = ScanQuery { filter, start, limit: limit as usize, parts, keep_view: keep };
+            let scan =
+                ScanQuery { filter, start, limit: limit as usize, parts, keep_view: keep, table_schema };
             replica.scan(scan, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
@@ -436,6 +438,7 @@ impl shard_server::Shard for ShardService {
             log_index: page.at,
             positions: page.positions,
             then_by_count,
+            table: page.table,
         }))
     }
 

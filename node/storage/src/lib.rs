@@ -43,7 +43,6 @@ mod past;
 mod patches;
 mod payload_filter;
 pub mod payload_index;
-pub mod payload_reader;
 mod plan;
 pub mod quarantine;
 pub mod row;
@@ -68,6 +67,7 @@ use flotilla_index::{Calibration, Clusters, Device, Neighbor, Stats, VectorBlock
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
+pub use flotilla_model::payload_reader;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 pub use layers::{VectorLayer, VectorSource, WordIndexPart, WordLayer, WordSource};

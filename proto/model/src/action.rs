@@ -52,6 +52,23 @@ pub struct Scan {
     pub key_prefix: Option<String>,
     /// The first key. Its record need not exist.
     pub from_key: Option<Key>,
+    /// Only smaller keys.
+    pub before_key: Option<Key>,
+    /// Present if the result is an Arrow table.
+    pub table: Option<TableOptions>,
+}
+
+/// The options of a scan that returns an Arrow table.
+#[derive(Clone, Debug, Default)]
+pub struct TableOptions {
+    /// An IPC stream with the columns to return; empty: all that the records need.
+    pub schema: Bytes,
+    /// Whether the rows of all partitions are sorted together, also in a scan by key without a limit.
+    pub is_sorted: bool,
+    /// Whether a plan stores the present state as a moment.
+    pub is_pinned: bool,
+    /// The number of rows of a split in a plan; 0: the default.
+    pub split_rows: u32,
 }
 
 /// The effect of a write. For upserts and listed patches, the filter is a condition on the stored record.

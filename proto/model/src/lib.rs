@@ -29,6 +29,7 @@ pub mod parse_memory;
 pub mod passages;
 pub mod patch;
 pub mod payload_change;
+pub mod payload_reader;
 pub mod placement;
 pub mod projection;
 mod qdrant_rules;

@@ -1093,6 +1093,12 @@ pub struct ScanRequest {
     pub then_by: ::prost::alloc::vec::Vec<super::super::v1::SortField>,
     #[prost(message, optional, tag = "16")]
     pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
+    /// return records before this key. The router also checks it, for older nodes
+    #[prost(message, optional, tag = "17")]
+    pub before: ::core::option::Option<super::super::v1::Key>,
+    /// Return a table instead of records: with a schema as an IPC stream, a record batch, and without one the types of the rows.
+    #[prost(bytes = "bytes", optional, tag = "18")]
+    pub table_schema: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanResponse {
@@ -1111,6 +1117,20 @@ pub struct ScanResponse {
     /// number of further fields in the order; 0 from a node that ignores them
     #[prost(uint32, tag = "5")]
     pub then_by_count: u32,
+    /// instead of records; absent without rows, and from a node that ignores table_schema
+    #[prost(message, optional, tag = "6")]
+    pub table: ::core::option::Option<TablePage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TablePage {
+    /// an IPC message, or an encoded `TableShape`
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub rows: u32,
+    /// the key of the last row; `positions` contains only its position
+    #[prost(message, optional, tag = "3")]
+    pub last: ::core::option::Option<super::super::v1::Key>,
 }
 /// Asks which of these fields no record of the partition has.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

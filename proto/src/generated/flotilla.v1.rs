@@ -3867,6 +3867,10 @@ pub struct UpsertRequest {
     /// do not wait for models: the background fill computes the derived vectors of new texts
     #[prost(bool, tag = "9")]
     pub defer_embedding: bool,
+    /// Instead of records: an Arrow IPC stream with at most 1,000 rows, and the key in the column `key`. In UpsertStream, the next
+    /// whole IPC messages of a stream with any number of rows.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub table: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpsertResponse {
@@ -3903,7 +3907,7 @@ pub struct UpsertStreamResponse {
     /// number of records written
     #[prost(uint64, tag = "1")]
     pub upserted: u64,
-    /// number of requests applied
+    /// number of requests applied; with tables, of record batches
     #[prost(uint64, tag = "2")]
     pub batches: u64,
     /// its indexes serve as commit tokens
@@ -4119,7 +4123,7 @@ pub struct PatchRequest {
     /// as in UpsertRequest
     #[prost(uint64, tag = "6")]
     pub sync_term: u64,
-    #[prost(oneof = "patch_request::Target", tags = "2, 3")]
+    #[prost(oneof = "patch_request::Target", tags = "2, 3, 7")]
     pub target: ::core::option::Option<patch_request::Target>,
 }
 /// Nested message and enum types in `PatchRequest`.
@@ -4131,6 +4135,10 @@ pub mod patch_request {
         Patches(super::PatchList),
         #[prost(message, tag = "3")]
         Matching(super::PatchMatching),
+        /// An Arrow IPC stream with at most 1,000 rows. Each one patches the record of its column `key`. The names of the other
+        /// columns are dotted paths or vectors, and null removes the value.
+        #[prost(bytes, tag = "7")]
+        Table(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4166,6 +4174,9 @@ pub struct ReplaceRequest {
     /// at most 1,000 per message; if a key occurs twice, the last record wins
     #[prost(message, repeated, tag = "4")]
     pub records: ::prost::alloc::vec::Vec<Record>,
+    /// instead of records: the next whole messages of an Arrow IPC stream
+    #[prost(bytes = "bytes", tag = "5")]
+    pub table: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplaceResponse {
@@ -4236,6 +4247,49 @@ pub struct ScanRequest {
     /// only with order_by: at most 7 further fields, each for the records that are equal so far
     #[prost(message, repeated, tag = "14")]
     pub then_by: ::prost::alloc::vec::Vec<SortField>,
+    /// return only smaller keys. Not with order_by
+    #[prost(message, optional, tag = "15")]
+    pub before_key: ::core::option::Option<Key>,
+    /// for ScanStream: return an Arrow IPC stream instead of records. Not with `next`
+    #[prost(message, optional, tag = "16")]
+    pub table: ::core::option::Option<TableOptions>,
+}
+/// Options of a scan that returns a table.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableOptions {
+    /// An IPC stream with some or all columns of ScanPlan.schema; it overrides with_payload and with_vectors. Empty: the server
+    /// reads the records twice, first to find their types.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub schema: ::prost::bytes::Bytes,
+    /// sort by key also without a limit; otherwise only the rows of each record batch are sorted
+    #[prost(bool, tag = "2")]
+    pub sorted: bool,
+    /// only for PlanScan: store the present state as a moment of the history, and return its name
+    #[prost(bool, tag = "3")]
+    pub pin: bool,
+    /// only for PlanScan: the approximate number of rows of a split; 0: 100,000
+    #[prost(uint32, tag = "4")]
+    pub split_rows: u32,
+}
+/// The shape of the table that a scan returns.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanPlan {
+    /// an Arrow IPC stream without record batches
+    #[prost(bytes = "bytes", tag = "1")]
+    pub schema: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub rows: u64,
+    /// approximate size of the table
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Ascending keys, at most 10,000. Each one is the before_key of a split, and the from_key of the next one. Empty with order_by.
+    #[prost(message, repeated, tag = "4")]
+    pub boundaries: ::prost::alloc::vec::Vec<Key>,
+    /// with TableOptions.pin: append `@` and this to the collection; empty if it is a moment already
+    #[prost(string, tag = "5")]
+    pub moment: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub coverage: ::core::option::Option<Coverage>,
 }
 /// A page of a scan. All pages show each partition in the state of the first page. A node keeps that state for 60 s after each
 /// page, for at most 32 scans per partition.
@@ -4253,6 +4307,9 @@ pub struct ScanResponse {
     /// other partitions, or the first page left out the partition. Together, the pages may then lack records that always existed.
     #[prost(bool, tag = "4")]
     pub state_changed: bool,
+    /// with ScanRequest.table, instead of records: the next whole messages of the IPC stream
+    #[prost(bytes = "bytes", tag = "5")]
+    pub table: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CountRequest {
@@ -4507,6 +4564,13 @@ pub mod records_client {
                 )
                 .await
         }
+        ///Reads the records of a scan, and returns the schema of their table and keys that divide it for parallel readers.
+        pub async fn plan_scan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScanRequest>,
+        ) -> CallResult<super::ScanPlan> {
+            self.0.unary("/flotilla.v1.Records/PlanScan", request.into_request()).await
+        }
         ///Counts the records that match a filter.
         pub async fn count(
             &mut self,
@@ -4611,6 +4675,11 @@ pub mod records_server {
             &self,
             request: tonic::Request<super::ScanRequest>,
         ) -> CallResult<Self::ScanStreamStream>;
+        ///Reads the records of a scan, and returns the schema of their table and keys that divide it for parallel readers.
+        async fn plan_scan(
+            &self,
+            request: tonic::Request<super::ScanRequest>,
+        ) -> CallResult<super::ScanPlan>;
         ///Counts the records that match a filter.
         async fn count(
             &self,
@@ -4697,6 +4766,9 @@ pub mod records_server {
                         service,
                         |service, request| service.scan_stream(request),
                     )
+                }
+                "/flotilla.v1.Records/PlanScan" => {
+                    call.unary(service, |service, request| service.plan_scan(request))
                 }
                 "/flotilla.v1.Records/Count" => {
                     call.unary(service, |service, request| service.count(request))

@@ -219,7 +219,10 @@ calls!(
     fork: ForkRequest -> ForkResponse,
     get [Get if |get| get.keys.len() <= BATCHED_RECORDS_MAX]:
         GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
-    scan: ScanRequest -> ScanResponse => |response| reserve_records(&mut response.records),
+    scan: ScanRequest -> ScanResponse => |response| match &mut response.table {
+        Some(page) => reserve_records(std::slice::from_mut(&mut page.data)),
+        None => reserve_records(&mut response.records),
+    },
     search [Search if small_search]:
         SearchRequest -> SearchResponse => |response| reserve_records(&mut response.records),
     search_batch [SearchBatch if |batch| batch.searches.iter().all(small_search)]:

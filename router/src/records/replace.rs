@@ -19,6 +19,7 @@
 //! that sends faster than the partitions write has to wait.
 
 mod registration;
+mod source;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,17 +41,18 @@ use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{shard, v1};
-use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use self::registration::Registration;
+pub(crate) use self::source::ReplaceBatch;
+use self::source::{RecordSource, ReplaceStream, next};
 use crate::Router;
 use crate::admin::moments;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
-use crate::nodes::deadline::{Deadline, deadline_exceeded};
+use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
@@ -61,7 +63,7 @@ use crate::records::write::filter_warnings;
 use crate::request::datetime_warning;
 use crate::request::moment_queue::MomentCause;
 use crate::request::read_context::ReadContext;
-use crate::request::record_request::{Action, KeyVisitor, RecordRequest};
+use crate::request::record_request::RecordRequest;
 use crate::request::scope::{check_writable, current_caller};
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
@@ -73,35 +75,10 @@ const PART_INTERVAL: Duration = Duration::from_secs(15);
 const EMBEDDED_RECORDS_MAX: usize = 128;
 /// Their maximum size, unless there is only one.
 const EMBEDDED_BYTES_MAX: usize = 128 << 10;
-/// Maximum pause between two messages of the client.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// A pause between two parts after which a partition can have cancelled the replacement.
 const STALLED_AFTER: Duration = Duration::from_secs(50);
 /// Each such number of records extends the timeout of the last step by one second.
 const SETTLED_RECORDS_PER_SECOND: usize = 20_000;
-
-/// One message of a replacement. Only the first one has a collection, a filter and an id.
-#[derive(Default)]
-pub(crate) struct ReplaceBatch {
-    pub(crate) id: Option<v1::RequestId>,
-    /// The hash of the filter as the client has sent it.
-    pub(crate) hash: Option<ReplacementHash>,
-    pub(crate) records: Vec<Bytes>,
-    /// Whether the records were stored before, so that their vectors count as they are.
-    pub(crate) is_undo: bool,
-}
-
-impl Action for ReplaceBatch {
-    fn adds_records(&self) -> bool {
-        true
-    }
-
-    fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
-        keys::visit_records(&mut self.records, visit);
-    }
-}
-
-type ReplaceStream<'a> = BoxStream<'a, Result<RecordRequest<ReplaceBatch>, Status>>;
 
 /// The buffered records of one partition.
 #[derive(Default)]
@@ -151,7 +128,8 @@ pub async fn replace(
         .map_err(invalid)?;
     check_writable("collection", &first.collection)?;
     let placement = router.run_part(|deadline| router.placement.pinned(&first.collection, deadline)).await?;
-    let ReplaceBatch { id, hash, records, is_undo } = std::mem::take(&mut first.action);
+    let ReplaceBatch { id, hash, records, table, is_undo } = std::mem::take(&mut first.action);
+    let mut source = RecordSource::new(records, table, messages);
     let filter = with_stored_keys(router, &placement, first).await?.filter;
     let (filter, hash) = filter.zip(hash).ok_or_else(|| invalid(Violation::new("filter", "is missing")))?;
     schedule::prepare(usize::MAX).await;
@@ -175,7 +153,8 @@ pub async fn replace(
     let count = match committed_hash {
         None => {
             let settled = replacement.begin().await?;
-            let received = replacement.stream(&condition, records, messages).await?;
+            let received = replacement.stream(&condition, &mut source).await;
+            let received = received.map_err(|status| source.locate(status))?;
             undo_ms = moments::take_before(
                 router,
                 &replacement.placement,
@@ -188,7 +167,7 @@ pub async fn replace(
                 .extend(received.warning.into_iter().chain(received.derivation_warnings.sentences()));
             received.count
         }
-        Some(committed_hash) => replacement.check_retry(committed_hash, records, messages).await?,
+        Some(committed_hash) => replacement.check_retry(committed_hash, &mut source).await?,
     };
     let placement = replacement.placement.clone();
     let settled = replacement.settle(committed_hash.is_some(), count).await;
@@ -219,14 +198,6 @@ async fn with_stored_keys(
     Ok(message)
 }
 
-/// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].
-async fn next(messages: &mut ReplaceStream<'_>) -> Result<Option<RecordRequest<ReplaceBatch>>, Status> {
-    match tokio::time::timeout(MESSAGE_TIMEOUT, messages.next()).await {
-        Ok(message) => message.transpose(),
-        Err(_) => Err(deadline_exceeded(&format!("no message arrived for {} s", MESSAGE_TIMEOUT.as_secs()))),
-    }
-}
-
 impl Replacement {
     /// Opens the replacement. If the request was committed before, continues with that replacement and
     /// returns its hash.
@@ -244,18 +215,12 @@ impl Replacement {
 
     /// Reads the stream of a repeated request, and rejects another set than the committed one. Returns the
     /// number of records.
-    async fn check_retry(
-        &self,
-        committed_hash: u64,
-        first: Vec<Bytes>,
-        mut messages: ReplaceStream<'_>,
-    ) -> Result<usize, Status> {
+    async fn check_retry(&self, committed_hash: u64, source: &mut RecordSource<'_>) -> Result<usize, Status> {
         let mut hash = self.hash;
-        hash.add(&first).map_err(invalid)?;
-        let mut count = first.len();
-        while let Some(message) = next(&mut messages).await? {
-            hash.add(&message.action.records).map_err(invalid)?;
-            count += message.action.records.len();
+        let mut count = 0;
+        while let Some(records) = source.next(&self.placement.spec).await? {
+            hash.add(&records).map_err(invalid)?;
+            count += records.len();
         }
         if hash.value() == committed_hash {
             return Ok(count);
@@ -280,8 +245,7 @@ impl Replacement {
     async fn stream(
         &self,
         condition: &CompiledFilter,
-        first: Vec<Bytes>,
-        mut messages: ReplaceStream<'_>,
+        source: &mut RecordSource<'_>,
     ) -> Result<ReceivedSet, Status> {
         let mut buffers: BTreeMap<PartitionId, PartitionBuffer> = self
             .placement
@@ -291,7 +255,6 @@ impl Replacement {
             .collect();
         let mut received =
             ReceivedSet { count: 0, hash: self.hash, warning: None, derivation_warnings: Default::default() };
-        self.take(condition, first, &mut received, &mut buffers).await?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         loop {
             for (partition, buffer) in &mut buffers {
@@ -299,12 +262,12 @@ impl Replacement {
                     self.send(*partition, buffer).await?;
                 }
             }
-            let message = {
-                let next = next(&mut messages);
+            let records = {
+                let next = source.next(&self.placement.spec);
                 tokio::pin!(next);
                 loop {
                     match tokio::time::timeout_at(next_part_at, &mut next).await {
-                        Ok(message) => break message?,
+                        Ok(records) => break records?,
                         Err(_) => {
                             self.send_all(&mut buffers).await?;
                             next_part_at = Instant::now() + PART_INTERVAL;
@@ -312,12 +275,8 @@ impl Replacement {
                     }
                 }
             };
-            let Some(message) = message else { break };
-            if message.filter.is_some() || !message.collection.is_empty() || message.action.id.is_some() {
-                let reason = "is only allowed in the first message, like `filter` and `request`";
-                return Err(invalid(Violation::new("collection", reason)));
-            }
-            self.take(condition, message.action.records, &mut received, &mut buffers).await?;
+            let Some(records) = records else { break };
+            self.take(condition, records, &mut received, &mut buffers).await?;
             if Instant::now() >= next_part_at {
                 self.send_all(&mut buffers).await?;
                 next_part_at = Instant::now() + PART_INTERVAL;

@@ -18,8 +18,7 @@ mod pending;
 mod restricted;
 mod turns;
 
-use std::collections::BTreeMap;
-
+use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::action::Change;
 use flotilla_model::filter::Filter;
@@ -32,9 +31,7 @@ use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::content_hash::content_hash;
 use flotilla_proto::{shard, v1};
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -51,6 +48,7 @@ use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::reserve_calls;
 use crate::records::derived_vectors::{self, Derivation};
 use crate::records::read::keys;
+use crate::records::table_input::TableInput;
 use crate::request::moment_queue::MomentCause;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyRole, KeyVisitor, RecordRequest};
@@ -85,6 +83,8 @@ pub struct Write {
     pub sync_term: u64,
     /// Writes with the same number are one step of an undo; 0: none.
     pub undo_step: u64,
+    /// Messages of an Arrow IPC stream. Their rows become the records or the patches of `change`.
+    pub table: Option<Bytes>,
 }
 
 impl Write {
@@ -99,6 +99,7 @@ impl Write {
             embed_until: None,
             sync_term: 0,
             undo_step: 0,
+            table: None,
         }
     }
 
@@ -211,11 +212,27 @@ impl Acknowledgements {
 /// Checks a write, and applies it.
 pub(crate) async fn write(
     router: &Router,
-    request: RecordRequest<Write>,
+    mut request: RecordRequest<Write>,
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
     check_writable("collection", &request.collection)?;
     let placement = router.placement.pinned(&request.collection, deadline).await?;
+    let Some(table) = request.action.table.take() else {
+        return check_and_apply(router, placement, request, deadline).await;
+    };
+    let mut input = Box::<TableInput>::default();
+    input.fill(&mut request.action.change, table, &placement.spec).await?;
+    Box::pin(check_and_apply(router, placement, request, deadline))
+        .await
+        .map_err(|status| input.locate(status, 0))
+}
+
+async fn check_and_apply(
+    router: &Router,
+    placement: PinnedPlacement,
+    request: RecordRequest<Write>,
+    deadline: Deadline,
+) -> Result<WriteOutcome, Status> {
     schedule::prepare(check::work(&request)).await;
     let mut checked = check::check(&placement, &request).map_err(invalid)?;
     if let Some(restriction) = request.read.restriction.clone() {
@@ -444,68 +461,4 @@ impl WriteContext<'_> {
         let newer = self.router.placement.sequence_after(placement, self.deadline).next().await;
         newer.is_ok_and(|newer| !derived_vectors::dropped(&placement.spec, &newer.spec).is_empty())
     }
-}
-
-/// Applies the batches of a stream one after another.
-///
-/// # Errors
-/// The error of the first rejected batch, with the number of records that were acknowledged before.
-pub async fn upsert_stream(
-    router: &Router,
-    mut batches: BoxStream<'_, Result<RecordRequest<Write>, Status>>,
-) -> Result<v1::UpsertStreamResponse, Status> {
-    let mut response = v1::UpsertStreamResponse::default();
-    let mut indexes: BTreeMap<u64, v1::PartitionIndex> = BTreeMap::new();
-    let mut warnings: Vec<String> = Vec::new();
-    while let Some(batch) = batches.next().await {
-        let started = Instant::now();
-        let applied = match batch {
-            Ok(batch) => router.run_part(|deadline| write(router, batch, deadline)).await,
-            Err(status) => Err(status),
-        };
-        router.traffic.writes.record(started.elapsed(), &applied);
-        let batch_response = applied.map_err(|status| with_progress(&response, status))?;
-        response.upserted += batch_response.affected;
-        response.inserted += batch_response.inserted;
-        response.conflict_count += batch_response.conflicts.len() as u64;
-        response.batches += 1;
-        let coverage = batch_response.coverage.unwrap_or_default();
-        // A stream can have any number of batches, so the response contains only the first warnings, and the
-        // first truncation.
-        if warnings.is_empty() {
-            warnings = coverage.warnings;
-        } else if !warnings.iter().any(|warning| warning.starts_with(derived_vectors::TRUNCATION)) {
-            warnings.extend(
-                coverage
-                    .warnings
-                    .into_iter()
-                    .filter(|warning| warning.starts_with(derived_vectors::TRUNCATION)),
-            );
-        }
-        for index in coverage.indexes {
-            let newest = indexes.entry(index.partition).or_insert(index);
-            if index.log_index > newest.log_index {
-                *newest = index;
-            }
-        }
-    }
-    let count = u32::try_from(indexes.len()).unwrap_or(u32::MAX);
-    response.coverage = Some(v1::Coverage {
-        partitions_total: count,
-        partitions_answered: count,
-        indexes: indexes.into_values().collect(),
-        missing: Vec::new(),
-        warnings,
-    });
-    Ok(response)
-}
-
-fn with_progress(progress: &v1::UpsertStreamResponse, status: Status) -> Status {
-    let message = format!(
-        "{} batches with {} records were acknowledged before this error: {}",
-        progress.batches,
-        progress.upserted,
-        status.message()
-    );
-    Status::with_details(status.code(), message, bytes::Bytes::copy_from_slice(status.details()))
 }

@@ -6,8 +6,9 @@ mod search;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::action::{Change, Count, Get, PatchBatch, RecordContent, Scan, WriteMode};
+use flotilla_model::action::{Change, Count, Get, PatchBatch, RecordContent, Scan, TableOptions, WriteMode};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
 use flotilla_model::restriction::Restriction;
@@ -103,8 +104,15 @@ impl Decode<Scan> for v1::ScanRequest {
         let filter = filters.decode(self.filter)?;
         let order = scan_order_from_wire(&self.order_by, self.descending, self.order_from, &self.then_by)?;
         let from_key = self.from_key.map(|key| checked_key("from_key", key)).transpose()?;
+        let before_key = self.before_key.map(|key| checked_key("before_key", key)).transpose()?;
+        let table = self.table.map(|v1::TableOptions { schema, sorted, pin, split_rows }| TableOptions {
+            schema,
+            is_sorted: sorted,
+            is_pinned: pin,
+            split_rows,
+        });
         let content = RecordContent { with_payload, with_vectors, fields };
-        let action = Scan { limit, next, content, order, key_prefix, from_key };
+        let action = Scan { limit, next, content, order, key_prefix, from_key, before_key, table };
         Ok(RecordRequest { collection: self.collection, filter, read, action })
     }
 }
@@ -114,6 +122,7 @@ impl Decode<Write> for passed::UpsertRequest {
         let mode =
             WriteMode::from_wire(self.mode).ok_or_else(|| Violation::range("mode", 0, 3, self.mode))?;
         check_ttl(self.ttl_ms)?;
+        let table = checked_table(self.table, &self.records)?;
         let filter = filters.decode_for_hash(self.condition.as_mut())?;
         let sent_hash = self.condition.as_ref().map_or(0, hash_message);
         let write = Write::new(Change::Upsert { records: self.records, mode, ttl_ms: self.ttl_ms });
@@ -122,6 +131,7 @@ impl Decode<Write> for passed::UpsertRequest {
             sent_hash,
             sync_term: self.sync_term,
             undo_step: self.undo_step,
+            table,
             embed_until: self.defer_embedding.then(tokio::time::Instant::now),
             ..write
         };
@@ -157,8 +167,13 @@ impl Decode<Write> for v1::DeleteRequest {
 
 impl Decode<Write> for v1::PatchRequest {
     fn decode(self, filters: &mut FilterDecoder) -> Result<RecordRequest<Write>, ApiError> {
+        let mut table = None;
         let (filter, sent_hash, change) = match self.target {
             None => return Err(Violation::new("target", "is missing: set patches or matching").into()),
+            Some(patch_request::Target::Table(sent)) => {
+                table = Some(sent);
+                (None, 0, Change::Patch(PatchBatch::default()))
+            }
             Some(patch_request::Target::Patches(v1::PatchList { patches, mut condition, change })) => {
                 check_max("patches", "patches", BATCH_MAX, patches.len())?;
                 let filter = filters.decode_for_hash(condition.as_mut())?;
@@ -184,6 +199,7 @@ impl Decode<Write> for v1::PatchRequest {
             sent_hash,
             sync_term: self.sync_term,
             undo_step: self.undo_step,
+            table,
             ..Write::new(change)
         };
         Ok(RecordRequest::new(self.collection, filter, write))
@@ -194,9 +210,17 @@ impl Decode<ReplaceBatch> for passed::ReplaceRequest {
     fn decode(mut self, filters: &mut FilterDecoder) -> Result<RecordRequest<ReplaceBatch>, ApiError> {
         let filter = filters.decode_for_hash(self.filter.as_mut())?;
         let hash = self.filter.as_ref().map(ReplacementHash::new);
-        let batch = ReplaceBatch { id: self.request, hash, records: self.records, is_undo: false };
+        let table = checked_table(self.table, &self.records)?;
+        let batch = ReplaceBatch { id: self.request, hash, records: self.records, table, is_undo: false };
         Ok(RecordRequest::new(self.collection, filter, batch))
     }
+}
+
+fn checked_table(table: Bytes, records: &[Bytes]) -> Result<Option<Bytes>, Violation> {
+    if !table.is_empty() && !records.is_empty() {
+        return Err(Violation::new("table", "cannot be combined with records"));
+    }
+    Ok(Some(table).filter(|table| !table.is_empty()))
 }
 
 fn checked_key(location: &str, key: v1::Key) -> Result<Key, Violation> {

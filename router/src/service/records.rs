@@ -16,7 +16,7 @@ use super::{PublicApi, Reply, queries};
 use crate::Router;
 use crate::records::read::scan;
 use crate::records::write::{Write, WriteOutcome};
-use crate::records::{erasure, read, replace, write};
+use crate::records::{erasure, read, replace, upsert_stream, write};
 use crate::request::admission::Arrival;
 use crate::request::model_budget::{Payer, paid_by};
 use crate::request::record_request::{Action, RecordRequest};
@@ -75,7 +75,7 @@ impl Records for PublicApi {
     ) -> Reply<v1::UpsertStreamResponse> {
         let scope = self.0.scope(&request)?.for_steps();
         let (metadata, _, messages) = request.into_parts();
-        let work = write::upsert_stream(
+        let work = upsert_stream::write(
             &self.0,
             scoped_messages(&self.0, &scope, "upsert_stream", messages, ScopeCheck::EveryMessage),
         );
@@ -170,6 +170,10 @@ impl Records for PublicApi {
             page.map_err(|status| scope.localize_status(status))
         });
         Ok(Response::new(Box::pin(pages)))
+    }
+
+    async fn plan_scan(&self, request: Request<v1::ScanRequest>) -> Reply<v1::ScanPlan> {
+        self.serve(Operation::read("plan_scan"), request, scan::plan).await
     }
 
     async fn count(&self, request: Request<v1::CountRequest>) -> Reply<v1::CountResponse> {

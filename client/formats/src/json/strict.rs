@@ -1,5 +1,5 @@
 //! Parses JSON without a silent loss: rejects names that occur twice, and numbers that would be rounded
-//! ([`is_rounded`]).
+//! ([`check_numbers`]).
 
 use std::fmt;
 
@@ -7,13 +7,11 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Vis
 use serde_json::error::Category;
 use serde_json::{Map, Value as Json};
 
-use super::rounding::is_rounded;
+use super::check_numbers;
 use crate::text_width::truncate;
 
-/// Maximum number of characters of a name or number in an error.
+/// Maximum number of characters of a name in an error.
 const SHOWN_CHARS_MAX: usize = 64;
-/// No number below this one, and above its negative, is rounded.
-const LONG_NUMBERS_START: f64 = 1e11;
 /// The error for a number that no float can contain.
 pub const NUMBER_TOO_LARGE: &str = "the number is too large; the maximum is about 1.8e308";
 
@@ -22,19 +20,6 @@ pub fn exact_from(text: &[u8]) -> Result<Json, String> {
     let UniqueNames(json) = serde_json::from_slice(text).map_err(|error| reason(text, &error))?;
     check_numbers(&json, text)?;
     Ok(json)
-}
-
-/// Checks that no number was rounded when `text` was parsed as `json`.
-pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
-    let Some(number) = has_large_float(json).then(|| find_number(text, is_rounded)).flatten() else {
-        return Ok(());
-    };
-    let shown = truncate(number, SHOWN_CHARS_MAX);
-    Err(if number.contains('.') {
-        format!("the decimal {shown} would be rounded; write it as text")
-    } else {
-        format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
-    })
 }
 
 /// Returns whether JSON is invalid because of a number such as `1e400`.
@@ -122,43 +107,6 @@ impl<'de> Visitor<'de> for UniqueNamesVisitor {
         }
         Ok(Json::Object(fields))
     }
-}
-
-/// Returns whether a number was converted to a float that may have been rounded.
-fn has_large_float(json: &Json) -> bool {
-    match json {
-        Json::Number(number) => {
-            number.is_f64() && number.as_f64().is_some_and(|x| x.abs() >= LONG_NUMBERS_START)
-        }
-        Json::Array(items) => items.iter().any(has_large_float),
-        Json::Object(fields) => fields.values().any(has_large_float),
-        _ => false,
-    }
-}
-
-/// Returns the first number of valid JSON that satisfies a predicate, as it is written.
-pub fn find_number(text: &[u8], predicate: fn(&str) -> bool) -> Option<&str> {
-    let mut position = 0;
-    let mut is_string = false;
-    while let Some(byte) = text.get(position).copied() {
-        position += match byte {
-            b'\\' => 2,
-            b'-' | b'0'..=b'9' if !is_string => {
-                let rest = &text[position..];
-                let length = rest.iter().take_while(|byte| b"0123456789+-.eE".contains(*byte)).count();
-                let number = std::str::from_utf8(&rest[..length]).ok()?;
-                if predicate(number) {
-                    return Some(number);
-                }
-                length
-            }
-            _ => {
-                is_string ^= byte == b'"';
-                1
-            }
-        };
-    }
-    None
 }
 
 #[cfg(test)]

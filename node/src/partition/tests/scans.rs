@@ -21,7 +21,7 @@ async fn scan_continues_in_the_state_before_a_replacement() {
     let scan = async |after: Option<u64>, at: LogIndex, ownership: &Ownership| {
         let start = ScanStart::Key(KeyRange::after(after.map(Key::Number)));
         let parts = RecordParts::default();
-        let query = ScanQuery { filter: None, start, limit: 6, parts, keep_view: true };
+        let query = ScanQuery { filter: None, start, limit: 6, parts, keep_view: true, table_schema: None };
         replica.scan(query, ReadTerms { at, fresh: FRESH, ownership }).await.unwrap()
     };
     let first = scan(None, 0, &all_keys()).await;

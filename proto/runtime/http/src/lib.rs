@@ -14,6 +14,7 @@ mod openapi;
 mod request;
 mod response;
 mod schema;
+mod table;
 #[cfg(test)]
 mod tests;
 mod to_json;
@@ -35,7 +36,7 @@ use tower::ServiceExt as _;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use crate::request::CallOptions;
-use crate::schema::{JSON, JSON_LINES, Rpc, SCHEMA};
+use crate::schema::{ARROW, JSON, JSON_LINES, Rpc, SCHEMA};
 
 /// How long a browser may reuse the permission to send requests.
 const PREFLIGHT_AGE: Duration = Duration::from_secs(600);
@@ -96,16 +97,22 @@ async fn serve(State(calls): State<axum::Router>, request: Request) -> Response 
     // server without keys.
     let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or("none").trim();
-    if ![JSON, JSON_LINES].iter().any(|known| known.eq_ignore_ascii_case(media_type)) {
+    let is_table = ARROW.eq_ignore_ascii_case(media_type) && rpc.request_table().is_some();
+    if !is_table && ![JSON, JSON_LINES].iter().any(|known| known.eq_ignore_ascii_case(media_type)) {
         let error =
             Status::invalid_argument(format!("the content type must be {JSON}, got {media_type:.64}"));
         return rejection(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error);
     }
-    call(calls, rpc, request).await.unwrap_or_else(|error| json_error::response(&error))
+    call(calls, rpc, request, is_table).await.unwrap_or_else(|error| json_error::response(&error))
 }
 
-async fn call(calls: axum::Router, rpc: &'static Rpc, request: Request) -> Result<Response, Status> {
-    let options = CallOptions::of(&request)?;
+async fn call(
+    calls: axum::Router,
+    rpc: &'static Rpc,
+    request: Request,
+    is_table: bool,
+) -> Result<Response, Status> {
+    let options = CallOptions::of(&request, rpc, is_table)?;
     let Ok(response) = calls.oneshot(request::translate(request, rpc, &options)?).await;
     response::translate(response, rpc, &options).await
 }

@@ -10,8 +10,8 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::request::TIMEOUT_MS_MAX;
 use crate::schema::{
-    Cardinality, ENTRY_KEY, ENTRY_VALUE, EnumType, Field, JSON, JSON_LINES, Kind, MessageId, Notation, Rpc,
-    SCHEMA, VECTOR_INDICES, VECTOR_MEMBERS, VECTOR_VALUES,
+    ARROW, Cardinality, ENTRY_KEY, ENTRY_VALUE, EnumType, Field, JSON, JSON_LINES, Kind, MessageId, Notation,
+    Rpc, SCHEMA, VECTOR_INDICES, VECTOR_MEMBERS, VECTOR_VALUES,
 };
 
 pub fn describe() -> Json {
@@ -69,14 +69,22 @@ fn operation(path: &str, rpc: &Rpc, input: Direction) -> Json {
     for status in CODES.iter().map(|(.., status)| *status).chain([415]) {
         responses[status.to_string()] = json!({"$ref": "#/components/responses/Error"});
     }
-    json!({
+    let table = json!({"schema": {"type": "string", "contentMediaType": ARROW}});
+    if rpc.response_table().is_some() {
+        responses["200"]["content"][ARROW] = table.clone();
+    }
+    let mut operation = json!({
         "operationId": path.trim_start_matches(API_PREFIX).replace('/', "_"),
         "tags": [rpc.service],
         "description": rpc.doc,
         "parameters": [{"$ref": "#/components/parameters/timeout_ms"}, {"$ref": "#/components/parameters/vectors"}],
         "requestBody": {"required": true, "content": {request_type: {"schema": reference(&input.name(rpc.request))}}},
         "responses": responses,
-    })
+    });
+    if rpc.request_table().is_some() {
+        operation["requestBody"]["content"][ARROW] = table;
+    }
+    operation
 }
 
 /// Returns these messages and all that they contain, except the entries of maps.

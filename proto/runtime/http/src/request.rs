@@ -4,7 +4,7 @@
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::HeaderValue;
-use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
+use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
@@ -17,7 +17,8 @@ use futures::stream;
 use tonic::Status;
 
 use crate::from_json;
-use crate::schema::Rpc;
+use crate::schema::{ARROW, Rpc};
+use crate::table::{self, TableReader};
 use crate::to_json::{VectorFormat, record_count};
 
 /// Maximum size of the text of a message, and of a whole compressed stream.
@@ -31,12 +32,22 @@ pub struct CallOptions {
     timeout_ms: Option<u32>,
     pub vector_format: VectorFormat,
     pub accepts_gzip: bool,
+    /// See [`Rpc::response_table`]. Present if the caller accepts a table.
+    pub response_table: Option<[u32; 2]>,
+    /// If the body is a table: the other fields of the request, as objects of JSON.
+    table_options: Option<Vec<String>>,
 }
 
 impl CallOptions {
-    pub fn of(request: &Request) -> Result<CallOptions, Status> {
+    pub fn of(request: &Request, rpc: &Rpc, is_table: bool) -> Result<CallOptions, Status> {
         let accepts_gzip = request.headers().get(ACCEPT_ENCODING).is_some_and(accepts_gzip);
-        let mut options = CallOptions { accepts_gzip, ..CallOptions::default() };
+        let response_table = rpc.response_table().filter(|_| {
+            let mut accepted = request.headers().get_all(ACCEPT).iter();
+            accepted.any(|types| types.to_str().is_ok_and(|types| types.contains(ARROW)))
+        });
+        let table_options = is_table.then(Vec::new);
+        let mut options =
+            CallOptions { accepts_gzip, response_table, table_options, ..CallOptions::default() };
         for parameter in request.uri().query().unwrap_or_default().split_terminator('&') {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
             options.set(name, value).map_err(invalid)?;
@@ -45,6 +56,12 @@ impl CallOptions {
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), Violation> {
+        if let (Some(objects), "collection" | "request") = (&mut self.table_options, name) {
+            let parameter = format!("={value}");
+            let text: String = form_urlencoded::parse(parameter.as_bytes()).map(|(_, text)| text).collect();
+            objects.push(if name == "request" { text } else { serde_json::json!({name: text}).to_string() });
+            return Ok(());
+        }
         match (name, value) {
             ("vectors", "list") => self.vector_format = VectorFormat::List,
             ("vectors", "base64") => self.vector_format = VectorFormat::Base64,
@@ -74,9 +91,17 @@ pub fn translate(request: Request, rpc: &'static Rpc, options: &CallOptions) -> 
     if let Some(timeout) = options.timeout_ms.and_then(|millis| format!("{millis}m").try_into().ok()) {
         head.headers.insert("grpc-timeout", timeout);
     }
+    let compression = Compression::from_header(head.headers.get(CONTENT_ENCODING))?;
+    if let Some(objects) = &options.table_options {
+        if compression.is_some() {
+            return Err(invalid(Violation::new("content-encoding", "is not supported for a table")));
+        }
+        return Ok(Request::from_parts(head, TableReader::new(rpc, objects.clone(), body).into_body()));
+    }
     let reader = Box::new(JsonReader {
         rpc,
-        compression: Compression::from_header(head.headers.get(CONTENT_ENCODING))?,
+        compression,
+        table_request: options.response_table.map(|[number, _]| number),
         bytes_max: body.size_hint().upper().unwrap_or(u64::MAX).min(JSON_BYTES_MAX as u64) as usize,
         receiver: Some(BodyReceiver::new(body)),
         unread: Bytes::new(),
@@ -92,6 +117,8 @@ pub fn translate(request: Request, rpc: &'static Rpc, options: &CallOptions) -> 
 struct JsonReader {
     rpc: &'static Rpc,
     compression: Option<Compression>,
+    /// The number of the field that requests a table, if the caller accepts one.
+    table_request: Option<u32>,
     /// The limit, or the declared length of the body if that is less.
     bytes_max: usize,
     /// `None` after the end of the body.
@@ -111,6 +138,9 @@ impl JsonReader {
         let first_record = self.first_record;
         let framed =
             schedule::process(json.len(), || from_json::translate(&json, message_type, first_record)).await?;
+        if let Some(number) = self.table_request {
+            return table::with_field(&framed[PREFIX_BYTES..], number, &[]).map(Some);
+        }
         // The records of a replacement are one list, and the errors of the service count them over all
         // messages.
         if message_type.name == "ReplaceRequest" {

@@ -17,12 +17,14 @@ use flotilla_port::messages::PREFIX_BYTES;
 use flotilla_port::receive::ReservedBuffer;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::limit_trailers;
+use flotilla_table::ipc;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tonic::{Code, Status};
 
 use crate::request::CallOptions;
-use crate::schema::{JSON, JSON_LINES, MessageType, Rpc};
+use crate::schema::{ARROW, JSON, JSON_LINES, MessageType, Rpc};
+use crate::table;
 use crate::to_json::{self, VectorFormat};
 
 /// Smaller responses are not worth the time to compress them.
@@ -40,10 +42,14 @@ pub async fn translate(response: Response, rpc: &Rpc, options: &CallOptions) -> 
         unread: Bytes::new(),
         message_type: rpc.response.get(),
         vector_format: options.vector_format,
+        table_field: options.response_table.map(|[_, number]| number),
     };
     let first = lines.next().await?.unwrap_or_default();
     let is_stream = rpc.has_response_stream;
-    let is_compressed = options.accepts_gzip && (is_stream || first.len() >= COMPRESSED_BYTES_MIN);
+    let is_table = lines.table_field.is_some();
+    // The compression of a table would cost more than its scan.
+    let is_compressed =
+        options.accepts_gzip && !is_table && (is_stream || first.len() >= COMPRESSED_BYTES_MIN);
     let body = if is_compressed {
         compress(lines.into_stream(first))?
     } else if is_stream {
@@ -53,7 +59,8 @@ pub async fn translate(response: Response, rpc: &Rpc, options: &CallOptions) -> 
     };
     let mut response = Response::new(body);
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(if is_stream { JSON_LINES } else { JSON }));
+    let text_type = if is_stream { JSON_LINES } else { JSON };
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(if is_table { ARROW } else { text_type }));
     if is_compressed {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
@@ -73,11 +80,18 @@ struct ResponseLines {
     unread: Bytes,
     message_type: &'static MessageType,
     vector_format: VectorFormat,
+    /// Present if the body consists of the bytes in this field instead.
+    table_field: Option<u32>,
 }
 
 impl ResponseLines {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(message) = self.next_message().await? else { return Ok(None) };
+        if let Some(number) = self.table_field {
+            return table::field_of(message, number)
+                .map(Some)
+                .map_err(|error| Status::internal(error.to_string()));
+        }
         let mut line = ResponseText(ReservedBuffer::new(usize::MAX));
         let ResponseLines { message_type, vector_format, .. } = *self;
         schedule::process(message.len(), || {
@@ -110,9 +124,15 @@ impl ResponseLines {
 
     /// Returns all lines. An error becomes the last line.
     fn into_stream(self, first: Bytes) -> BoxStream<'static, Bytes> {
+        let is_table = self.table_field.is_some();
         let rest =
             stream::try_unfold(self, async |mut lines| Ok(lines.next().await?.map(|line| (line, lines))));
-        let rest = rest.map(|line| line.unwrap_or_else(|error| json_error::line(&error).into()));
+        let rest = rest.map(move |line| {
+            line.unwrap_or_else(|error| {
+                let line = Bytes::from(json_error::line(&error));
+                if is_table { ipc::broken_message(&line).into() } else { line }
+            })
+        });
         stream::iter([first]).chain(rest).boxed()
     }
 }

@@ -8,8 +8,9 @@ use std::sync::LazyLock;
 use axum::http::Uri;
 use prost::encoding::WireType;
 
-/// The content types of one message and of a stream.
+/// The content types of one message, of a table, and of a stream.
 pub const JSON: &str = "application/json";
+pub const ARROW: &str = flotilla_table::ipc::CONTENT_TYPE;
 pub const JSON_LINES: &str = "application/x-ndjson";
 
 /// A test proves that the descriptors are valid and use only supported types.
@@ -35,6 +36,20 @@ pub struct Rpc {
     pub has_response_stream: bool,
 }
 
+impl Rpc {
+    /// Returns the number of the request's field with messages of Arrow, if it has one.
+    pub fn request_table(&self) -> Option<u32> {
+        self.request.get().table_field().filter(|field| field.kind == Kind::Bytes).map(|field| field.number)
+    }
+
+    /// If the responses can be a stream of Arrow: the numbers of the field that requests it, and of the field
+    /// that contains it.
+    pub fn response_table(&self) -> Option<[u32; 2]> {
+        let fields = [self.request.get().table_field()?, self.response.get().table_field()?];
+        self.has_response_stream.then_some(fields.map(|field| field.number))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageId(usize);
 
@@ -52,6 +67,12 @@ pub struct MessageType {
     /// At most 64.
     pub fields: Vec<Field>,
     pub notation: Notation,
+}
+
+impl MessageType {
+    fn table_field(&self) -> Option<&Field> {
+        self.fields.iter().find(|field| field.name == "table" && field.kind != Kind::Text)
+    }
 }
 
 /// The form of a message in JSON.

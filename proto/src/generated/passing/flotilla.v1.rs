@@ -282,6 +282,13 @@ pub mod records_client {
                 )
                 .await
         }
+        ///Reads the records of a scan, and returns the schema of their table and keys that divide it for parallel readers.
+        pub async fn plan_scan(
+            &mut self,
+            request: impl tonic::IntoRequest<crate::v1::ScanRequest>,
+        ) -> CallResult<crate::v1::ScanPlan> {
+            self.0.unary("/flotilla.v1.Records/PlanScan", request.into_request()).await
+        }
         ///Counts the records that match a filter.
         pub async fn count(
             &mut self,
@@ -388,6 +395,11 @@ pub mod records_server {
             &self,
             request: tonic::Request<crate::v1::ScanRequest>,
         ) -> CallResult<Self::ScanStreamStream>;
+        ///Reads the records of a scan, and returns the schema of their table and keys that divide it for parallel readers.
+        async fn plan_scan(
+            &self,
+            request: tonic::Request<crate::v1::ScanRequest>,
+        ) -> CallResult<crate::v1::ScanPlan>;
         ///Counts the records that match a filter.
         async fn count(
             &self,
@@ -474,6 +486,9 @@ pub mod records_server {
                         service,
                         |service, request| service.scan_stream(request),
                     )
+                }
+                "/flotilla.v1.Records/PlanScan" => {
+                    call.unary(service, |service, request| service.plan_scan(request))
                 }
                 "/flotilla.v1.Records/Count" => {
                     call.unary(service, |service, request| service.count(request))

@@ -187,6 +187,10 @@ impl Action for Scan {
     }
 
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
-        self.from_key.iter_mut().for_each(|key| visit_key(key, KeyRole::ScanStart, visit));
+        // Both ends have the same rule, so that adjacent ranges neither overlap nor leave a gap.
+        self.from_key
+            .iter_mut()
+            .chain(&mut self.before_key)
+            .for_each(|key| visit_key(key, KeyRole::ScanStart, visit));
     }
 }

@@ -21,12 +21,13 @@
 //! missing, as the coverage of the earlier page reported.
 
 mod kept_views;
+mod node_page;
+mod table;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::action::Scan;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
@@ -36,13 +37,18 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::check_key_prefix;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{decode_key, key_to_wire, scan_to_wire};
+use flotilla_proto::convert::{key_to_wire, scan_to_wire};
 use flotilla_proto::{passed, shard};
-use futures::Stream;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::Status;
 
+use self::node_page::check_range;
+pub(crate) use self::node_page::{RecordPosition, check_page, starting_after};
+use self::table::NodePages;
+pub use self::table::plan;
 use super::token::{ScanPosition, ShownView, ShownViews};
 use super::{keys, records_per_call, token};
 use crate::Router;
@@ -72,7 +78,11 @@ pub async fn scan(
     if limit > LIMIT_MAX {
         return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
     }
-    ScanState::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
+    if request.action.table.is_some() {
+        return Err(invalid(Violation::new("table", "requires the method ScanStream")));
+    }
+    let capacity = PageCapacity { records: limit as usize, bytes: PAGE_BYTES };
+    ScanState::new(request).map_err(invalid)?.page(router, capacity, deadline).await
 }
 
 /// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an
@@ -80,7 +90,10 @@ pub async fn scan(
 pub async fn scan_stream(
     router: Arc<Router>,
     request: RecordRequest<Scan>,
-) -> Result<impl Stream<Item = Result<passed::ScanResponse, Status>> + Send + 'static, Status> {
+) -> Result<BoxStream<'static, Result<passed::ScanResponse, Status>>, Status> {
+    if request.action.table.is_some() {
+        return Box::pin(table::stream(router, request)).await;
+    }
     let remaining = if request.action.limit == 0 { u64::MAX } else { u64::from(request.action.limit) };
     let mut pages = PageStream { router, scan: ScanState::new(request).map_err(invalid)?, remaining };
     let first = pages.next().await?;
@@ -91,7 +104,7 @@ pub async fn scan_stream(
         let rest = if pages.is_over(&page) { None } else { Some(pages) };
         Ok(Some((page, rest)))
     });
-    Ok(futures::StreamExt::chain(futures::stream::iter([Ok(first)]), rest))
+    Ok(futures::stream::iter([Ok(first)]).chain(rest).boxed())
 }
 
 /// The state of a stream of pages.
@@ -103,7 +116,8 @@ struct PageStream {
 
 impl PageStream {
     async fn next(&mut self) -> Result<passed::ScanResponse, Status> {
-        let limit = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(STREAM_PAGE);
+        let records = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(STREAM_PAGE);
+        let capacity = PageCapacity { records, bytes: PAGE_BYTES };
         let router = &self.router;
         let scan = &mut self.scan;
         let started = Instant::now();
@@ -111,7 +125,7 @@ impl PageStream {
         query.set_request(&mut scan.request);
         let deadline = router.admission.within(None);
         let mut page =
-            router.run_unobserved_part(deadline, |deadline| scan.page(router, limit, deadline)).await;
+            router.run_unobserved_part(deadline, |deadline| scan.page(router, capacity, deadline)).await;
         query.finish(&mut page);
         router.traffic.reads.record(started.elapsed(), &page);
         let page = page?;
@@ -140,15 +154,10 @@ struct ScanState {
     has_changed: bool,
     /// Whether the next page is the first one, which contains the warnings.
     is_first: bool,
-}
-
-/// The position of a record in the sort order. All records of one scan use the same variant.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RecordPosition {
-    /// The record's key, in a scan by key.
-    Key(Key),
-    /// The opaque sort position that the nodes return, in a scan by a field.
-    Opaque(Vec<u8>),
+    /// Present if the nodes return pages of a table instead of records.
+    node_pages: Option<NodePages>,
+    /// Present if a second pass follows: the partitions that have returned records, and so keep their views.
+    read_partitions: Option<BTreeSet<PartitionId>>,
 }
 
 /// The fetched records of each partition, in the order of the placement.
@@ -166,9 +175,10 @@ struct Cursors {
 
 impl ScanState {
     fn new(request: RecordRequest<Scan>) -> Result<ScanState, Violation> {
-        let Scan { order, from_key, key_prefix, content, next, .. } = &request.action;
-        if from_key.is_some() && !order.is_by_key() {
-            return Err(Violation::new("from_key", "cannot be combined with order_by or descending"));
+        let Scan { order, from_key, before_key, key_prefix, content, next, .. } = &request.action;
+        if (from_key.is_some() || before_key.is_some()) && !order.is_by_key() {
+            let field = if from_key.is_some() { "from_key" } else { "before_key" };
+            return Err(Violation::new(field, "cannot be combined with order_by or descending"));
         }
         Projection::new(&content.fields)?;
         if let Some(prefix) = key_prefix {
@@ -189,30 +199,38 @@ impl ScanState {
             shown_layout: 0,
             has_changed: false,
             is_first,
+            node_pages: None,
+            read_partitions: None,
         })
+    }
+
+    async fn prepare(&mut self, router: &Router, deadline: Deadline) -> Result<(), Status> {
+        keys::convert_read(router, &mut self.request, deadline).await?;
+        let Scan { content, order, key_prefix, before_key, .. } = &self.request.action;
+        self.message = shard::ScanRequest {
+            shared_filter: self.request.node_filter(),
+            with_payload: content.with_payload,
+            with_vectors: content.with_vectors,
+            fields: content.fields.clone(),
+            key_prefix: key_prefix.clone().unwrap_or_default(),
+            before: before_key.as_ref().map(key_to_wire),
+            keep: true,
+            ..scan_to_wire(order)
+        };
+        Ok(())
     }
 
     /// Returns the next page. The first one contains warnings about unknown fields.
     async fn page(
         &mut self,
         router: &Router,
-        limit: usize,
+        capacity: PageCapacity,
         deadline: Deadline,
     ) -> Result<passed::ScanResponse, Status> {
         if self.collection.is_none() {
-            keys::convert_read(router, &mut self.request, deadline).await?;
-            let Scan { content, order, key_prefix, .. } = &self.request.action;
-            self.message = shard::ScanRequest {
-                shared_filter: self.request.node_filter(),
-                with_payload: content.with_payload,
-                with_vectors: content.with_vectors,
-                fields: content.fields.clone(),
-                key_prefix: key_prefix.clone().unwrap_or_default(),
-                keep: true,
-                ..scan_to_wire(order)
-            };
+            self.prepare(router, deadline).await?;
         }
-        let mut page = self.read_page(router, limit, deadline).await?;
+        let mut page = self.read_page(router, capacity, deadline).await?;
         if let Some(restriction) = &self.request.read.restriction {
             let cursors =
                 self.cursors.as_ref().ok_or_else(|| Status::internal("the page has no placement"))?;
@@ -233,13 +251,12 @@ impl ScanState {
     async fn read_page(
         &mut self,
         router: &Router,
-        limit: usize,
+        mut capacity: PageCapacity,
         deadline: Deadline,
     ) -> Result<passed::ScanResponse, Status> {
         let name = self.request.collection.clone();
         let mut placements = router.placement.sequence(&name, deadline);
         let mut page = Vec::new();
-        let mut capacity = PageCapacity { records: limit, bytes: PAGE_BYTES };
         loop {
             let cursors = match self.cursors.take() {
                 Some(cursors) => cursors,
@@ -280,7 +297,10 @@ impl ScanState {
         let is_ordered = !self.request.action.order.is_by_key();
         // After a layout change, the old views no longer match the ownership of the keys.
         let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
-        let limit = cursors.partition_limit(request.with_vectors, capacity.records);
+        let limit = match &self.node_pages {
+            Some(pages) => pages.rows_per_call,
+            None => cursors.partition_limit(request.with_vectors, capacity.records),
+        };
         let context = ReadContext { router, placement: &cursors.placement, options, deadline };
         let called: Vec<usize> = (0..cursors.runs.len())
             .filter(|ordinal| cursors.runs[*ordinal].records.is_empty() && cursors.runs[*ordinal].more)
@@ -308,11 +328,20 @@ impl ScanState {
                 Ok(PartitionResponse { value, node }) => {
                     cursors.answered[ordinal] = Some((node, value.log_index));
                     cursors.used_at[ordinal] = Instant::now();
-                    cursors.runs[ordinal] = check_page(value, last, is_ordered)
-                        .and_then(|run| check_prefix(run, &request.key_prefix))
-                        .map_err(|error| {
-                            Status::from(ApiError::Internal(format!("partition {id}: {error}")))
-                        })?;
+                    let run = match &mut self.node_pages {
+                        Some(pages) => pages.run(value, last),
+                        None => check_page(value, last, is_ordered),
+                    };
+                    let run = run.and_then(|run| check_range(run, &self.request.action));
+                    let run = run.map_err(|error| {
+                        Status::from(ApiError::Internal(format!("partition {id}: {error}")))
+                    })?;
+                    if let Some(partitions) =
+                        self.read_partitions.as_mut().filter(|_| !run.records.is_empty())
+                    {
+                        partitions.insert(id);
+                    }
+                    cursors.runs[ordinal] = run;
                 }
                 Err(status) => {
                     cursors.runs[ordinal].more = false;
@@ -348,7 +377,11 @@ impl ScanState {
     async fn change_placement(&mut self, placement: PinnedPlacement) -> Result<(), Status> {
         let cursors = match self.cursors.take() {
             Some(cursors) if placement.has_layout_of(&cursors.placement) => cursors.with_placement(placement),
-            _ => self.open(placement).await?,
+            _ => {
+                // The router may have to merge the rows of the new partitions itself.
+                self.has_changed |= self.node_pages.is_some();
+                self.open(placement).await?
+            }
         };
         self.cursors = Some(cursors);
         Ok(())
@@ -448,6 +481,7 @@ impl ScanState {
             next,
             coverage: Some(router.finish_coverage("scan", coverage)?),
             state_changed: self.has_changed,
+            table: Bytes::new(),
         })
     }
 }
@@ -484,98 +518,5 @@ impl Cursors {
             LIMIT_MAX as usize
         };
         share.clamp(1, per_call_max) as u32
-    }
-}
-
-/// Checks a node's page after `last`. A page out of order would lose records, and an empty page that is not
-/// the last one would cause an endless loop: both are rejected.
-pub(crate) fn check_page(
-    response: shard::ScanResponse,
-    last: Option<&RecordPosition>,
-    is_ordered: bool,
-) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
-    meter::charge(100 * response.records.len());
-    let mut run =
-        FetchedRecords { records: VecDeque::with_capacity(response.records.len()), more: response.more };
-    let mut positions = response.positions.into_iter();
-    for record in response.records {
-        let key = decode_key("record.key", &record)?;
-        let position = if is_ordered {
-            RecordPosition::Opaque(
-                positions.next().ok_or_else(|| Violation::new("page", "has fewer positions than records"))?,
-            )
-        } else {
-            RecordPosition::Key(key)
-        };
-        if run.records.back().map(|(position, _)| position).or(last).is_some_and(|before| *before >= position)
-        {
-            let key = decode_key("record.key", &record)?;
-            return Err(Violation::new("page", format!("key `{key}` is out of order")));
-        }
-        run.records.push_back((position, record));
-    }
-    if run.more && run.records.is_empty() {
-        return Err(Violation::new("page", "is empty, but is not the last one"));
-    }
-    Ok(run)
-}
-
-/// Checks that all keys have the prefix. Other keys come from a node version without support for prefixes.
-fn check_prefix(
-    run: FetchedRecords<RecordPosition, Bytes>,
-    prefix: &str,
-) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
-    if prefix.is_empty() || run.records.iter().all(|(position, _)| has_prefix(position, prefix)) {
-        return Ok(run);
-    }
-    Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
-}
-
-fn has_prefix(position: &RecordPosition, prefix: &str) -> bool {
-    matches!(position, RecordPosition::Key(key) if key.has_prefix(prefix))
-}
-
-/// Returns the request for the records after `last`.
-pub(crate) fn starting_after(
-    mut request: shard::ScanRequest,
-    last: Option<&RecordPosition>,
-) -> shard::ScanRequest {
-    match last {
-        Some(RecordPosition::Key(key)) => request.after = Some(key_to_wire(key)),
-        Some(RecordPosition::Opaque(position)) => request.after_position.clone_from(position),
-        None => {}
-    }
-    request
-}
-
-#[cfg(test)]
-mod tests {
-    use flotilla_proto::v1;
-    use prost::Message as _;
-
-    use super::*;
-
-    fn page(keys: &[u64], more: bool) -> shard::ScanResponse {
-        let record = |key: &u64| {
-            let key = Some(key_to_wire(&Key::Number(*key)));
-            Bytes::from(v1::Record { key, ..Default::default() }.encode_to_vec())
-        };
-        shard::ScanResponse {
-            records: keys.iter().map(record).collect(),
-            more,
-            log_index: 1,
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn invalid_node_page_is_rejected() {
-        let last = RecordPosition::Key(Key::Number(4));
-        let check = |page| check_page(page, Some(&last), false);
-        assert_eq!(check(page(&[5, 7], true)).unwrap().records.len(), 2);
-        assert!(!check(page(&[], false)).unwrap().more);
-        for invalid in [page(&[4, 5], true), page(&[6, 5], false), page(&[5, 5], false), page(&[], true)] {
-            assert!(check(invalid).is_err());
-        }
     }
 }

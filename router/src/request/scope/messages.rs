@@ -122,6 +122,7 @@ macro_rules! impl_record_response {
 impl_record_response!(
     v1::AggregateResponse.count,
     v1::CountResponse.count,
+    v1::ScanPlan.rows,
     passed::GetResponse.records.len(),
     passed::ScanResponse.records.len(),
 );

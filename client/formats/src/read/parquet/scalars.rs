@@ -7,8 +7,8 @@ use flotilla_model::record::Value;
 use half::f16;
 use parquet::data_type::Decimal;
 
-use crate::datetime::rfc3339_from_nanos;
 use crate::json;
+use flotilla_table::scalars::rfc3339_from_nanos;
 
 /// Maximum number of digits of a decimal. Parquet files of common tools have at most 76.
 const DIGITS_MAX: usize = 100;

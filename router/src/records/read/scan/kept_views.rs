@@ -26,14 +26,16 @@ const VIEW_USE_TIMEOUT: Duration = Duration::from_secs(1);
 const VIEW_USE_DIVISOR: u32 = 4;
 
 impl ScanState {
-    /// Uses the views of the partitions with buffered records that were not called for [`VIEW_USE_INTERVAL`].
+    /// Uses the views of the partitions with further records for this scan that were not called for [`VIEW_USE_INTERVAL`].
     pub(super) async fn keep_views(&mut self, router: &Router, deadline: Deadline) {
         let Some(Cursors { placement, runs, used_at, .. }) = &mut self.cursors else { return };
         let mut idle: Vec<(PartitionId, ShownView)> = Vec::new();
         for ((partition, run), used_at) in
             placement.partitions.iter().zip(runs.iter()).zip(used_at.iter_mut())
         {
-            if !run.records.is_empty()
+            let is_read_again =
+                self.read_partitions.as_ref().is_some_and(|read| read.contains(&partition.id));
+            if (is_read_again || !run.records.is_empty())
                 && used_at.elapsed() >= VIEW_USE_INTERVAL
                 && let Some(shown) = self.shown.get(&partition.id)
             {

@@ -1,12 +1,13 @@
 //! Reads stored payloads in place: skips, copies or passes on values without decoding them. The format is
-//! postcard, as serde derives it for [`Value`](flotilla_model::record::Value).
+//! postcard, as serde derives it for [`Value`](crate::record::Value).
 //!
 //! A payload contains its number of fields, then the name and value of each field. A value contains its type
 //! number, then its content: integers in zigzag encoding, text after its length, lists and maps after their
 //! number of elements.
 
 use flotilla_meter as meter;
-use flotilla_model::limits::NESTING_MAX;
+
+use crate::limits::NESTING_MAX;
 
 /// Maximum nesting depth of values.
 pub const DEPTH_MAX: usize = NESTING_MAX + 1;
@@ -39,12 +40,13 @@ pub enum ValueHead<'a> {
 
 /// Charges for reading and decoding a stored payload of this size.
 #[inline]
-pub(crate) fn charge_payload(bytes: usize) {
+pub fn charge_payload(bytes: usize) {
     meter::read(bytes);
     meter::charge(100 + bytes);
 }
 
 /// Reads the head of a value and advances `input` past it.
+#[inline]
 pub fn read_head<'a>(input: &mut &'a [u8]) -> Result<ValueHead<'a>, InvalidPayload> {
     Ok(match read_varint(input)? {
         0 => ValueHead::Null,
@@ -94,6 +96,7 @@ pub fn for_each_field(
 }
 
 /// Advances `input` past a value and everything nested in it.
+#[inline]
 pub fn skip_value(input: &mut &[u8]) -> Result<(), InvalidPayload> {
     if let Some((_, rest)) = short_text(input) {
         *input = rest;
@@ -104,6 +107,7 @@ pub fn skip_value(input: &mut &[u8]) -> Result<(), InvalidPayload> {
 
 /// Returns the text and the bytes after it, if `input` starts with a text shorter than 128 bytes. This is a
 /// fast path, because most values are short texts. Does not check for valid UTF-8.
+#[inline]
 pub fn short_text(input: &[u8]) -> Option<(&[u8], &[u8])> {
     match input {
         [4, len @ ..0x80, rest @ ..] => rest.split_at_checked(usize::from(*len)),
@@ -111,6 +115,7 @@ pub fn short_text(input: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
+#[inline]
 fn skip_nested(input: &mut &[u8], depth: usize) -> Result<(), InvalidPayload> {
     let depth = depth.checked_sub(1).ok_or(InvalidPayload)?;
     match read_varint(input)? {
@@ -135,18 +140,21 @@ fn skip_nested(input: &mut &[u8], depth: usize) -> Result<(), InvalidPayload> {
 }
 
 /// Skips a text without checking for valid UTF-8; only readers of a text check it.
+#[inline]
 fn skip_text(input: &mut &[u8]) -> Result<(), InvalidPayload> {
     let len = read_varint(input)?;
     take_bytes(input, len).map(drop)
 }
 
 /// Reads a text that follows its length.
+#[inline]
 pub fn read_text<'a>(input: &mut &'a [u8]) -> Result<&'a str, InvalidPayload> {
     let len = read_varint(input)?;
     std::str::from_utf8(take_bytes(input, len)?).map_err(|_| InvalidPayload)
 }
 
 /// Reads a varint: a count or a length.
+#[inline]
 pub fn read_varint(input: &mut &[u8]) -> Result<u64, InvalidPayload> {
     // Fast path: most values take one byte.
     if let [byte @ ..0x80, rest @ ..] = *input {
@@ -166,7 +174,8 @@ pub fn read_varint(input: &mut &[u8]) -> Result<u64, InvalidPayload> {
 }
 
 /// Returns the next `len` bytes, and advances `input` past them.
-pub(crate) fn take_bytes<'a>(input: &mut &'a [u8], len: u64) -> Result<&'a [u8], InvalidPayload> {
+#[inline]
+pub fn take_bytes<'a>(input: &mut &'a [u8], len: u64) -> Result<&'a [u8], InvalidPayload> {
     let len = usize::try_from(len).map_err(|_| InvalidPayload)?;
     let (taken, rest) = input.split_at_checked(len).ok_or(InvalidPayload)?;
     *input = rest;

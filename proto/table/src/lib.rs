@@ -1,0 +1,31 @@
+//! Converts records to Arrow record batches and back. `docs/src/arrow.md` describes the columns.
+//!
+//! ```text
+//! scan:  stored rows -> TableShape -> schema;  stored rows + schema -> PageBuilder -> IPC messages
+//! write: IPC messages -> Decoder -> record batches -> TableRows -> records or patches
+//! ```
+//!
+//! Invariant: writing the rows of a scan results in the records that it has read.
+
+mod batch_builder;
+pub mod cells;
+mod column;
+mod decoder;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+pub mod ipc;
+pub mod json;
+pub mod layout;
+mod original;
+mod page_builder;
+mod rows;
+pub mod scalars;
+mod shape;
+#[cfg(test)]
+mod tests;
+mod vectors;
+
+pub use decoder::{Decoder, read_schema};
+pub use page_builder::PageBuilder;
+pub use rows::TableRows;
+pub use shape::{Selection, TableShape};
