@@ -62,7 +62,7 @@ def test_types_and_fields_can_differ_between_pages(items):
     with pytest.warns(FlotillaWarning, match="'mixed'"):
         table = scan.to_arrow()
     texts = [str(2**53 + 1), None, "0.5"]
-    assert table.to_pydict() == {**columns, "mixed": texts, "$original.mixed": texts}
+    assert table.to_pydict() == {**columns, "n": [None] * 3, "mixed": texts, "$original.mixed": texts}
     frame = scan.to_pandas()
     assert (int(frame["late"][2]), list(frame["mixed"])) == (2**53 + 1, [2**53 + 1, None, 0.5])
     with pytest.raises(InvalidArgumentError, match="row 1: vector_name"):

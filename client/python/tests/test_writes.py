@@ -140,7 +140,13 @@ def test_mixed_columns_and_reserved_names_keep_their_values(items):
     items.upsert([Record(1, {"key": 1}), Record(2, {"key": "1"})])
     with pytest.warns(FlotillaWarning, match="several types"):
         table = items.scan().to_arrow()
-    assert table.to_pydict() == {"key": [1, 2], "$payload.key": ["1", '"1"'], "$original.key": ["1", '"1"']}
+    texts = ["1", '"1"']
+    assert table.to_pydict() == {
+        "key": [1, 2],
+        "n": [None] * 2,
+        "$payload.key": texts,
+        "$original.key": texts,
+    }
 
 
 def test_table_without_vectors_keeps_them_but_adds_no_record(items):

@@ -6,11 +6,9 @@ import re
 import sys
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
-
-import msgspec
 
 from ._caller import TIMEOUT_S_MAX, Caller, Message, Request
 from ._errors import FlotillaError, describe_outcome
@@ -24,7 +22,7 @@ _LARGE_BYTES = 32 * 1024
 _OVERTIMES = 3
 _BATCH_DIVISOR_MAX = 32
 _PROGRESS_DELAY_S = 1
-_ROW_PATH = re.compile(r"(?:records|patches|keys|searches)\[(\d+)\]\.?")
+_ROW_PATH = re.compile(r"(?:records|patches|keys|searches|table\.batches\[(\d+)\]\.rows)\[(\d+)\]\.?")
 
 
 class Progress:
@@ -72,14 +70,14 @@ def before_write() -> Generator[None, None, None]:
         raise
 
 
-def locate_row(error: FlotillaError, first_row: int) -> None:
-    """Replaces the server's position within a request by the row of the input."""
+def locate_row(error: FlotillaError, first_row: int, batch_starts: Sequence[int] = (0,)) -> None:
+    """Replaces the server's position within a request or a record batch by the row of the input."""
     if error.row is None and error.field and (match := _ROW_PATH.search(error.field)):
         field = error.field[match.end() :] or error.field.partition("[")[0]
         field = re.sub(r"^vectors\[(.*?)\]", r"vectors.\1", field)
         error.message = error.message.replace(error.field, field, 1)
         error.field = field
-        error.row = first_row + int(match[1])
+        error.row = first_row + batch_starts[int(match[1] or 0)] + int(match[2])
 
 
 def add_response(result: WriteResult, response: Message, first_row: int | None = None) -> WriteResult:
@@ -126,7 +124,7 @@ class BulkWrite:
         self,
         caller: Caller,
         method: str,
-        message: Callable[[msgspec.Raw], Message],
+        message: Callable[[Batch], Message],
         is_embedded: bool = False,
     ) -> None:
         self._caller = caller.with_long_attempts() if is_embedded else caller
@@ -192,7 +190,7 @@ class BulkWrite:
             not fingerprints.isdisjoint(pending.fingerprints) for pending in self._pending
         ):
             await self._finish_oldest()
-        request = self._caller.prepare(self._method, self._message(batch.encoded))
+        request = self._caller.prepare(self._method, self._message(batch))
         request.call.timeout = min(request.call.timeout + batch.embedding_s, TIMEOUT_S_MAX)
         if len(batch.encoded) >= _LARGE_BYTES and not self._is_embedded:
             # A second attempt would only queue behind the first one.

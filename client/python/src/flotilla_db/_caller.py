@@ -4,9 +4,12 @@ import contextlib
 import itertools
 import re
 import threading
+import urllib.parse
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeAlias, cast
+
+import msgspec
 
 from ._errors import invalid, warn
 from ._hosts import ReadPreference
@@ -21,7 +24,9 @@ def _methods(**services: str) -> frozenset[str]:
     return frozenset(f"{service}/{name}" for service, names in services.items() for name in names.split())
 
 
-_READS = _methods(records="get scan scan_stream count aggregate pipeline", search="search search_batch query")
+_READS = _methods(
+    records="get scan scan_stream plan_scan count aggregate pipeline", search="search search_batch query"
+)
 _WRITES = _methods(records="upsert upsert_stream delete patch replace")
 _REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
 _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
@@ -34,6 +39,8 @@ _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _met
 TIMEOUT_S_MAX = 99_999
 _MODEL_WAIT_S = 600
 _TOKENS_MAX = 1024
+# Proxies limit the length of a URL, often to 8 KiB.
+_QUERY_BYTES_MAX = 4096
 _COLLECTIONS_MAX = 1_000_000
 
 
@@ -124,6 +131,8 @@ class Caller:
         return {**message, "read": read} if read else message
 
     def _encode(self, method: str, message: Message) -> bytes:
+        if isinstance(message.get("table"), bytes):
+            message = {**message, "table": msgspec.Raw(msgspec.json.encode(message["table"]))}
         if method == "records/pipeline":
             reads = {name: self._with_read_options(message[name]) for name in message.keys() - {"timeout_ms"}}
             return encode({**message, **reads})
@@ -143,16 +152,19 @@ class Caller:
         request_id = None
         if method in _WRITES and first and not first.get("request"):
             request_id = self.transport.reserve_request_id()
-            first = {**first, "request": request_id}
+            first = dict[str, Any](first, request=request_id)
         body: bytes | Iterator[bytes]
+        table_request = _table_request(first)
         if method in _REQUEST_STREAMS:
             body = (
-                self._encode(method, each) for each in itertools.chain([first] if first else [], messages)
+                each["table"] if table_request else self._encode(method, each) + b"\n"
+                for each in itertools.chain([first] if first else [], messages)
             )
         else:
-            body = self._encode(method, first)
-        # A patch by filter can take long, and a retry would start it again.
-        has_short_attempts = method in _IDEMPOTENT and not first.get("matching")
+            body = first["table"] if table_request else self._encode(method, first)
+        # A patch by filter and a plan can take long, and a retry would start them again.
+        is_long = method == "records/plan_scan" or first.get("matching")
+        has_short_attempts = method in _IDEMPOTENT and not is_long
         call = Call(
             method,
             body,
@@ -162,6 +174,7 @@ class Caller:
             preference=self.options.read_preference if method in _READS else "master",
             has_binary_vectors=has_binary_vectors,
             has_response_stream=method in _RESPONSE_STREAMS,
+            table_request=table_request,
         )
         return Request(call, str(first.get("collection")), request_id)
 
@@ -193,6 +206,14 @@ class Caller:
             async for response in responses:
                 _report_warnings(response)
                 yield response
+
+
+def _table_request(message: Message) -> str:
+    """Returns the other fields of a write with a table, or nothing if the request must be JSON."""
+    if not isinstance(message.get("table"), bytes):
+        return ""
+    query = urllib.parse.quote(encode({name: message[name] for name in message if name != "table"}), safe="")
+    return query if len(query) <= _QUERY_BYTES_MAX else ""
 
 
 def _report_warnings(response: Message) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import secrets
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
 import numpy
 
-from ._bulk import BulkWrite, add_response, batches_with_progress, before_write, locate_row
+from ._bulk import BulkWrite, add_response, before_write, locate_row
 from ._caller import Caller, Message
 from ._errors import FlotillaError, NotFoundError, error_with_code, invalid
 from ._fill import wait_for_fill
@@ -19,10 +19,14 @@ from ._filters import FilterLike
 from ._input import (
     BATCH_ROWS_MAX,
     BATCH_TEXTS_MAX,
+    ArrowStream,
+    Batch,
     Data,
+    DataFrame,
     Input,
     Vectors,
     is_small,
+    is_table,
     key_batches,
     may_lack_vectors,
     pack,
@@ -44,19 +48,17 @@ from ._models import (
     WriteMode,
     WriteResult,
 )
-from ._partial_rows import complete
 from ._results import Hits, Records, aggregations_from_json, default_vector_name, records_from_json
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
 from ._schema import derived_models, fields_to_json, has_embedding, spec_from_json, vector_params
 from ._values import Key, Vector, keys_to_json, present, reject_mask, show, vector_to_json
+from ._writes import patch_message, replace_input, write_input
 from .agg import Aggregations
 from .stage import Stage
 
 _BATCH_HITS_MAX = 10_000
 _COMPACT_INTERVAL_S = 0.2
-# The server applies a replacement at least at this rate.
-_REPLACED_RECORDS_PER_S = 20_000
 
 
 def _selection(fields: Sequence[str] | None, with_vectors: bool) -> dict[str, Any]:
@@ -193,7 +195,7 @@ class AsyncCollection:
         if holders := ", ".join([*names, *response.get("holders", ())]):
             raise error_with_code("failed_precondition", f"deleted or replaced records remain in {holders}")
 
-    async def _input(self, data: Any, key: str, keys: Iterable[Key] | None, vectors: Vectors | None) -> Input:
+    async def _input(self, data: Any, key: str, keys: Any, vectors: Any, is_patch: bool = False) -> Input:
         kind: type[Any] = data.__class__
         are_records = issubclass(kind, list) and all(
             isinstance(row, Record) and not may_lack_vectors(row) for row in data
@@ -202,8 +204,8 @@ class AsyncCollection:
         with before_write():
             # An empty list has no batch that would create the collection.
             needs_schema = not (has_vector_names and is_small(data)) or (are_records and not data)
-            declared = (await self._spec_for_new_records()).vectors if needs_schema else {}
-            return Input(data, key, keys, vectors, declared)
+            spec = self._spec if is_patch else self._spec_for_new_records
+            return Input(data, key, keys, vectors, (await spec()).vectors if needs_schema else {}, is_patch)
 
     async def upsert(
         self,
@@ -240,18 +242,16 @@ class AsyncCollection:
             FlotillaError: With `field` and `row` for invalid input. The call is not atomic: `written` and
                 `uncertain` contain the rows that were or may have been written.
         """
-        source = await self._input(data, key, keys, vectors)
-        source.accepts_omissions = True
         request = self._request(mode=mode, ttl_ms=ttl_ms, condition=condition)
-        write = BulkWrite(
-            self._caller,
-            "records/upsert",
-            lambda records: {**request, "records": records},
-            source.has_embedding,
-        )
-        source.batch_divisor = write.batch_divisor
-        with contextlib.closing(batches_with_progress(source, self.name, progress)) as batches:
-            return await write.run(batches, functools.partial(complete, self._caller, self.name))
+        source = await self._input(data, key, keys, vectors)
+        return await write_input(self._caller, request, source, progress)
+
+    async def _write_once(
+        self, table: Data, *, request_id: Callable[[bytes], Message], is_patch: bool, key: str
+    ) -> WriteResult:
+        """For the tasks of distributed jobs: a repeated call with the same rows has the same batches."""
+        source = await self._input(table, key, None, None, is_patch)
+        return await write_input(self._caller, self._request(), source, False, request_id)
 
     async def replace(
         self,
@@ -269,45 +269,35 @@ class AsyncCollection:
         After an error, the old set remains, unless `uncertain` is not empty. The call is not retried.
         """
         source = await self._input(data, key, keys, vectors)
-        sent_rows: list[range] = []
-
-        def messages() -> Iterator[Message]:
-            yield self._request(filter=filter)
-            count = 0
-            for batch in batches_with_progress(source, self.name, progress):
-                yield {"records": batch.encoded}
-                count = batch.rows.stop
-                request.call.extra_wait += batch.embedding_s
-            sent_rows.append(range(count))
-            request.call.extra_wait += count / _REPLACED_RECORDS_PER_S
-
-        caller = self._caller.with_long_timeout() if source.has_embedding else self._caller
-        request = caller.prepare("records/replace", messages())
-        try:
-            return add_response(WriteResult(), await caller.finish(request))
-        except FlotillaError as error:
-            locate_row(error, 0)
-            error.written = []
-            error.uncertain = sent_rows if request.call.possible_effects and error.code != "aborted" else []
-            raise
+        return await replace_input(self._caller, self._request(filter=filter), source, progress)
 
     async def patch(
-        self, patches: Patch | Iterable[Patch], *, condition: FilterLike | None = None
+        self,
+        patches: Patch | Iterable[Patch] | Mapping[str, Any] | DataFrame | ArrowStream,
+        *,
+        key: str = "key",
+        vectors: Vectors | None = None,
+        condition: FilterLike | None = None,
     ) -> WriteResult:
         """Changes parts of records, in batches and with the errors of `upsert`.
 
+        A table, with `key` and `vectors` as in `upsert`, changes only its other columns. Their names are
+        dotted paths, and null removes the field or the vector.
+
         Records that do not exist, or that fail `condition` or `if_version`, are `conflicts` of the result.
         """
-        patches = [patches] if isinstance(patches, Patch) else patches
+        request = self._request(condition=condition)
+        if is_table(patches):
+            source = await self._input(patches, key, None, vectors, is_patch=True)
+            return await write_input(self._caller, request, source, False)
+        if key != "key" or vectors is not None:
+            raise invalid("patches", f"must be a table for key= or vectors=, got {show(patches)}")
+        items: Any = [patches] if isinstance(patches, Patch) else patches
         with before_write():
-            is_embedded = not is_small(patches) and has_embedding((await self._spec()).vectors)
-        write = BulkWrite(
-            self._caller,
-            "records/patch",
-            lambda batch: self._request(patches=present(patches=batch, condition=condition)),
-            is_embedded,
-        )
-        rows = (patch_to_json(patch, row) for row, patch in enumerate(patches))
+            is_embedded = not is_small(items) and has_embedding((await self._spec()).vectors)
+        message = functools.partial(patch_message, request)
+        write = BulkWrite(self._caller, "records/patch", message, is_embedded)
+        rows = (patch_to_json(patch, row) for row, patch in enumerate(items))
         return await write.run(pack(rows, "patches", is_embedded, divisor=write.batch_divisor))
 
     async def patch_matching(
@@ -334,10 +324,10 @@ class AsyncCollection:
         if len(batches) > 1:
             request |= {"undo_step": secrets.randbits(53)}
 
-        def message(batch: msgspec.Raw) -> Message:
+        def message(batch: Batch) -> Message:
             # Each erasure rewrites segments. The first one checks the rights; the last one covers the rest.
-            erases = permanent and (batch is batches[0].encoded or batch is batches[-1].encoded)
-            return {**request, "keys": batch, "permanent": erases}
+            erases = permanent and (batch is batches[0] or batch is batches[-1])
+            return {**request, "keys": batch.encoded, "permanent": erases}
 
         result = await BulkWrite(caller, "records/delete", message).run(batches)
         result.undo = "" if permanent else result.undo
@@ -596,6 +586,7 @@ class Collection:
     upsert = blocking(AsyncCollection.upsert)
     replace = blocking(AsyncCollection.replace)
     patch = blocking(AsyncCollection.patch)
+    _write_once = blocking(AsyncCollection._write_once)  # pyright: ignore[reportPrivateUsage]
     patch_matching = blocking(AsyncCollection.patch_matching)
     delete = blocking(AsyncCollection.delete)
     get = blocking(AsyncCollection.get)

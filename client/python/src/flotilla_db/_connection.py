@@ -132,6 +132,35 @@ class Connection:
             await self._receive(deadline)
         return self._decode(self._response.body)
 
+    async def wait_for_body(self, deadline: float) -> None:
+        """Waits for the first byte of a binary response, and raises the error of any other response."""
+        while not (self._response.body or self._response.is_complete):
+            await self._receive(deadline)
+        if self._parser.get_status_code() != 200:
+            await self.read_response(deadline)
+
+    async def read(self, size: int, timeout: float) -> bytes:
+        """Returns the next `size` bytes of the body, or fewer at its end. `timeout` applies to each pause."""
+        body = self._response.body
+        while len(body) < size and not self._response.is_complete:
+            await self._receive(time.monotonic() + timeout)
+        data = bytes(body[:size])
+        del body[:size]
+        return data
+
+    async def read_into(self, target: memoryview, timeout: float) -> bool:
+        """Like `read`, for large parts. Returns false if the body ends before `target` is full."""
+        body = self._response.body
+        while len(body) < len(target):
+            if self._response.is_complete:
+                return False
+            target[: len(body)] = body
+            target = target[len(body) :]
+            body.clear()
+            await self._receive(time.monotonic() + timeout)
+        target[:] = await self.read(len(target), timeout)
+        return True
+
     async def read_line(self, deadline: float | None) -> dict[str, Any] | None:
         """Returns the next message of a response stream, or `None` at its end."""
         body = self._response.body

@@ -19,6 +19,7 @@ HIGHLIGHTS = "$highlights"
 PASSAGES = "$passages"
 EXPIRY = "$expires_at_ms"
 FIELDS = "$fields"
+VERSION = "$version"
 PAYLOAD_PREFIX = "$payload."
 VECTOR_PREFIX = "$vectors."
 ORIGINAL_PREFIX = "$original."
@@ -31,13 +32,13 @@ _ENCODER = msgspec.json.Encoder(order="sorted")
 def is_reserved(name: object) -> bool:
     prefixes = (PAYLOAD_PREFIX, VECTOR_PREFIX, ORIGINAL_PREFIX)
     return isinstance(name, str) and (
-        name in (SCORE, HIGHLIGHTS, PASSAGES, EXPIRY, FIELDS) or name.startswith(prefixes)
+        name in (SCORE, HIGHLIGHTS, PASSAGES, EXPIRY, FIELDS, VERSION) or name.startswith(prefixes)
     )
 
 
 def field_column(name: str) -> str:
     # polars renames a column without a name.
-    return PAYLOAD_PREFIX + name if name in ("", "key", "vector", "default") or is_reserved(name) else name
+    return PAYLOAD_PREFIX + name if name in ("", "key", "vector", "default") or name[0] == "$" else name
 
 
 def json_texts(values: list[Any]) -> list[Any]:

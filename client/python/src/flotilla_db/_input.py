@@ -1,6 +1,7 @@
-"""Splits the input of a write into encoded batches. Tables are converted column by column."""
+"""Splits the input of a write into encoded batches. Tables are sent as Arrow if it has their types."""
 
 import dataclasses
+import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ import msgspec
 import numpy
 from numpy.typing import NDArray
 
+from ._arrow_input import arrow_table, record_batch, to_stream
 from ._columns import drop_nulls, kinds_of, restore_nulls
 from ._errors import InvalidArgumentError, invalid
 from ._frame_layout import (
@@ -18,11 +20,13 @@ from ._frame_layout import (
     ORIGINAL_PREFIX,
     PAYLOAD_PREFIX,
     VECTOR_PREFIX,
+    VERSION,
+    field_column,
     is_reserved,
     restore,
 )
 from ._models import Patch, Record, VectorParams
-from ._results import default_vector_name, optional_module
+from ._results import default_vector_name, has_pyarrow, optional_module
 from ._schema import has_embedding
 from ._values import (
     SupportsArray,
@@ -83,11 +87,16 @@ class Omission:
 class Batch:
     rows: range
     keys: list[int | str]
-    encoded: msgspec.Raw
+    encoded: Any
+    """JSON as `msgspec.Raw`, or an IPC stream of Arrow as `bytes`."""
     text_bytes: int = 0
     """The size of the texts in the payloads. 0 without a derived vector."""
     omissions: dict[int, Omission] = dataclasses.field(default_factory=dict[int, Omission])
     """By row. If there are any, `encoded` is a list of records."""
+
+    def content(self, json_field: str) -> dict[str, Any]:
+        """Returns the field of the request."""
+        return {"table" if isinstance(self.encoded, bytes) else json_field: self.encoded}
 
     @property
     def embedding_s(self) -> float:
@@ -186,9 +195,6 @@ def _as_matrix(column: Any) -> NDArray[Any] | None:
     if has_mask(column):
         return None
     try:
-        if hasattr(getattr(column, "type", None), "list_size") and not column.null_count:
-            lists = column.combine_chunks() if hasattr(column, "chunks") else column
-            column = numpy.asarray(lists.flatten()).reshape(len(lists), -1)
         matrix: NDArray[Any] = numpy.asarray(column)
         if matrix.dtype == object:
             matrix = numpy.asarray(matrix.tolist())
@@ -205,6 +211,20 @@ def _vector_column_to_json(column: Any, field: str, first_row: int) -> Any:
         # msgspec encodes bytes as base64.
         return restore_nulls(map(bytes, numpy.ascontiguousarray(matrix, dtype="<f4")), vectors)
     return [vector_to_json(vector, field, row) for row, vector in enumerate(vectors, first_row)]
+
+
+def _is_frame(data: Any) -> bool:
+    return any(hasattr(data.__class__, name) for name in ("iloc", "get_column", "column_names"))
+
+
+def is_table(data: Any) -> bool:
+    return isinstance(data, Mapping) or _is_frame(data) or hasattr(data.__class__, "__arrow_c_stream__")
+
+
+def _metadata(frame: Any) -> dict[str, Any]:
+    """Returns the metadata of the columns of an Arrow table, by the names of their fields."""
+    fields: Any = frame.schema if hasattr(frame.__class__, "column_names") else ()
+    return {field.name.removeprefix(PAYLOAD_PREFIX): field.metadata for field in fields}
 
 
 def _frame_columns(frame: Any) -> dict[str, Any]:
@@ -228,25 +248,38 @@ class _Parts:
     payload: dict[str, Any]
     originals: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
     expires_at_ms: Any = None
+    version: Any = None
     fields: Any = None
     lacks_vectors: bool = False
     vector_problem: str | None = None
 
+    def attributes(self) -> dict[str, Any]:
+        return present(expires_at_ms=self.expires_at_ms, version=self.version)
+
 
 class Input:
-    """The arguments of `upsert` and `replace`. `declared` contains the vectors of the collection.
+    """The arguments of `upsert`, `replace` or `patch`. `declared` contains the vectors of the collection.
 
     Unless `accepts_omissions` is set, rows that lack stored vectors or fields are errors.
     """
 
     def __init__(
-        self, data: Any, key: str, keys: Any, vectors: Any, declared: Mapping[str, VectorParams]
+        self,
+        data: Any,
+        key: str,
+        keys: Any,
+        vectors: Any,
+        declared: Mapping[str, VectorParams],
+        is_patch: bool = False,
     ) -> None:
         self._data: Any = [data] if isinstance(data, Record) else {} if data is None else data
         self._key = key
         self._keys = None if keys is None else _sliceable(keys, "keys")
         self.has_embedding = has_embedding(declared)
         self.accepts_omissions = False
+        self.accepts_arrow = True
+        self.is_patch = is_patch
+        self._declared = declared
         self._omissions: dict[int, Omission] = {}
         self._plain_vectors = [name for name, params in declared.items() if not params.embedding]
         self._rows_max = BATCH_TEXTS_MAX if self.has_embedding else BATCH_ROWS_MAX
@@ -297,14 +330,14 @@ class Input:
         has_side_columns = self._keys is not None or bool(self._vectors)
         if issubclass(kind, Mapping):
             yield from self._table_batches(self._dict_columns(data))
-        elif any(hasattr(kind, name) for name in ("iloc", "get_column", "column_names")):
-            yield from self._table_batches(_frame_columns(data))
+        elif _is_frame(data):
+            yield from self._table_batches(_frame_columns(data), _metadata(data))
         elif hasattr(kind, "__arrow_c_stream__"):
             reader = optional_module("pyarrow").RecordBatchReader.from_stream(data)
             first_row = 0
             for frame in [reader.read_all()] if has_side_columns else reader:
                 parts = self._split(_frame_columns(frame), self._keys, self._vectors)
-                yield from self._column_batches(parts, first_row)
+                yield from self._column_batches(parts, first_row, _metadata(frame))
                 first_row += len(frame)
         elif is_column(data) and not issubclass(kind, numpy.ndarray):
             yield from pack(
@@ -323,7 +356,7 @@ class Input:
         if self._keys is None:
             if self._key not in payload:
                 raise invalid("key", f"no column {self._key!r} in {list(fields)}; pass key= or keys=", row)
-            key = payload.pop("key") if self._key == "key" else payload[self._key]
+            key = payload.pop(self._key) if self._key == "key" or self.is_patch else payload[self._key]
         reserved = {name: payload.pop(name) for name in fields if is_reserved(name)}
         originals = _with_prefix(reserved, ORIGINAL_PREFIX)
         vectors = _with_prefix(reserved, VECTOR_PREFIX) | vectors
@@ -338,7 +371,11 @@ class Input:
             elif self._is_explicit:
                 raise invalid("vectors", f"no column {column!r} in {list(fields)}", row)
         payload |= _with_prefix(reserved, PAYLOAD_PREFIX)
-        parts = _Parts(key, vectors, payload, originals, reserved.get(EXPIRY), reserved.get(FIELDS))
+        parts = _Parts(key, vectors, payload, originals, reserved.get(EXPIRY), reserved.get(VERSION))
+        if self.is_patch:
+            _reject_partial_fields(reserved.get(FIELDS, []), payload)
+            return parts
+        parts.fields = reserved.get(FIELDS)
         parts.lacks_vectors = not vectors and not self._is_explicit
         if parts.lacks_vectors and self._vector_names and not self.has_embedding:
             expected = list(self._vector_names)[-1]
@@ -363,7 +400,7 @@ class Input:
                 parts.expires_at_ms = item.expires_at_ms
                 parts.fields = item.fields
                 parts.lacks_vectors = may_lack_vectors(item)
-                record["version"] = item.version
+                parts.version = item.version
             elif isinstance(item, Mapping):
                 parts = self._split(cast(Mapping[str, Any], item), key, vectors, row)
             else:
@@ -375,8 +412,8 @@ class Input:
                 # pandas represents a missing text as NaN.
                 if name in payload and isinstance(text, str):
                     (payload[name],) = restore([payload[name]], [text], ORIGINAL_PREFIX + name)
-            if parts.expires_at_ms is not None:
-                record["expires_at_ms"] = to_json(parts.expires_at_ms, "expires_at_ms", row)
+            for name, value in parts.attributes().items():
+                record[name] = to_json(value, name, row)
             self._note_omission(parts, parts.fields, row)
             yield record["key"], record
 
@@ -387,25 +424,59 @@ class Input:
         count = len(columns.get(self._key, ()) if self._keys is None else self._keys)
         return {name: columns[name] if name in columns else [data[name]] * count for name in data}
 
-    def _table_batches(self, columns: dict[str, Any]) -> Iterator[Batch]:
+    def _table_batches(self, columns: dict[str, Any], metadata: Any = None) -> Iterator[Batch]:
         parts = self._split(columns, self._keys, self._vectors)
         self.row_count = len(parts.key)
-        return self._column_batches(parts, 0)
+        return self._column_batches(parts, 0, metadata)
 
-    def _column_batches(self, table: _Parts, first_row: int) -> Iterator[Batch]:
+    def _has_omissions(self, table: _Parts) -> bool:
+        return table.fields is not None or bool(table.lacks_vectors and self._plain_vectors)
+
+    def _to_arrow(self, table: _Parts, metadata: dict[str, Any] | None) -> Any:
+        """Returns `None` for columns that need JSON. `metadata` is `None` for a dict of columns."""
+        names = {
+            name: PAYLOAD_PREFIX + name if name in self._declared else field_column(name)
+            for name in table.payload
+        }
+        columns = {"key": table.key}
+        columns |= {f"${name}": column for name, column in table.attributes().items()}
+        columns |= {VECTOR_PREFIX + name: column for name, column in table.vectors.items()}
+        columns |= {names[name]: column for name, column in table.payload.items()}
+        columns |= {ORIGINAL_PREFIX + name: texts for name, texts in table.originals.items() if name in names}
+        # The import of pyarrow costs more than it saves for lists and NumPy.
+        is_frame = metadata is not None or any(hasattr(column, "to_pylist") for column in columns.values())
+        if is_frame and self.accepts_arrow and not self._has_omissions(table) and has_pyarrow():
+            return arrow_table(columns, {names[name]: (metadata or {}).get(name) for name in names})
+        return None
+
+    def _column_batches(self, table: _Parts, first_row: int, metadata: Any) -> Iterator[Batch]:
         count = len(table.key)
         _check_lengths(table, count)
+        if (converted := self._to_arrow(table, metadata)) is not None:
+            encode = functools.partial(self._arrow_batches, converted, first_row)
+        else:
+            encode = functools.partial(self._json_batches, table, first_row)
         start = 0
         while start < count:
             stop = min(start + self._rows_max // self.batch_divisor(), count)
-            yield from self._encode_columns(table, start, stop, first_row)
+            yield from _bounded(encode, start, stop)
             start = stop
 
-    def _encode_columns(self, table: _Parts, start: int, stop: int, first_row: int) -> Iterator[Batch]:
+    def _arrow_batches(self, table: Any, first_row: int, start: int, stop: int) -> list[Batch]:
+        batch = record_batch(table, start, stop)
+        text_bytes = 0
+        if self.has_embedding:
+            fields = [name for name in batch.column_names if not name.startswith(VECTOR_PREFIX)]
+            text_bytes = batch.select(fields).nbytes
+        keys = batch["key"].to_numpy(zero_copy_only=False).tolist()
+        rows = range(first_row + start, first_row + stop)
+        return _if_small(Batch(rows, keys, to_stream(batch), text_bytes))
+
+    def _json_batches(self, table: _Parts, first_row: int, start: int, stop: int) -> Iterable[Batch]:
         rows = range(first_row + start, first_row + stop)
         part = _slice_table(table, start, stop)
-        keys = keys_to_json(part.key, "key", rows.start)
-        payload = {
+        part.key = keys_to_json(part.key, "key", rows.start)
+        payload = part.payload = {
             name: column_to_json(column, f"payload.{name}", rows.start)
             for name, column in part.payload.items()
         }
@@ -415,53 +486,71 @@ class Input:
                 payload[name], to_list(part.originals[name], name), ORIGINAL_PREFIX + name
             )
             has_nulls |= msgspec.Raw in kinds_of(payload[name])
-        expiries = (
-            None if part.expires_at_ms is None else column_to_json(part.expires_at_ms, EXPIRY, rows.start)
-        )
-        if has_nulls or part.fields is not None or (part.lacks_vectors and self._plain_vectors):
-            converted = dataclasses.replace(part, key=keys, payload=payload, expires_at_ms=expiries)
-            yield from pack(self._table_records(converted, rows), "data", self.has_embedding, rows.start)
-            return
+        for name, column in part.attributes().items():
+            setattr(part, name, column_to_json(column, f"${name}", rows.start))
+        if has_nulls or self.is_patch or self._has_omissions(part):
+            return pack(self._table_records(part, rows), "data", self.has_embedding, rows.start)
         vectors = {
             name: _vector_column_to_json(column, f"vectors.{name}", rows.start)
             for name, column in part.vectors.items()
         }
-        columns = present(key=keys, vectors=vectors, payload=payload, expires_at_ms=expiries)
+        columns = {"key": part.key, "vectors": vectors, "payload": payload, **part.attributes()}
         try:
             encoded = serialize(columns, "data", rows.start)
         except InvalidArgumentError:
             # The halves narrow the error down to its row.
             if len(rows) == 1:
                 raise
-        else:
-            text_bytes = _text_bytes(payload) if self.has_embedding else 0
-            if (len(encoded) <= _BATCH_BYTES_MAX and text_bytes <= BATCH_TEXT_BYTES) or len(rows) == 1:
-                yield Batch(rows, keys, msgspec.Raw(encoded), text_bytes)
-                return
-        middle = (start + stop) // 2
-        yield from self._encode_columns(table, start, middle, first_row)
-        yield from self._encode_columns(table, middle, stop, first_row)
+            return []
+        text_bytes = _text_bytes(payload) if self.has_embedding else 0
+        return _if_small(Batch(rows, part.key, msgspec.Raw(encoded), text_bytes))
 
     def _table_records(self, table: _Parts, rows: range) -> Iterator[tuple[int | str, Any]]:
-        """For tables with stored nulls or with omissions, which the columns of a request cannot contain."""
-        vectors = {name: vector_rows(column, "vectors") for name, column in table.vectors.items()}
+        """For patches, stored nulls and omissions, which the JSON columns of a request cannot contain."""
+        columns = {name: vector_rows(column, "vectors") for name, column in table.vectors.items()}
         fields = [None] * len(rows) if table.fields is None else to_list(table.fields, FIELDS)
+        attributes = table.attributes()
         for index, row in enumerate(rows):
-            record = present(
-                key=table.key[index],
-                vectors=vectors_to_json({name: column[index] for name, column in vectors.items()}, row),
-                payload={
-                    name: cells[index] for name, cells in table.payload.items() if cells[index] is not None
-                },
-                expires_at_ms=table.expires_at_ms and table.expires_at_ms[index],
-            )
-            self._note_omission(table, fields[index], row)
+            vectors = vectors_to_json({name: column[index] for name, column in columns.items()}, row)
+            payload = {
+                name: cells[index] for name, cells in table.payload.items() if cells[index] is not None
+            }
+            record: dict[str, Any] = {"key": table.key[index], "vectors": vectors}
+            if self.is_patch:
+                record["set"] = payload
+                record["unset"] = [name for name in table.payload if name not in payload]
+                record["unset_vectors"] = [name for name in columns if name not in vectors]
+                record |= present(if_version=table.version and table.version[index])
+            else:
+                record |= present(payload=payload, **{name: attributes[name][index] for name in attributes})
+                self._note_omission(table, fields[index], row)
             yield record["key"], record
+
+
+def _if_small(batch: Batch) -> list[Batch]:
+    is_small = len(batch.encoded) <= _BATCH_BYTES_MAX and batch.text_bytes <= BATCH_TEXT_BYTES
+    return [batch] if is_small or len(batch.rows) == 1 else []
+
+
+def _bounded(encode: Callable[[int, int], Iterable[Batch]], start: int, stop: int) -> Iterator[Batch]:
+    """Halves the rows for which `encode` returns an empty list."""
+    if batches := encode(start, stop):
+        yield from batches
+    else:
+        yield from _bounded(encode, start, (start + stop) // 2)
+        yield from _bounded(encode, (start + stop) // 2, stop)
 
 
 def may_lack_vectors(record: Record) -> bool:
     """Whether the record can be the result of a read without `with_vectors`."""
     return bool(record.version) and not record.vectors
+
+
+def _reject_partial_fields(selections: Any, payload: dict[str, Any]) -> None:
+    for path in _first_value(selections) or ():
+        if (name := path.partition(".")[0]) != path and name in payload:
+            problem = f"was read only in part, and would replace the whole field; name the column {path!r}"
+            raise invalid(f"payload.{name}", problem)
 
 
 def _with_prefix(columns: dict[str, Any], prefix: str) -> dict[str, Any]:
@@ -484,7 +573,7 @@ def _slice_table(table: _Parts, start: int, stop: int) -> _Parts:
             return {name: part(column) for name, column in cast(dict[str, Any], columns).items()}
         return None if columns is None else _slice(columns, start, stop)
 
-    names = ("key", "vectors", "payload", "originals", "expires_at_ms", "fields")
+    names = ("key", "vectors", "payload", "originals", "expires_at_ms", "version", "fields")
     return dataclasses.replace(table, **{name: part(getattr(table, name)) for name in names})
 
 

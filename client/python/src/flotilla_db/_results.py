@@ -5,9 +5,10 @@ from __future__ import annotations
 import abc
 import contextlib
 import html
-import importlib
+import importlib.util
 import itertools
 import operator
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -57,6 +58,10 @@ def optional_module(name: str) -> Any:
         raise ImportError(f"this conversion requires {name}: pip install {name}") from error
 
 
+def has_pyarrow() -> bool:
+    return importlib.util.find_spec("pyarrow") is not None
+
+
 def _add_columns(columns: Columns, added: Columns, prefix: str) -> Columns:
     for name, values in added.items():
         while name in columns:
@@ -103,8 +108,12 @@ def _arrow_column(name: str, values: list[Any]) -> Any:
         # Arrow converts some values instead of rejecting them, such as a text among lists.
         if _has_one_type(values) or _are_restorable(column.to_pylist(), builtins):
             return column
-    warn(f"the column {name!r} has values of several types, and is converted to JSON text")
+    warn_of_json(name)
     return pyarrow.array(json_texts(builtins))
+
+
+def warn_of_json(column: str) -> None:
+    warn(f"the column {column!r} has values of several types, and is converted to JSON text")
 
 
 def _as_passage_vectors(vector: Any) -> PassageVectors:
@@ -116,7 +125,14 @@ def _has_one_type(values: list[Any]) -> bool:
     return len(kinds) <= 1 and kinds.isdisjoint({list, dict}) and not _is_unsigned(values)
 
 
+def _boolean_count(values: list[Any]) -> int:
+    return len(re.findall(rb"[:,\[](?:true|false)", msgspec.json.encode(values)))
+
+
 def _are_restorable(cells: list[Any], values: list[Any]) -> bool:
+    # Among floats, Arrow converts true to 1.0, which is equal only in Python.
+    if _boolean_count(cells) != _boolean_count(values):
+        return False
     return cells == values or restore(cells, json_texts(values), "") == values
 
 

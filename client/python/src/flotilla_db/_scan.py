@@ -1,17 +1,22 @@
-"""Iterators over the pages of a scan."""
+"""Iterators over the pages of a scan, and its results as tables."""
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy
 from numpy.typing import NDArray
 
+from . import _arrow_results
+from ._arrow import read_batches
 from ._caller import Caller, Message
 from ._errors import error_with_code, invalid
+from ._frame_layout import FIELDS
 from ._models import Record
-from ._results import Records, records_from_json
+from ._results import Records, has_pyarrow, optional_module, records_from_json, warn_of_json
 from ._runtime import blocking, iterate
 from ._values import present
 
@@ -20,6 +25,7 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
+_LIMIT_END = 2**32
 _STATE_CHANGED = (
     "the scan could omit records, because a partition has moved or more than 60 s passed between two pages; "
     "start it again, with a smaller page_size if the pages take long"
@@ -77,28 +83,71 @@ class AsyncScan:
             records.extend(page)
         return records
 
-    async def to_pandas(self) -> pandas.DataFrame:
-        """Reads all pages. See `Records.to_pandas`."""
-        return (await self.to_list()).to_pandas()
+    async def _batches(self, is_sorted: bool) -> AsyncGenerator[pyarrow.RecordBatch, None]:
+        arrow = optional_module("pyarrow")
+        # For the server, the limit 0 means all records.
+        limit = None if self._limit is None or self._limit >= _LIMIT_END else max(self._limit, 1)
+        request = {**self._request, **present(limit=limit), "table": {"sorted": is_sorted}}
+        paths = self._request.get("fields")
+        # All batches share this column.
+        selections = ()
+        async with contextlib.aclosing(read_batches(self._caller, request)) as batches:
+            async for received in batches:
+                batch: Any = received[: self._limit]
+                if paths is not None:
+                    if len(selections) <= len(batch):
+                        selection = arrow.scalar(list(paths), arrow.list_(arrow.string()))
+                        selections = arrow.repeat(selection, len(batch) + 1)
+                    batch = batch.append_column(FIELDS, selections[: len(batch)])
+                yield batch
 
-    async def to_polars(self) -> polars.DataFrame:
-        """Reads all pages. See `Records.to_polars`."""
-        return (await self.to_list()).to_polars()
+    async def _table(self, is_sorted: bool = False) -> Any:
+        table = optional_module("pyarrow").Table.from_batches(
+            [each async for each in self._batches(is_sorted)]
+        )
+        if is_sorted or self._request.get("order_by") or self._request.get("descending"):
+            return table
+        try:
+            # This is cheaper than the merge of a router.
+            return _arrow_results.sort_by_key(table)
+        except ValueError:
+            return await self._table(is_sorted=True)
+
+    def to_batches(self) -> AsyncGenerator[pyarrow.RecordBatch, None]:
+        """Yields the table of `to_arrow` in parts as they arrive: at least one, which can be empty."""
+        return self._batches(is_sorted=True)
 
     async def to_arrow(self) -> pyarrow.Table:
-        """Reads all pages. See `Records.to_arrow`."""
-        return (await self.to_list()).to_arrow()
+        """Reads all records as one table. See `Records.to_arrow`."""
+        table = await self._table()
+        for field in filter(_arrow_results.is_json, table.schema):
+            warn_of_json(field.name)
+        return table
+
+    async def to_pandas(self) -> pandas.DataFrame:
+        """Reads all records. See `Records.to_pandas`."""
+        if not has_pyarrow():
+            return (await self.to_list()).to_pandas()
+        return _arrow_results.to_pandas(await self._table())
+
+    async def to_polars(self) -> polars.DataFrame:
+        """Reads all records. See `Records.to_polars`."""
+        return optional_module("polars").DataFrame(await self.to_arrow())
 
     async def to_numpy(self, vector_name: str | None = None) -> NDArray[numpy.float32]:
-        """Reads all pages. See `Records.to_numpy`."""
-        return (await self.to_list()).to_numpy(vector_name)
+        """Reads the vectors of all records. See `Records.to_numpy`."""
+        request = {**self._request, "with_payload": False, "fields": None}
+        vectors = AsyncScan(self._caller, present(**request), self._limit, self._page_size)
+        matrix = _arrow_results.to_numpy(await vectors._table(), vector_name) if has_pyarrow() else None
+        # The records also show the row and the cause of an error.
+        return (await vectors.to_list()).to_numpy(vector_name) if matrix is None else matrix
 
 
 class Scan:
     """An iterable of records that reads one page at a time. Each iteration starts a new scan.
 
     All pages show the state of the first one. If the server has lost that state, for example 60 s after the
-    previous page, the iteration raises `UnavailableError`.
+    previous page, the iteration raises `UnavailableError`. Tables and frames arrive as one stream of Arrow.
     """
 
     def __init__(self, inner: AsyncScan) -> None:
@@ -107,6 +156,18 @@ class Scan:
     def pages(self) -> Iterator[Records[Record]]:
         """Yields lists of 1 to `page_size` records."""
         return iterate(self._inner.pages())
+
+    def to_batches(self) -> Iterator[pyarrow.RecordBatch]:
+        """Yields the table of `to_arrow` in parts as they arrive: at least one, which can be empty."""
+        return iterate(self._inner.to_batches())
+
+    def __arrow_c_stream__(self, requested_schema: Any = None) -> Any:
+        batches = self.to_batches()
+        first = next(batches)
+        reader = optional_module("pyarrow").RecordBatchReader
+        return reader.from_batches(first.schema, itertools.chain([first], batches)).__arrow_c_stream__(
+            requested_schema
+        )
 
     def __repr__(self) -> str:
         return "<Scan: iterate over it, or call to_list() or to_pandas()>"

@@ -35,6 +35,7 @@ _GRACE_S = 0.1
 _RETRY_SHARE_MIN = 0.02
 # The number of consecutive calls to one of several equal hosts.
 _CALLS_PER_TURN = 8
+_ARROW = "application/vnd.apache.arrow.stream"
 # Independent of `random.seed` and of `fork`.
 _random = random.SystemRandom()
 
@@ -50,6 +51,10 @@ class Call:
     preference: ReadPreference
     has_binary_vectors: bool = False
     has_response_stream: bool = False
+    # The response is a stream of Arrow.
+    reads_table: bool = False
+    # If the body is a stream of Arrow: the other fields of the request, as JSON in the encoding of URLs.
+    table_request: str = ""
     # Seconds that the response may take in addition to the timeout.
     extra_wait: float = 0
     # Further seconds for one more attempt, if the server is too slow for the timeout.
@@ -123,12 +128,18 @@ class Transport:
 
     def _head(self, call: Call, host: Host, timeout: float) -> bytes:
         parameters = ["vectors=base64"] if call.has_binary_vectors else []
+        if call.table_request:
+            parameters.append(f"request={call.table_request}")
         if isinstance(call.body, bytes):
-            content = f"content-type: application/json\r\ncontent-length: {len(call.body)}"
+            kind = _ARROW if call.table_request else "application/json"
+            content = f"content-type: {kind}\r\ncontent-length: {len(call.body)}"
             if not call.has_response_stream:
                 parameters.append(f"timeout_ms={max(round(timeout * 1000), 1)}")
         else:
-            content = "content-type: application/x-ndjson\r\ntransfer-encoding: chunked"
+            kind = _ARROW if call.table_request else "application/x-ndjson"
+            content = f"content-type: {kind}\r\ntransfer-encoding: chunked"
+        if call.reads_table:
+            content += f"\r\naccept: {_ARROW}"
         target = f"/v1/{call.method}?{'&'.join(parameters)}".removesuffix("?")
         headers = f"host: {host.address.authority}\r\n{self._authorization}{content}"
         return f"POST {target} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
@@ -148,7 +159,7 @@ class Transport:
         elif await connection.send(head, timeout):
             # If the iterator raises, the stream gets no end, and the server discards a replacement.
             for message in call.body:
-                if not await connection.send_chunk(message + b"\n", timeout):
+                if not await connection.send_chunk(message, timeout):
                     return connection
             await connection.send_chunk(b"", timeout)
         return connection
@@ -167,6 +178,8 @@ class Transport:
         try:
             connection = call.in_flight[1] if call.in_flight else await self._send(call, host, timeout)
             if call.has_response_stream:
+                if call.reads_table:
+                    await connection.wait_for_body(started + timeout + call.extra_wait + _GRACE_S)
                 return {}
             if not isinstance(call.body, bytes):
                 started = time.monotonic()

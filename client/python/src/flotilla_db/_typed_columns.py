@@ -93,15 +93,10 @@ def typed_list(column: Any) -> list[Any]:
     kind: Any = getattr(column, "dtype", None)
     if hasattr(kind, "pyarrow_dtype"):
         return typed_list(getattr(column, "array", column).__arrow_array__())
-    if hasattr(column, "n_chunks"):
-        # Arrow converts the children of nested types. For nanoseconds, `to_list` would drop digits.
-        if re.search(r"\(.*(Float16|Float32|Datetime.*'ns'|arrow\.json)", str(kind)):
-            return typed_list(column.to_arrow())
-        if str(kind) == "Time":
-            return map_column(_time_text, column.to_physical().to_list())
-        if str(kind).startswith("Datetime"):
-            return datetime64_texts(column.to_numpy())
-    elif str(kind) == "category":
+    # polars would widen floats and drop nanoseconds.
+    if hasattr(column, "n_chunks") and re.search(r"Float16|Float32|Datetime|Time|arrow\.json", str(kind)):
+        return typed_list(column.to_arrow())
+    if str(kind) == "category":
         kind = kind.categories.dtype
     return _convert(plain_list(column), getattr(kind, "subtype", kind))
 

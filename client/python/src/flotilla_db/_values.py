@@ -216,8 +216,12 @@ def vector_rows(column: Any, field: str) -> list[Any]:
     return list(column) if getattr(column, "ndim", 1) > 1 else plain_list(_checked_column(column, field))
 
 
+def _is_real(array: NDArray[Any]) -> bool:
+    return array.dtype.kind in "fiub" or array.dtype.name == "bfloat16"
+
+
 def fits_float32(array: NDArray[Any]) -> bool:
-    if array.dtype.kind not in "fiub":
+    if not _is_real(array):
         return False
     # For the vector of a search, this is faster than two reductions.
     if array.dtype == numpy.float32 and array.ndim == 1:
@@ -265,7 +269,7 @@ def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
             array = numpy.asarray(array.tolist())
     except ValueError:
         raise invalid(field, "the vectors of a multivector must have the same length", row) from None
-    if array.dtype.kind not in "fiub":
+    if not _is_real(array):
         raise invalid(field, f"must contain real numbers, got dtype {array.dtype}: {show(vector)}", row)
     if array.ndim not in (1, 2):
         raise invalid(field, f"must have the shape (dims,) or (members, dims), got {array.shape}", row)
