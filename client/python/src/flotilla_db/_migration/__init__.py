@@ -145,16 +145,16 @@ def _copy(plan: Plan, target: Collection, position: Checkpoint, path: Path, bar:
     total = plan.source.count()
     written = 0
     # The comparison collects the notes, because only it reads all records in one call.
-    for page in plan.pages(position.cursor, Notes()):
+    for page in plan.pages(position.cursor, Notes(), keeps_tables=True):
         try:
-            target.upsert(page.records, progress=False)
+            target.upsert(page.records if page.table is None else page.table, vectors={}, progress=False)
         except FlotillaError as error:
             # The caller cannot find a record by its position in a page.
             if error.row is not None:
-                error.message = f"record {page.records[error.row].key!r}: {error.message}"
+                error.message = f"record {page.key(error.row)!r}: {error.message}"
             error.row = error.written = error.uncertain = None
             raise
-        written += len(page.records)
+        written += page.count
         position = position.after(page)
         position.save(path)
         bar.update(position.copied, total)

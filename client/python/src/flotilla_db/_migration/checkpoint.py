@@ -28,7 +28,7 @@ class Checkpoint(msgspec.Struct, frozen=True):
             raise invalid("checkpoint", f"{path} exists and is not a checkpoint: {error}") from None
 
     def after(self, page: Page) -> Checkpoint:
-        copied = self.copied + len(page.records)
+        copied = self.copied + page.count
         return Checkpoint(self.source, self.target_id, page.next, copied, is_complete=page.next is None)
 
     def save(self, path: Path) -> None:

@@ -5,10 +5,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from .._errors import invalid
-from .._models import Distance, Record, VectorParams
+from .._models import Distance, VectorParams
 from .._results import optional_module
-from .._values import to_list, vector_rows
-from .source import Cursor, Notes, Page, Source, unpack_bits
+from .source import Cursor, Notes, Page, Source
 
 _DISTANCES: dict[str, Distance] = {"cosine": "cosine", "dot": "dot", "l2": "euclidean", "hamming": "hamming"}
 # By the predicates of `pyarrow.types`.
@@ -76,16 +75,7 @@ class LanceSource(Source):
     def read(self, cursor: Cursor, limit: int, notes: Notes) -> Page:
         offset = int(cursor or 0)
         rows = self._table.search().offset(offset).limit(limit).to_arrow()
-        records = [Record(key) for key in rows[self.key].to_pylist()]
-        for name in rows.column_names:
-            params = self.schema.vectors.get(name)
-            values = to_list(rows[name], name) if params is None else vector_rows(rows[name], name)
-            for record, value in zip(records, values, strict=True):
-                if params is None:
-                    record.payload[name] = value
-                elif value is not None:
-                    record.vectors[name] = unpack_bits(value) if params.datatype == "bit" else value
-        return Page(records, offset + len(records) if records else None)
+        return Page([], offset + len(rows) if len(rows) else None, rows)
 
 
 def _item_type(kind: Any) -> Any:

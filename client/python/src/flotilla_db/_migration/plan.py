@@ -1,6 +1,7 @@
 """Applies the options of a migration to the schema and the records of its source."""
 
 from collections.abc import Callable, Iterator, Mapping
+from itertools import compress
 from typing import Any
 
 import numpy
@@ -9,9 +10,11 @@ from msgspec.structs import replace
 from .._client import Client
 from .._collection import Collection
 from .._errors import AlreadyExistsError, invalid
+from .._frame_layout import PAYLOAD_PREFIX, VECTOR_PREFIX
 from .._models import Distance, Record, VectorParams
-from .._values import SparseVector, show
-from .source import Cursor, Notes, Page, Source
+from .._results import optional_module
+from .._values import SparseVector, show, to_list, vector_rows
+from .source import Cursor, Notes, Page, Source, unpack_bits
 
 _FIELDS_MAX = 256
 
@@ -85,15 +88,49 @@ class Plan:
         if added:
             target.alter(add_fields=added, lenient=True)
 
-    def pages(self, cursor: Cursor, notes: Notes) -> Iterator[Page]:
+    def pages(self, cursor: Cursor, notes: Notes, keeps_tables: bool = False) -> Iterator[Page]:
+        """With `keeps_tables`, a table stays one unless single records must change."""
         while True:
             page = self.source.read(cursor, self._batch_size, notes)
-            yield Page([self._convert(record, notes) for record in page.records], page.next)
+            if keeps_tables and page.table is not None and (table := self._convert_table(page.table)):
+                yield Page([], page.next, table)
+            else:
+                records = page.records if page.table is None else self._records(page.table)
+                yield Page([self._convert(record, notes) for record in records], page.next)
             if page.next is None:
                 return
             if page.next == cursor:
                 raise invalid("source_client", f"returns the page at {cursor!r} repeatedly")
             cursor = page.next
+
+    def _convert_table(self, table: Any) -> Any:
+        """Returns the columns with the names for `upsert`, or `None` if `_convert` must change records."""
+        keys = table[self.source.key]
+        if self._transform or (str(keys.type).startswith("int") and (keys.to_numpy() < 0).any()):
+            return None
+        columns = {"key": keys}
+        for name in table.column_names:
+            if name in self._exclude:
+                continue
+            if name not in self.source.schema.vectors:
+                columns[PAYLOAD_PREFIX + name] = table[name]
+            elif _is_stored_unchanged(table[name], self.vectors[stored := self.source.vector_name(name)]):
+                columns[VECTOR_PREFIX + stored] = table[name]
+            else:
+                return None
+        return optional_module("pyarrow").table(columns)
+
+    def _records(self, table: Any) -> list[Record]:
+        records = [Record(key) for key in table[self.source.key].to_pylist()]
+        for name, column in zip(table.column_names, table.columns, strict=True):
+            params = self.source.schema.vectors.get(name)
+            values = to_list(column, name) if params is None else vector_rows(column, name)
+            for record, value in compress(zip(records, values, strict=True), column.is_valid().to_pylist()):
+                if params is None:
+                    record.payload[name] = value
+                else:
+                    record.vectors[name] = unpack_bits(value) if params.datatype == "bit" else value
+        return records
 
     def _convert(self, original: Record, notes: Notes) -> Record:
         self.unseen_exclusions.difference_update(original.payload)
@@ -118,6 +155,13 @@ class Plan:
                 notes.add(f"not copied: empty or zero values of the vector {name!r}", record.key)
                 del record.vectors[name]
         return record
+
+
+def _is_stored_unchanged(column: Any, params: VectorParams) -> bool:
+    if params.kind != "dense" or params.datatype == "bit":
+        return False
+    matrix = column.combine_chunks().flatten().to_numpy(zero_copy_only=False).reshape(-1, params.dims)
+    return params.distance != "cosine" or matrix.any(axis=1).all()
 
 
 def _matches_nothing(vector: Any, params: VectorParams) -> bool:

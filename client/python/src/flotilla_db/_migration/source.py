@@ -65,6 +65,15 @@ class Page:
     records: list[Record]
     next: Cursor
     """`None` after the last page."""
+    table: Any = None
+    """A table of Arrow, instead of `records`."""
+
+    @property
+    def count(self) -> int:
+        return len(self.records if self.table is None else self.table)
+
+    def key(self, row: int) -> object:
+        return self.records[row].key if self.table is None else self.table["key"][row].as_py()
 
 
 class Source(abc.ABC):
