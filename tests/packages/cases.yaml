@@ -119,6 +119,8 @@ cases:
       - call: records/scan_stream
         with: {collection: $vms, filter: cpu > 2, order_by: cpu, with_payload: true}
         returns: [{key: 3, payload: {cpu: 4}}, {key: 1, payload: {cpu: 8}}]
+    plan of a scan:
+      - {call: records/plan_scan, with: {collection: $vms, filter: cpu > 2}, returns: {rows: 2}}
     aggregate:
       - call: records/aggregate
         with: {collection: $vms, aggregations: {cpus: {field: cpu, metric: sum}, zones: {field: zone, terms: {}}}}

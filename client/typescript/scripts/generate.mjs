@@ -97,7 +97,8 @@ function methods(api) {
 }
 
 function content(body) {
-  const [[contentType, { schema }]] = Object.entries(body.content);
+  // Streams of Arrow have no message.
+  const [contentType, { schema }] = Object.entries(body.content).find(([, each]) => each.schema?.$ref);
   return { type: typeName(schema.$ref), isStream: contentType === JSON_LINES };
 }
 

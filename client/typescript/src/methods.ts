@@ -75,6 +75,7 @@ export const RULES: Record<Method, "read" | "write" | "idempotent" | "once"> = {
   "records/get": "read",
   "records/patch": "write",
   "records/pipeline": "read",
+  "records/plan_scan": "read",
   "records/replace": "write",
   "records/scan": "read",
   "records/scan_stream": "read",

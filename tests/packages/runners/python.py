@@ -140,7 +140,7 @@ def call(db, method, request):
             return wait(db.syncs())
         case "backups", "read":
             return len(base64.b64decode(wait(db.call(method, request))["data"]))
-        case ("cluster" | "backups", _) | ("records", "upsert_stream"):
+        case ("cluster" | "backups", _) | ("records", "upsert_stream" | "plan_scan"):
             return wait(db.call(method, request))
         case "collections", _:
             return call_collections(db, method, request)

@@ -2676,12 +2676,12 @@ export type PatchMatching = {
 
 export type PatchRequest = {
   collection?: string;
-  /** At most one of: patches, matching. */
+  /** At most one of: patches, matching, table. */
   matching?: PatchMatching;
   /**
    * at most 1,000; applied in order
    *
-   * At most one of: patches, matching.
+   * At most one of: patches, matching, table.
    */
   patches?: PatchList;
   /** optional; recognizes retries */
@@ -2690,6 +2690,13 @@ export type PatchRequest = {
    * as in UpsertRequest
    */
   sync_term?: Int64;
+  /**
+   * An Arrow IPC stream with at most 1,000 rows. Each one patches the record of its column `key`. The names of the other
+   * columns are dotted paths or vectors, and null removes the value.
+   *
+   * At most one of: patches, matching, table.
+   */
+  table?: string;
   /**
    * as in UpsertRequest
    */
@@ -3197,6 +3204,10 @@ export type ReplaceRequest = {
       };
   /** optional; recognizes retries of the collection's last 64 replacements */
   request?: RequestId;
+  /**
+   * instead of records: the next whole messages of an Arrow IPC stream
+   */
+  table?: string;
 };
 
 export type ReplaceResponse = {
@@ -3419,7 +3430,27 @@ export type ScanOrder = {
   then_by?: SortField[];
 };
 
+/** The shape of the table that a scan returns. */
+export type ScanPlan = {
+  /** Ascending keys, at most 10,000. Each one is the before_key of a split, and the from_key of the next one. Empty with order_by. */
+  boundaries: Key[];
+  /**
+   * approximate size of the table
+   */
+  bytes: Int64;
+  coverage?: Coverage;
+  /** with TableOptions.pin: append `@` and this to the collection; empty if it is a moment already */
+  moment: string;
+  rows: Int64;
+  /**
+   * an Arrow IPC stream without record batches
+   */
+  schema: string;
+};
+
 export type ScanRequest = {
+  /** return only smaller keys. Not with order_by */
+  before_key?: KeyInput;
   collection?: string;
   /** without order_by: sort by descending key. Not with key_prefix or from_key */
   descending?: boolean;
@@ -3451,6 +3482,8 @@ export type ScanRequest = {
    */
   order_from?: ValueInput;
   read?: ReadOptions;
+  /** for ScanStream: return an Arrow IPC stream instead of records. Not with `next` */
+  table?: TableOptions;
   /** only with order_by: at most 7 further fields, each for the records that are equal so far */
   then_by?: SortField[];
   /** return the whole payload */
@@ -3472,6 +3505,10 @@ export type ScanResponse = {
    * other partitions, or the first page left out the partition. Together, the pages may then lack records that always existed.
    */
   state_changed: boolean;
+  /**
+   * with ScanRequest.table, instead of records: the next whole messages of the IPC stream
+   */
+  table: string;
 };
 
 export type SearchBatchRequest = {
@@ -4246,6 +4283,23 @@ export type SyncTableStatusInput = {
   verified_ms?: Int64;
 };
 
+/** Options of a scan that returns a table. */
+export type TableOptions = {
+  /** only for PlanScan: store the present state as a moment of the history, and return its name */
+  pin?: boolean;
+  /**
+   * An IPC stream with some or all columns of ScanPlan.schema; it overrides with_payload and with_vectors. Empty: the server
+   * reads the records twice, first to find their types.
+   */
+  schema?: string;
+  /** sort by key also without a limit; otherwise only the rows of each record batch are sorted */
+  sorted?: boolean;
+  /**
+   * only for PlanScan: the approximate number of rows of a split; 0: 100,000
+   */
+  split_rows?: number;
+};
+
 /** Keeps collections equal to tables of PostgreSQL. A runner does the work: the command `flotilla sync`, or a node. */
 export type TableSync = {
   /** 1 to 40 of a-z 0-9 _ */
@@ -4661,6 +4715,11 @@ export type UpsertRequest = {
    */
   sync_term?: Int64;
   /**
+   * Instead of records: an Arrow IPC stream with at most 1,000 rows, and the key in the column `key`. In UpsertStream, the next
+   * whole IPC messages of a stream with any number of rows.
+   */
+  table?: string;
+  /**
    * Time to live in milliseconds, at most 100 years, for records without expires_at_ms. 0: they do not expire.
    */
   ttl_ms?: Int64;
@@ -4687,7 +4746,7 @@ export type UpsertResponse = {
 
 export type UpsertStreamResponse = {
   /**
-   * number of requests applied
+   * number of requests applied; with tables, of record batches
    */
   batches: Int64;
   /**

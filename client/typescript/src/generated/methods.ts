@@ -396,6 +396,13 @@ export interface Methods {
     response: v1.PipelineResponse;
     isResponseStream: true;
   };
+  /** Reads the records of a scan, and returns the schema of their table and keys that divide it for parallel readers. */
+  "records/plan_scan": {
+    request: v1.ScanRequest;
+    isRequestStream: false;
+    response: v1.ScanPlan;
+    isResponseStream: false;
+  };
   /** Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
    * the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
    * stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
