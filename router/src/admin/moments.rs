@@ -147,13 +147,8 @@ async fn store_cut(
     Ok(moment)
 }
 
-/// Stores a moment of the collection with this id, and returns its time, which is at least `time_ms_min`.
-async fn take(
-    router: &Router,
-    id: CollectionId,
-    time_ms_min: u64,
-    deadline: Deadline,
-) -> Result<u64, Status> {
+/// Stores a moment of the collection with this id, and returns its time.
+async fn take(router: &Router, id: CollectionId, deadline: Deadline) -> Result<u64, Status> {
     let mut placements = router.placement.sequence_of(id, deadline).await?;
     loop {
         let placement = placements.next().await?;
@@ -163,7 +158,7 @@ async fn take(
         match store_cut(
             router,
             &placement,
-            aliased_ms.map_or(0, |time_ms| time_ms.max(named_at_ms(placement.map(), id))).max(time_ms_min),
+            aliased_ms.map_or(0, |time_ms| time_ms.max(named_at_ms(placement.map(), id))),
             deadline,
         )
         .await
@@ -182,13 +177,14 @@ pub(crate) async fn pin(
     deadline: Deadline,
 ) -> Result<String, Status> {
     if placement.spec.history().is_zero() {
-        let reason =
-            format!("collection `{}` keeps no history, so it has no moment to pin", placement.spec.name);
+        let name = &placement.spec.name;
+        let reason = format!("collection `{name}` keeps no history, so it has no moment to pin");
         return Err(ApiError::FailedPrecondition(reason).into());
     }
-    // The time of the last write would inform a caller with a row filter about the other records.
-    let now_ms = router.fanout.cluster_time(deadline).await?;
-    Ok(undo_text(placement, Some(take(router, placement.id, now_ms, deadline).await?)))
+    // The history drops a cut if a newer one has its millisecond, and returns the moment before both. That can
+    // lack acknowledged writes. The moment before a second cut is never older than the first cut.
+    take(router, placement.id, deadline).await?;
+    Ok(undo_text(placement, Some(take(router, placement.id, deadline).await?)))
 }
 
 /// Requests a moment after a write, if the collection needs one.
@@ -232,7 +228,7 @@ pub(crate) async fn take_before(
         }
         let started = Instant::now();
         *last = Some((started, 0, cause));
-        let time_ms = take(router, placement.id, 0, deadline).await?;
+        let time_ms = take(router, placement.id, deadline).await?;
         *last = Some((started, time_ms, cause));
         Ok(Some(time_ms))
     });
@@ -286,7 +282,7 @@ pub(crate) async fn record_schema(router: &Router, name: &str, author: SchemaAut
 pub(crate) async fn take_all(router: &Router, ids: Vec<CollectionId>) {
     let moments = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_MOMENTS_MAX, |id| async move {
         let deadline = Deadline::after(MOMENT_TIMEOUT);
-        if let Err(status) = deadline.enforce(take(router, id, 0, deadline)).await {
+        if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
             tracing::debug!(collection = %id, error = status.message(), "cannot take a moment");
             let is_deleted = router.placement.map().is_some_and(|map| map.collection_by_id(id).is_none());
             if !is_deleted
