@@ -52,6 +52,11 @@ impl PayloadAllowance {
         }
     }
 
+    /// Creates the allowance of a write of unknown size.
+    pub fn smallest() -> PayloadAllowance {
+        PayloadAllowance { remaining_bytes: Some(Self::EXTRA_BYTES) }
+    }
+
     /// Returns whether the payload may remain in memory. After the first `false`, all results are `false`.
     pub fn take(&mut self, payload: &Payload) -> bool {
         let Some(remaining) = &mut self.remaining_bytes else { return true };
@@ -87,6 +92,19 @@ pub fn decode_checked(spec: &CollectionSpec, n: usize, record: &[u8]) -> Result<
     Ok(record)
 }
 
+/// Like [`decode_checked`] for all records. `decoded` contains the first ones, if the caller has built them.
+pub fn decode_all_checked<'a>(
+    spec: &'a CollectionSpec,
+    records: &'a [Bytes],
+    decoded: Vec<Record>,
+) -> impl Iterator<Item = Result<Record, Violation>> + 'a {
+    let mut decoded = decoded.into_iter();
+    records.iter().enumerate().map(move |(n, bytes)| match decoded.next() {
+        Some(record) => spec.check_record_at(n, &record).map(|()| record),
+        None => decode_checked(spec, n, bytes),
+    })
+}
+
 /// Estimates the work to decode and check a record. Most bytes usually belong to vectors, which are only
 /// copied.
 pub fn record_work(record: &[u8]) -> usize {
@@ -98,17 +116,18 @@ impl CheckedRecords {
     /// record.
     ///
     /// # Errors
-    /// The error of [`decode_checked`] for the first invalid record.
+    /// The first error of [`decode_all_checked`].
     pub fn new(
         collection: SharedCollection,
         records: &[Bytes],
+        built: Vec<Record>,
         mut visit: impl FnMut(&Record),
     ) -> Result<CheckedRecords, Violation> {
         let spec = &collection.spec;
         let mut allowance = PayloadAllowance::new(records);
         let mut decoded = Vec::with_capacity(records.len());
-        for (n, bytes) in records.iter().enumerate() {
-            let record = decode_checked(spec, n, bytes)?;
+        for (record, bytes) in decode_all_checked(spec, records, built).zip(records) {
+            let record = record?;
             visit(&record);
             decoded.push((bytes.clone(), allowance.take(&record.payload).then_some(record)));
         }
@@ -159,9 +178,10 @@ mod tests {
     fn records_are_taken_once_by_their_bytes() {
         let records: Vec<Record> = (0..5_u64).map(|n| Record::new(n).field("n", n as i64)).collect();
         let encoded: Vec<Bytes> = records.iter().map(|record| record_to_encoded(record).into()).collect();
-        let checked =
-            CheckedRecords::new(collection(), &encoded, |record| assert_eq!(record.expires_at_ms, None))
-                .unwrap();
+        let checked = CheckedRecords::new(collection(), &encoded, Vec::new(), |record| {
+            assert_eq!(record.expires_at_ms, None)
+        })
+        .unwrap();
         assert_eq!(checked.spec().name, "c");
         let part = [encoded[1].clone(), encoded[4].clone()];
         assert_eq!(checked.take(&part), Some(vec![records[1].clone(), records[4].clone()]));
@@ -178,7 +198,7 @@ mod tests {
     #[test]
     fn first_invalid_record_is_reported() {
         let records = [Record::new(1), Record::new("")].map(|record| record_to_encoded(&record).into());
-        let error = CheckedRecords::new(collection(), &records, |_| ()).unwrap_err();
+        let error = CheckedRecords::new(collection(), &records, Vec::new(), |_| ()).unwrap_err();
         assert_eq!(error.field, "records[1].key");
     }
 }

@@ -56,7 +56,7 @@ impl prost::Message for VectorMessage {
     }
 }
 
-fn encode_floats(tag: u32, values: &[f32], buf: &mut impl BufMut) {
+pub(crate) fn encode_floats(tag: u32, values: &[f32], buf: &mut impl BufMut) {
     if values.is_empty() {
         return;
     }

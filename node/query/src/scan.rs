@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
@@ -131,8 +132,14 @@ fn add_adjacent(
             heads.push(Reverse((key, number, row)));
         }
     }
-    while let Some(Reverse((key, number, row))) = heads.pop() {
+    while let Some(mut first) = heads.peek_mut() {
         meter::charge(50);
+        // The next key of the same segment often stays first, and then the heap needs no change.
+        let number = first.0.1;
+        let Reverse((key, _, row)) = match cursors[number].next().transpose()? {
+            Some((key, row)) => std::mem::replace(&mut *first, Reverse((key, number, row))),
+            None => PeekMut::pop(first),
+        };
         if range.ends_before(&key) {
             break;
         }
@@ -144,10 +151,6 @@ fn add_adjacent(
             if page.len() > limit {
                 return Ok(None);
             }
-        }
-        if let Some(head) = cursors[number].next() {
-            let (key, row) = head?;
-            heads.push(Reverse((key, number, row)));
         }
     }
     Ok(None)

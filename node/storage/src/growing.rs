@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(super) use chunk::Chunk;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
+use foldhash::fast::RandomState;
 use parking_lot::{Mutex, MutexGuard};
 use view::GrowingView;
 
@@ -42,7 +43,7 @@ const LARGE_CHUNKS_MAX: usize = 16;
 pub(super) struct GrowingSegment {
     chunks: Vec<Arc<Chunk>>,
     /// The newest row of each key.
-    newest: HashMap<Box<[u8]>, u32>,
+    newest: HashMap<Box<[u8]>, u32, RandomState>,
     /// (expiry time, row) of the live rows that expire.
     expiring: BTreeSet<(u64, u32)>,
     rows: u32,

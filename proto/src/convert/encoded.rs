@@ -9,11 +9,13 @@ use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message as _};
 
 use super::encoder::{
-    FieldEncoder, ValueEncoder, begin_field, encode_bytes, encode_name, encode_number, end_field, number,
+    FieldEncoder, ValueEncoder, begin_field, encode_bytes, encode_length, encode_name, encode_number,
+    end_field, number,
 };
 use super::fast_decoder;
 use super::record::{record_from_wire, vector_to_wire};
 use crate::v1;
+use crate::vector_message::encode_floats;
 
 /// Initial capacity of an encoded record, in bytes.
 const RECORD_BYTES: usize = 256;
@@ -56,7 +58,11 @@ pub fn record_to_encoded(record: &Record) -> Vec<u8> {
     encode_key(key, &mut out);
     encode_vectors(vectors, &mut out);
     let mut fields = FieldEncoder::of_payload(&mut out);
-    payload.iter().for_each(|(name, value)| fields.add(name, |out| encode_value(value, out)));
+    for (name, value) in payload {
+        if !matches!(value, Value::Text(text) if fields.add_short_text(name, text.as_bytes())) {
+            fields.add(name, |out| encode_value(value, out));
+        }
+    }
     encode_numbers(*version, *expires_at_ms, &mut out);
     out
 }
@@ -72,20 +78,26 @@ fn encode_key(key: &Key, out: &mut Vec<u8>) {
 
 fn encode_vectors(vectors: &BTreeMap<String, Vector>, out: &mut Vec<u8>) {
     for (name, vector) in vectors {
-        let entry = begin_field(number::VECTORS, out);
-        encode_name(name, out);
         match vector {
             Vector::Dense(values) => {
-                let start = begin_field(number::VALUE, out);
-                encoding::float::encode_packed(number::VALUES, values, out);
-                end_field(start, out);
+                // With the lengths in advance, the components need not move afterwards.
+                let vector_len = encoding::float::encoded_len_packed(number::VALUES, values);
+                let name_len =
+                    if name.is_empty() { 0 } else { encoding::string::encoded_len(number::NAME, name) };
+                let entry_len = name_len + 1 + encoding::encoded_len_varint(vector_len as u64) + vector_len;
+                out.reserve(entry_len + RECORD_BYTES);
+                encode_length(number::VECTORS, entry_len, out);
+                encode_name(name, out);
+                encode_length(number::VALUE, vector_len, out);
+                encode_floats(number::VALUES, values, out);
             }
             Vector::Sparse(_) | Vector::Multi(_) | Vector::Passages(_) => {
-                let vector = vector_to_wire(vector.clone());
-                encoding::message::encode(number::VALUE, &vector, out);
+                let entry = begin_field(number::VECTORS, out);
+                encode_name(name, out);
+                encoding::message::encode(number::VALUE, &vector_to_wire(vector.clone()), out);
+                end_field(entry, out);
             }
         }
-        end_field(entry, out);
     }
 }
 

@@ -152,9 +152,15 @@ pub(super) fn encode_number(number: u32, value: u64, out: &mut Vec<u8>) {
 
 #[inline]
 pub(super) fn encode_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    out.push(tag(number, WireType::LengthDelimited));
-    push_varint(out, bytes.len() as u64);
+    encode_length(number, bytes.len(), out);
     out.extend_from_slice(bytes);
+}
+
+/// Starts a field with a body of `len` bytes.
+#[inline]
+pub(super) fn encode_length(number: u32, len: usize, out: &mut Vec<u8>) {
+    out.push(tag(number, WireType::LengthDelimited));
+    push_varint(out, len as u64);
 }
 
 /// Starts a field before its length is known. Returns the position of the length for [`end_field`].

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::action::{Change, PatchBatch};
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
+use flotilla_model::record::Record;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
+use flotilla_proto::checked_records::PayloadAllowance;
 use flotilla_proto::convert::record_to_encoded;
 use flotilla_table::{Decoder, TableRows};
 use tonic::Status;
@@ -43,6 +45,9 @@ pub(crate) struct TableInput {
     unread: Bytes,
     batch: Option<Batch>,
     ranges: Vec<RowRange>,
+    /// The first records of the present write, so that its check need not decode them.
+    decoded: Vec<Record>,
+    allowance: Option<PayloadAllowance>,
     /// Of the batch, the dictionaries, and the items of the present write.
     memory: Reservation,
 }
@@ -65,6 +70,11 @@ impl TableInput {
         !self.unread.is_empty() || self.finished_batches() < self.decoder.batches()
     }
 
+    /// See [`Write::decoded`](super::write::Write::decoded).
+    pub(crate) fn take_decoded(&mut self) -> Vec<Record> {
+        std::mem::take(&mut self.decoded)
+    }
+
     /// Rejects a table that is cut off.
     pub(crate) fn check_end(&self) -> Result<(), Status> {
         self.decoder.check_end().map_err(invalid)
@@ -74,6 +84,8 @@ impl TableInput {
     async fn begin(&mut self) -> Result<(), Status> {
         schedule::prepare(usize::MAX).await;
         self.ranges.clear();
+        self.decoded.clear();
+        self.allowance = Some(PayloadAllowance::smallest());
         self.memory = Reservation::empty();
         // The library copies the buffers that are not aligned.
         Ok(self.memory.grow(self.decoder.bytes() + self.unread.len())?)
@@ -113,7 +125,10 @@ impl TableInput {
     fn next_record(&mut self, spec: &CollectionSpec, position: usize) -> Result<Option<Bytes>, Status> {
         let Some(record) = self.next_item(spec, position, TableRows::record)? else { return Ok(None) };
         let encoded = record_to_encoded(&record);
-        self.memory.grow(encoded.capacity())?;
+        self.memory.grow(encoded.capacity() + encoded.len())?;
+        if self.allowance.as_mut().is_some_and(|allowance| allowance.take(&record.payload)) {
+            self.decoded.push(record);
+        }
         Ok(Some(encoded.into()))
     }
 

@@ -100,6 +100,7 @@ impl Progress {
                 && !is_empty
             {
                 *records = rows;
+                upsert.action.decoded = input.take_decoded();
                 if let Some(id) = &mut upsert.action.id {
                     id.serial = id.serial.wrapping_add(self.table_writes);
                 }

@@ -24,6 +24,7 @@ use flotilla_model::action::Change;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::CONFLICTS_MAX;
+use flotilla_model::record::Record;
 use flotilla_model::restriction::Restriction;
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
@@ -85,6 +86,8 @@ pub struct Write {
     pub undo_step: u64,
     /// Messages of an Arrow IPC stream. Their rows become the records or the patches of `change`.
     pub table: Option<Bytes>,
+    /// The first records of an upsert, if the router has encoded them itself.
+    pub decoded: Vec<Record>,
 }
 
 impl Write {
@@ -100,6 +103,7 @@ impl Write {
             sync_term: 0,
             undo_step: 0,
             table: None,
+            decoded: Vec::new(),
         }
     }
 
@@ -222,6 +226,7 @@ pub(crate) async fn write(
     };
     let mut input = Box::<TableInput>::default();
     input.fill(&mut request.action.change, table, &placement.spec).await?;
+    request.action.decoded = input.take_decoded();
     Box::pin(check_and_apply(router, placement, request, deadline))
         .await
         .map_err(|status| input.locate(status, 0))
@@ -230,11 +235,12 @@ pub(crate) async fn write(
 async fn check_and_apply(
     router: &Router,
     placement: PinnedPlacement,
-    request: RecordRequest<Write>,
+    mut request: RecordRequest<Write>,
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
     schedule::prepare(check::work(&request)).await;
-    let mut checked = check::check(&placement, &request).map_err(invalid)?;
+    let decoded = std::mem::take(&mut request.action.decoded);
+    let mut checked = check::check(&placement, &request, decoded).map_err(invalid)?;
     if let Some(restriction) = request.read.restriction.clone() {
         let context = ReadContext { router, placement: &placement, options: &request.read.clone(), deadline };
         return Box::pin(apply_restricted(context, request, checked, &restriction)).await;

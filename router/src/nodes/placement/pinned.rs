@@ -168,9 +168,10 @@ impl PinnedPlacement {
     pub fn check_records(
         &self,
         records: &[Bytes],
+        decoded: Vec<Record>,
         visit: impl FnMut(&Record),
     ) -> Result<CheckedRecords, Violation> {
-        CheckedRecords::new(self.collection.clone(), records, visit)
+        CheckedRecords::new(self.collection.clone(), records, decoded, visit)
     }
 
     /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.

@@ -16,7 +16,7 @@ use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::{Record, Vector};
 use flotilla_model::schema::{CollectionSpec, check_max};
-use flotilla_proto::checked_records::{CheckedRecords, decode_checked, record_work};
+use flotilla_proto::checked_records::{CheckedRecords, decode_all_checked, record_work};
 
 use super::Write;
 use crate::nodes::placement::PinnedPlacement;
@@ -50,10 +50,11 @@ pub(super) fn work(request: &RecordRequest<Write>) -> usize {
     conditions * CONDITION_WORK + items
 }
 
-/// The error names the first invalid part.
+/// The error names the first invalid part. `decoded` is [`Write::decoded`].
 pub(super) fn check(
     placement: &PinnedPlacement,
     request: &RecordRequest<Write>,
+    decoded: Vec<Record>,
 ) -> Result<CheckedWrite, Violation> {
     let spec = &placement.spec;
     let Write { ref change, allows_zero_vectors, .. } = request.action;
@@ -66,7 +67,7 @@ pub(super) fn check(
     }
     let warning = match change {
         Change::Upsert { records, mode, ttl_ms } => {
-            let mut checked = check_records(placement, records, allows_zero_vectors)?;
+            let mut checked = check_records(placement, records, decoded, allows_zero_vectors)?;
             checked.is_plain &= *mode == WriteMode::Upsert && *ttl_ms == 0 && request.filter.is_none();
             checked.has_stored_keys &= request.filter.is_none();
             return Ok(checked);
@@ -104,6 +105,7 @@ pub(super) fn check(
 fn check_records(
     placement: &PinnedPlacement,
     records: &[Bytes],
+    decoded: Vec<Record>,
     allows_zero_vectors: bool,
 ) -> Result<CheckedWrite, Violation> {
     check_max("records", "records", BATCH_MAX, records.len())?;
@@ -125,9 +127,9 @@ fn check_records(
     };
     // The node can reuse the decoded records only if the router adds no vectors.
     let decoded = if placement.is_in_process() && spec.embeddings.is_empty() {
-        placement.check_records(records, add).map(Some)
+        placement.check_records(records, decoded, add).map(Some)
     } else {
-        let mut decoded = records.iter().enumerate().map(|(n, record)| decode_checked(spec, n, record));
+        let mut decoded = decode_all_checked(spec, records, decoded);
         decoded.try_for_each(|record| record.map(|record| add(&record))).map(|()| None)
     };
     Ok(CheckedWrite { records: directions.and(decoded)?, ..checked })

@@ -220,7 +220,7 @@ impl RowOutput {
 /// Replaces the field names of payloads by the numbers of their shapes.
 #[derive(Default)]
 struct PayloadPacker {
-    numbers: HashMap<Vec<u8>, u32>,
+    numbers: HashMap<Vec<u8>, u32, foldhash::fast::RandomState>,
     shapes: Vec<Vec<u8>>,
     /// Buffers for one payload: its names, its values and the packed form.
     key: Vec<u8>,
