@@ -60,6 +60,12 @@ impl Scan {
         self
     }
 
+    /// Returns only smaller keys. Cannot be combined with an order by field.
+    pub fn ending_before(mut self, key: impl Into<Key>) -> Scan {
+        self.wire.before_key = Some(key_to_wire(&key.into()));
+        self
+    }
+
     /// Orders by the smallest value of this field instead of by key. Records without a value come last.
     pub fn order_by(mut self, field: &str) -> Scan {
         self.wire.order_by = field.to_owned();
@@ -320,6 +326,13 @@ impl Client {
     pub async fn scan(&self, collection: &str, scan: Scan) -> Result<ScanPage> {
         let (message, preference) = scan.into_request(self, collection);
         ScanPage::from_response(self.call_read(message, preference).await?)
+    }
+
+    /// Reads all records of a scan on the server, and returns the Arrow schema of their table, their number,
+    /// and keys that divide them for [`Scan::starting_at`] and [`Scan::ending_before`].
+    pub async fn plan_scan(&self, collection: &str, scan: Scan) -> Result<v1::ScanPlan> {
+        let (message, preference) = scan.into_request(self, collection);
+        self.call_preferred(&message, preference, rpc!(services::records, plan_scan)).await
     }
 
     /// Streams all records of a scan and fetches pages on demand. All records are from the state at the start

@@ -135,6 +135,10 @@ impl Records for FakeServer {
         Ok(Response::new(v1::ScanResponse { next: "token".into(), ..Default::default() }))
     }
 
+    async fn plan_scan(&self, _: Request<v1::ScanRequest>) -> Result<Response<v1::ScanPlan>, Status> {
+        Err(Status::unimplemented("no test needs a plan"))
+    }
+
     type ScanStreamStream = BoxStream<'static, Result<v1::ScanResponse, Status>>;
 
     async fn scan_stream(

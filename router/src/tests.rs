@@ -19,6 +19,7 @@ mod scan_order;
 mod search_batch;
 mod search_by_example;
 mod search_pages;
+mod tables;
 mod tenants;
 mod text_options;
 mod text_search;

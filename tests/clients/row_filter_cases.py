@@ -53,6 +53,7 @@ SCANS = filtered(lambda condition: {"filter": condition, **ALL}) + cases(
     [{"order_by": "n"}, {"descending": True}, {"from_key": 900000}, {"fields": ["extro"]}],
     [{"order_by": "salary"}, {"order_by": "tag", "then_by": [{"field": "salary"}]}],
 )
+TABLES = within(SCANS, {"table": {"split_rows": 10}}.__or__)
 COUNTS = [{}, *filtered(lambda condition: {"filter": condition})]
 AGGREGATES = cases(lambda aggregations: {"aggregations": aggregations}, [FACETS], [BY_SALARY])
 SEARCHES = [
@@ -104,7 +105,8 @@ METHODS = {
     "Collections/ListModels": [{}],
     "Records/Get": named(GETS),
     "Records/Scan": named(SCANS),
-    "Records/ScanStream": named(SCANS),
+    "Records/ScanStream": named(SCANS + TABLES),
+    "Records/PlanScan": named(TABLES),
     "Records/Count": named(COUNTS),
     "Records/Aggregate": named(AGGREGATES),
     "Records/Pipeline": [type(read)({kind: read}) for kind, reads in (READS | {"search_batch": BATCHES}).items() for read in reads[::2]],

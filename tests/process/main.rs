@@ -72,6 +72,7 @@ mod search;
 mod security;
 mod startup;
 mod summary;
+mod tables;
 mod target_recall;
 mod text_search;
 mod traces;

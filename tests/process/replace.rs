@@ -38,6 +38,7 @@ pub(crate) fn messages(id: v1::RequestId, records: &[v1::Record]) -> Vec<v1::Rep
         filter: Some(set_filter()),
         request: Some(id),
         records: Vec::new(),
+        ..Default::default()
     };
     let batch =
         |records: &[v1::Record]| v1::ReplaceRequest { records: records.to_vec(), ..Default::default() };

@@ -81,6 +81,7 @@ async fn all_apis_use_one_key_for_a_uuid() {
             filter: has_key(PLAIN),
             records: vec![record(key)],
             request: None,
+            ..Default::default()
         };
         let replaced = client.replace(futures::stream::iter([set])).await.unwrap();
         assert_eq!((replaced.written, replaced.inserted, replaced.removed), (1, 0, 0), "{key}");

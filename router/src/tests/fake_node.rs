@@ -480,6 +480,7 @@ impl Shard for FakeNode {
             log_index,
             positions: places,
             then_by_count: message.then_by.len() as u32,
+            ..Default::default()
         }))
     }
 

@@ -5,6 +5,7 @@ use std::error::Error as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use flotilla_tests::api::{self, Api};
@@ -16,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::endpoint::DerivedVector;
 use super::model::{Content, Counts, Edit, Item, Predicate, StoredRecord, Write};
+use crate::tables;
 
 /// Timeout of each wait. Other tests may keep the machine busy.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -55,7 +57,7 @@ impl WriteRequest {
         let request = Some(self.id);
         match &self.write {
             Write::Upsert { mode, condition, records } => {
-                let records = records.iter().map(record_to_wire).collect();
+                let (records, table) = self.records_or_table(records.iter().map(record_to_wire).collect());
                 let condition = condition.as_ref().map(filter_to_wire);
                 let mode = (*mode).into();
                 let upsert = v1::UpsertRequest {
@@ -68,6 +70,7 @@ impl WriteRequest {
                     sync_term: 0,
                     defer_embedding: false,
                     undo_step: 0,
+                    table,
                 };
                 let response = client.upsert(upsert).await?;
                 Ok(counts(
@@ -98,6 +101,14 @@ impl WriteRequest {
             }
             Write::Replace(..) => replace(client, stream::iter(self.replace_messages())).await,
         }
+    }
+
+    /// Every second request contains its records as a table, unless they have versions.
+    fn records_or_table(&self, records: Vec<v1::Record>) -> (Vec<v1::Record>, Bytes) {
+        if self.id.serial.is_multiple_of(2) || records.iter().any(|record| record.version != 0) {
+            return (records, Bytes::new());
+        }
+        (Vec::new(), tables::encode(&records, 3).concat().into())
     }
 
     async fn patch(&self, client: &Api, target: v1::patch_request::Target) -> Result<Counts, Status> {
@@ -131,13 +142,14 @@ impl WriteRequest {
     pub fn replace_messages(&self) -> [v1::ReplaceRequest; 2] {
         let Write::Replace(filter, records) = &self.write else { panic!("{self:?} is not a replacement") };
         let mut records: Vec<_> = records.iter().map(record_to_wire).collect();
-        let second = v1::ReplaceRequest {
-            records: records.split_off(records.len().div_ceil(2)),
-            ..Default::default()
-        };
+        let (rest, table) = self.records_or_table(records.split_off(records.len().div_ceil(2)));
+        let second = v1::ReplaceRequest { records: rest, table, ..Default::default() };
         let collection = self.collection.clone();
         let filter = Some(filter_to_wire(filter));
-        [v1::ReplaceRequest { collection, filter, request: Some(self.id), records }, second]
+        [
+            v1::ReplaceRequest { collection, filter, request: Some(self.id), records, table: Bytes::new() },
+            second,
+        ]
     }
 
     /// Sends an upsert through the REST API of Qdrant, which returns no counts.
@@ -265,11 +277,26 @@ pub fn key_from_wire(key: Option<&v1::Key>) -> u64 {
 /// Returns all records of a collection, by key.
 pub async fn scan(client: &Api, collection: &str) -> BTreeMap<u64, StoredRecord> {
     let mut records = BTreeMap::new();
-    for record in with_retries("scan", async || client.scan_all(collection, None).await).await {
+    for record in with_retries("scan", async || scan_with_table(client, collection).await).await {
         let key = key_from_wire(record.key.as_ref());
         assert!(records.insert(key, record_from_wire(record)).is_none(), "key {key} occurs twice");
     }
     records
+}
+
+/// Also checks that a table contains the same records, unless they change meanwhile.
+async fn scan_with_table(client: &Api, collection: &str) -> Result<Vec<v1::Record>, Status> {
+    let records = client.scan_all(collection, None).await?;
+    let mut rows = match tables::scan(client, tables::whole(collection), &tables::spec_of(&records)).await {
+        Err(status) if status.code() == Code::Aborted => return Ok(records),
+        rows => rows?,
+    };
+    rows.sort_by_key(|row| key_from_wire(row.key.as_ref()));
+    let expected = tables::without_versions(records.clone());
+    if rows != expected && client.scan_all(collection, None).await? == records {
+        assert_eq!(rows, expected, "the table differs from the records");
+    }
+    Ok(records)
 }
 
 pub fn record_from_wire(record: v1::Record) -> StoredRecord {

@@ -68,6 +68,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Records/Get", ALL),
     ("flotilla.v1.Records/Patch", WRITERS),
     ("flotilla.v1.Records/Pipeline", ALL),
+    ("flotilla.v1.Records/PlanScan", ALL),
     ("flotilla.v1.Records/Replace", WRITERS),
     ("flotilla.v1.Records/Scan", ALL),
     ("flotilla.v1.Records/ScanStream", ALL),

@@ -115,6 +115,7 @@ impl Client {
             filter: Some(group_filter(group)),
             request,
             records: Vec::new(),
+            ..Default::default()
         };
         let records = records_of_generation(group, generation);
         let part =

@@ -106,6 +106,7 @@ pub async fn records(client: &Client, method: &str, request: &Json) -> Result<Js
             }
             pages.into()
         }
+        "plan_scan" => json!({"rows": client.plan_scan(name, requests::scan(request)).await?.rows}),
         "scan_stream" => {
             let records: Vec<_> = client.scan_all(name, requests::scan(request)).await?.try_collect().await?;
             array(&records, responses::record)
