@@ -5,7 +5,7 @@
 # Behavior: `SerializedFileReader::get_row_iter` returns INT96 in milliseconds, although it contains nanoseconds: the other digits
 #   are lost. It returns INT64 with the type TIMESTAMP(NANOS) as `Field::Long`, like a column of integers.
 # Relevance: Spark 3 writes INT96 by default, and pandas 2 writes nanoseconds. An import with this reader gives events within a
-#   millisecond the same time, and creates integer fields instead of datetimes. Read INT96 with a column reader, and take the type
+#   millisecond the same time, and creates integer fields instead of datetimes. Read the bytes of INT96, and take the type
 #   of INT64 from the schema. Flotilla does both.
 set -euo pipefail
 folder=$(mktemp -d)

@@ -1,10 +1,12 @@
 //! Record operations: upsert, get, delete, scan and count.
 
+use arrow_array::RecordBatch;
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, record_from_wire};
 use flotilla_proto::v1;
 use flotilla_proto::v1::delete_request::Target;
+use flotilla_table::{Decoder, read_schema};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::services::{self, rpc};
@@ -373,6 +375,35 @@ impl Client {
             .call_first_reachable(message, preference, None, rpc!(services::records, scan_stream))
             .await?;
         Ok(pages.map(|page| ScanPage::from_response(page?)))
+    }
+
+    /// Streams the records of a scan as Arrow record batches, in its order. All batches have one schema, and
+    /// the first one has no rows. A stream that breaks or loses its state ends with an error.
+    pub async fn scan_table(
+        &self,
+        collection: &str,
+        mut scan: Scan,
+    ) -> Result<impl Stream<Item = Result<RecordBatch>> + Send + 'static + use<>> {
+        scan.wire.table = Some(v1::TableOptions { sorted: true, ..Default::default() });
+        let (message, preference) = scan.into_request(self, collection);
+        let mut responses = self
+            .call_first_reachable(message, preference, None, rpc!(services::records, scan_stream))
+            .await?;
+        let start = responses.try_next().await?.unwrap_or_default().table;
+        let first = RecordBatch::new_empty(read_schema(&start).map_err(Error::invalid_response)?);
+        let state = (responses, Decoder::default(), start);
+        let batches = stream::try_unfold(state, async |(mut responses, mut decoder, mut data)| {
+            loop {
+                if let Some(batch) = decoder.next_batch(&mut data).map_err(Error::invalid_response)? {
+                    return Ok(Some((batch, (responses, decoder, data))));
+                }
+                let Some(response) = responses.try_next().await? else {
+                    return decoder.check_end().map(|()| None).map_err(Error::invalid_response);
+                };
+                data = response.table;
+            }
+        });
+        Ok(stream::iter([Ok(first)]).chain(batches))
     }
 
     /// Counts the records that match a filter, or all records: `client.count("vms", None)`.

@@ -181,6 +181,43 @@ def test_narrow_vectors_keep_their_binary_value(db, server, tmp_path):
     assert collection.scan(with_vectors=True).to_numpy().tolist() == [vector.tolist()] * 2
 
 
+BFLOAT16 = pyarrow.array([[b"\xc0\x3f", b"\x00\xc0"], None], pyarrow.list_(pyarrow.binary(2), 2))
+FIXED_LISTS = pyarrow.array([[1.5, -2], None], pyarrow.list_(pyarrow.float32(), 2))
+TENSORS = pyarrow.ExtensionArray.from_storage(
+    pyarrow.fixed_shape_tensor(pyarrow.float32(), [3, 2]),
+    pyarrow.array([[1, 2, 3, 4, 5, 6], None], pyarrow.list_(pyarrow.float32(), 6)),
+)
+
+
+@pytest.mark.parametrize(
+    ("name", "column", "vector"),
+    [
+        ("bfloat16", BFLOAT16, [1.5, -2]),
+        ("fixed", FIXED_LISTS, [1.5, -2]),
+        ("tensors", TENSORS, [[1, 2], [3, 4], [5, 6]]),
+    ],
+)
+def test_parquet_import_reads_each_type_of_vectors(db, server, tmp_path, name, column, vector):
+    pyarrow.parquet.write_table(pyarrow.table({"id": [1, 2], "v": column}), tmp_path / "f.parquet")
+    command = [BINARY, "import", "--to", server.url, name, "--create", "--distance", "dot", "--key", "id"]
+    command += ["--vector-field", "v", "--records", tmp_path / "f.parquet"]
+    subprocess.run(command, check=True, timeout=TIMEOUT_S)
+    first, second = db.collection(name).scan(with_vectors=True)
+    assert (numpy.array(first.vectors["default"]).tolist(), second.vectors) == (vector, {})
+
+
+def test_parquet_export_that_pandas_has_rewritten_keeps_its_values(db, server, tmp_path):
+    collection = db.create_collection("rewritten")
+    payloads = [{"mixed": 1, "map": {"a": 1.5}, "$x": 1, "n": 1}, {"mixed": "a", "map": {"b": "c"}, "$x": 2, "n": 2}]
+    collection.upsert([Record(key, payload) for key, payload in enumerate(payloads)])
+    path = tmp_path / "f.parquet"
+    arguments = ["--to", server.url, "rewritten"]
+    subprocess.run([BINARY, "export", *arguments, "--file", path], check=True, timeout=TIMEOUT_S)
+    pandas.read_parquet(path).assign(n=7).to_parquet(path)
+    subprocess.run([BINARY, "import", *arguments, "--records", path, "--key", "key"], check=True, timeout=TIMEOUT_S)
+    assert exact([record.payload for record in collection.scan()]) == exact([each | {"n": 7} for each in payloads])
+
+
 def test_http_rejects_an_integer_that_it_would_round(db, server):
     db.create_collection("long")
     request = {"collection": "long", "records": [{"key": 1, "payload": {"n": 2**64 + 1}}]}

@@ -35,8 +35,8 @@ fn columns_contain_lists_and_values_of_other_types() {
         assert!(notes.contains("the field `y` becomes lenient"), "{notes}");
         assert_eq!(files.records(file), files.records("c"), "{file}");
     }
-    assert_eq!(cells(&files, "c.parquet", "tags"), [r#"["a", "b"]"#, r#"["c"]"#, "[]"]);
-    assert_eq!(cells(&files, "c.parquet", "disks.gb"), ["[1, 2]", "null", "null"]);
+    assert_eq!(cells(&files, "c.parquet", "tags"), [r#""["a","b"]""#, r#"""c"""#, r#""[]""#]);
+    assert_eq!(cells(&files, "c.parquet", "disks"), ["[{gb: 1}, {gb: 2}]", "null", "null"]);
     assert_eq!(cells(&files, "c.parquet", "n"), ["1", "18446744073709551615", "null"]);
     assert_eq!(cells(&files, "c.parquet", "y"), [r#"""2024"""#, r#""2025""#, "null"]);
 

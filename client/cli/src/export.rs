@@ -3,7 +3,8 @@
 //! Records are streamed in key order and written page by page, so memory holds only one page, or one row
 //! group for Parquet. The pages show each partition in its state at the start of the export. After a
 //! connection error, the export continues after the last page written, in the same state. If the server no
-//! longer has this state, the export fails: the file could lack records that always existed.
+//! longer has this state, the export fails: the file could lack records that always existed. Parquet receives
+//! one Arrow table instead of pages. Its stream cannot continue, so this export starts again.
 //!
 //! The file is written under a temporary name, synced and then renamed ([`export_output`]), so an incomplete
 //! file never has the final name. JSON Lines and Parquet contain the complete records and the schema, so
@@ -18,17 +19,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use flotilla_client::{Client, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
+use flotilla_client::{Client, Coverage, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
 use flotilla_formats::csv;
 use flotilla_formats::read::format::Format;
 use flotilla_formats::read::jsonl::COLLECTION;
 use flotilla_formats::write::csv::{Columns, CsvExporter, FieldPaths};
 use flotilla_formats::write::export_output::{self, ExportOutput};
-use flotilla_formats::write::parquet::{FieldColumn, ParquetExporter};
+use flotilla_formats::write::parquet::ParquetExporter;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::schema::CollectionSpec;
-use futures::{StreamExt as _, TryFutureExt as _};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use serde_json::json;
 
 use crate::collection_name::SourceCollection;
@@ -65,9 +66,8 @@ keys, payloads, vectors and expiry times, fields and index settings.
 
 CSV has a column for the key and one for each field, named by its dotted path; lists and vectors are JSON. Without --fields, the
 export reads the records twice, first to find their fields. It fails if CSV cannot contain a value, such as an expiry time.
-Parquet has a typed column for each declared field: a list column if a record has a list, and JSON if one has a value of another
-type. The export reads the records twice to find these. The column `payload` contains the undeclared fields as JSON, and the
-original form of values that their column changes. The columns of vectors are named vector:NAME.
+Parquet has a typed column for each top-level field and each vector: structs for maps, and JSON text for a field with values of
+several types. The column `$original.NAME` contains the values that the column of their field changes.
 
 The file gets its final name when it is complete. It contains the records as they were when the export started. If
 the server loses this state, for example because a node fails, the export ends with an error.")]
@@ -104,8 +104,8 @@ pub struct ExportArgs {
     first_page_records: u32,
 }
 
-/// Lines that the export has printed to standard error. An export to CSV or Parquet reads the records twice,
-/// with the same warnings.
+/// Lines that the export has printed to standard error. It can read the records several times, with the same
+/// warnings.
 #[derive(Default)]
 struct PrintedNotes(BTreeSet<String>);
 
@@ -117,12 +117,11 @@ impl PrintedNotes {
     }
 }
 
-/// An open file in one of the formats.
+/// An open file in a format of text.
 enum ExportWriter {
     /// The output, and the schema of the collection until it is written.
     Jsonl(ExportOutput, Option<serde_json::Value>),
     Csv(CsvExporter),
-    Parquet(Box<ParquetExporter>),
 }
 
 impl ExportWriter {
@@ -140,7 +139,6 @@ impl ExportWriter {
                 Ok(())
             }
             ExportWriter::Csv(csv) => records.iter().try_for_each(|record| csv.write(record)),
-            ExportWriter::Parquet(parquet) => parquet.write(records),
         }
     }
 
@@ -154,7 +152,23 @@ impl ExportWriter {
                 out.finish()
             }
             ExportWriter::Csv(csv) => csv.finish(),
-            ExportWriter::Parquet(parquet) => parquet.finish(),
+        }
+    }
+}
+
+/// The figures of a complete export.
+#[derive(Default)]
+struct Exported {
+    records: u64,
+    bytes: u64,
+    missing_partitions: usize,
+}
+
+impl Exported {
+    fn add(&mut self, records: usize, progress: Option<&Progress>) {
+        self.records += records as u64;
+        if let Some(progress) = progress {
+            progress.set(self.records);
         }
     }
 }
@@ -172,48 +186,101 @@ impl ExportArgs {
         let format = self.format()?;
         ensure!(format == Format::Csv || self.field_lists.is_empty(), "--fields requires CSV");
         ensure!(format != Format::Jsonl || self.key_column.is_none(), "--key-column requires CSV or Parquet");
+        ensure!(
+            format != Format::Parquet || !self.read.allow_partial,
+            "--allow-partial requires JSON Lines or CSV"
+        );
         let spec = client.get_collection(self.collection.get()).await?.0.spec;
         let progress = self.progress(client).await?;
-        let mut notes = PrintedNotes::default();
-        // The columns are checked before the file is created, since they may be invalid.
-        let mut writer = match format {
-            Format::Csv => {
-                let columns = self.columns(client, &spec, &mut notes).await?;
-                let delimiter = char::from(csv::default_delimiter(&self.file));
-                ExportWriter::Csv(CsvExporter::begin(ExportOutput::begin(&self.file)?, columns, delimiter)?)
-            }
-            Format::Parquet => {
-                let fields = self.field_columns(client, &spec, &mut notes).await?;
-                let out = ExportOutput::begin(&self.file)?;
-                let key_column = self.key_column.as_deref();
-                let file = ParquetExporter::begin(out, key_column, &spec, fields, self.includes_vectors())?;
-                ExportWriter::Parquet(Box::new(file))
-            }
-            Format::Jsonl => {
-                ExportWriter::Jsonl(ExportOutput::begin(&self.file)?, Some(serde_json::to_value(&spec)?))
-            }
+        let exported = match format {
+            Format::Parquet => self.write_parquet(client, &spec, progress.as_ref()).await?,
+            Format::Csv | Format::Jsonl => self.write_text(client, &spec, progress.as_ref()).await?,
         };
-        let mut written = 0_u64;
-        let parts = RecordParts { payload: true, vectors: self.includes_vectors() };
-        let pages = self.pages(client, parts, &mut notes, |records| {
-            written += records.len() as u64;
-            if let Some(progress) = &progress {
-                progress.set(written);
-            }
-            writer.write(records)
-        });
-        let missing = pages.await?;
-        let bytes = writer.finish()?;
         if let Some(progress) = progress {
             progress.finish();
             let seconds = (started.elapsed().as_secs_f64() * 1e3).round() / 1e3;
-            let mut line = json!({"records": written, "bytes": bytes, "seconds": seconds});
-            if missing > 0 {
-                line["missing_partitions"] = missing.into();
+            let mut line = json!({"records": exported.records, "bytes": exported.bytes, "seconds": seconds});
+            if exported.missing_partitions > 0 {
+                line["missing_partitions"] = exported.missing_partitions.into();
             }
             writeln!(std::io::stdout().lock(), "{line}")?;
         }
         Ok(())
+    }
+
+    async fn write_text(
+        &self,
+        client: &Client,
+        spec: &CollectionSpec,
+        progress: Option<&Progress>,
+    ) -> anyhow::Result<Exported> {
+        let mut notes = PrintedNotes::default();
+        let mut writer = if self.format()? == Format::Csv {
+            // The columns are checked before the file is created, since they may be invalid.
+            let columns = self.columns(client, spec, &mut notes).await?;
+            let delimiter = char::from(csv::default_delimiter(&self.file));
+            ExportWriter::Csv(CsvExporter::begin(ExportOutput::begin(&self.file)?, columns, delimiter)?)
+        } else {
+            ExportWriter::Jsonl(ExportOutput::begin(&self.file)?, Some(serde_json::to_value(spec)?))
+        };
+        let mut exported = Exported::default();
+        let parts = RecordParts { payload: true, vectors: self.includes_vectors() };
+        let pages = self.pages(client, parts, &mut notes, |records| {
+            exported.add(records.len(), progress);
+            writer.write(records)
+        });
+        let missing_partitions = pages.await?;
+        Ok(Exported { bytes: writer.finish()?, missing_partitions, ..exported })
+    }
+
+    async fn write_parquet(
+        &self,
+        client: &Client,
+        spec: &CollectionSpec,
+        progress: Option<&Progress>,
+    ) -> anyhow::Result<Exported> {
+        let mut notes = PrintedNotes::default();
+        let mut attempts = 0.0;
+        let scan = Scan::new().with(RecordParts { payload: true, vectors: self.includes_vectors() });
+        let scan = self.filter.iter().fold(scan, |scan, filter| scan.filter(filter.clone()));
+        'attempts: loop {
+            let mut batches =
+                pin!(client.scan_table(self.collection.get(), scan.clone()).try_flatten_stream());
+            let schema = match batches.try_next().await {
+                Ok(first) => first.context("the table has no schema")?.schema(),
+                Err(error) if error.violations().iter().any(|violation| violation.field == "fields") => {
+                    return Err(error).context("too many fields for Parquet: export as JSON Lines");
+                }
+                Err(error) => {
+                    wait_before_retry(&mut attempts, error).await?;
+                    continue;
+                }
+            };
+            let warnings = schema.metadata.get("flotilla.warnings").into_iter().flat_map(|text| text.lines());
+            let coverage =
+                Coverage { warnings: warnings.map(str::to_owned).collect(), ..Coverage::default() };
+            output::warning_lines(&coverage).lines().for_each(|line| notes.print_once(line));
+            let out = ExportOutput::begin(&self.file)?;
+            let mut file = ParquetExporter::begin(out, self.key_column.as_deref(), spec, &schema)?;
+            let mut exported = Exported::default();
+            while let Some(batch) = batches.next().await {
+                match batch {
+                    Ok(batch) => {
+                        file.write(&batch)?;
+                        exported.add(batch.num_rows(), progress);
+                    }
+                    // Its reader has already received the start of the file.
+                    Err(error) if export_output::is_stdout(&self.file) => return Err(error.into()),
+                    Err(error) => {
+                        let note = format!("warning: {error}; the export starts again");
+                        wait_before_retry(&mut attempts, error).await?;
+                        notes.print_once(&note);
+                        continue 'attempts;
+                    }
+                }
+            }
+            return Ok(Exported { bytes: file.finish()?, ..exported });
+        }
     }
 
     fn format(&self) -> anyhow::Result<Format> {
@@ -259,31 +326,6 @@ impl ExportArgs {
             eprintln!("warning: null in the field `{path}` becomes an empty cell, like a missing field");
         }
         Columns::seen(key_column, field_paths, spec.fields.keys(), &vectors)
-    }
-
-    /// Reads the payloads to select the Parquet columns of the declared fields.
-    async fn field_columns(
-        &self,
-        client: &Client,
-        spec: &CollectionSpec,
-        notes: &mut PrintedNotes,
-    ) -> anyhow::Result<Vec<FieldColumn>> {
-        let mut columns: Vec<FieldColumn> =
-            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, kind.clone())).collect();
-        if columns.is_empty() {
-            return Ok(columns);
-        }
-        self.pages(client, RecordParts::PAYLOAD, notes, |records| {
-            for record in &records {
-                columns.iter_mut().for_each(|column| column.widen(&record.payload));
-            }
-            Ok(())
-        })
-        .await?;
-        for FieldColumn { path, .. } in columns.iter().filter(|column| column.has_other_types()) {
-            eprintln!("the column `{path}` is JSON, because the declared type cannot contain all its values");
-        }
-        Ok(columns)
     }
 
     /// Calls `write` with every page of records. Returns the number of partitions that did not answer, if

@@ -50,7 +50,7 @@ impl Records {
         self.rows = source.open()?;
         match (&mut self.rows, &source.options.key) {
             (RowSource::Csv(file), Some(column)) => file.set_key_column(column),
-            (RowSource::Parquet(file), _) => self.edits.mark_seen(&file.skipped),
+            (RowSource::Parquet(file), _) => self.edits.mark_seen(file.skipped()),
             _ => {}
         }
         if self.file.is_some() || !self.following.is_empty() {
@@ -128,8 +128,7 @@ impl Records {
         if let RowSource::Csv(file) = &self.rows { file.key.as_ref() } else { None }
     }
 
-    /// Returns whether a file starts with the key column of an export, which is not part of the records. For
-    /// Parquet, only if the file also has other columns of an export.
+    /// Returns whether a file starts with the key column of an export, which is not part of the records.
     pub fn starts_with_exported_key(&self) -> bool {
         match &self.rows {
             RowSource::Csv(file) => file.starts_with_exported_key(),

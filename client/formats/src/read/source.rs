@@ -135,7 +135,7 @@ impl ImportSource {
         self.has_whole_records = rows.has_whole_records();
         self.print_layout(&rows);
         if let RowSource::Parquet(file) = &rows {
-            self.print_notes(&file.notes);
+            self.print_notes(file.notes());
         }
         rows.count()
     }

@@ -4,7 +4,7 @@
 //! can be four numbers, two floats or 32 bits. So the import never guesses.
 
 use clap::ValueEnum;
-use flotilla_model::record::{Value, Vector};
+use flotilla_model::record::Vector;
 use half::{bf16, f16};
 use itertools::Itertools as _;
 
@@ -91,9 +91,4 @@ pub fn is_byte_list(value: &serde_json::Value) -> bool {
 
 fn is_byte(item: &serde_json::Value) -> bool {
     item.as_u64().is_some_and(|number| number <= u8::MAX.into())
-}
-
-/// Converts binary data to a list of integers.
-pub fn byte_list(bytes: &[u8]) -> Value {
-    Value::List(bytes.iter().map(|byte| Value::Int((*byte).into())).collect())
 }

@@ -1,26 +1,35 @@
 //! Reads exported files that another program, such as pandas, wrote again without their metadata.
 //!
-//! Columns with JSON then contain text: geo points, and `payload`, which contains all values that have no
-//! other column.
+//! The columns `$original.NAME` and `$payload.NAME` keep their meaning. In the files of Flotilla 0.2, the
+//! columns with JSON become text: geo points, and `payload`, which contains all values without another column.
 
+use std::collections::HashMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use flotilla_model::record::{Payload, Value};
+use flotilla_table::layout::{KEY, PAYLOAD_PREFIX};
 use parquet::schema::types::Type;
 use serde_json::Value as Json;
 
 use crate::json;
-use crate::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
+use crate::read::csv::VECTOR_PREFIX;
 use crate::read::field_paths::remove_field;
 
 /// Name of the column with the values that have no other column.
 const PAYLOAD: &str = "payload";
+const ORIGINAL_PREFIX: &str = "$original.";
 
-/// Returns whether a file has the columns of an export: first the keys, and later the payload or a vector.
-pub fn has_its_columns(columns: &[Arc<Type>]) -> bool {
-    columns.first().is_some_and(|column| column.name() == EXPORTED_KEY)
-        && columns.iter().any(|column| column.name() == PAYLOAD || column.name().starts_with(VECTOR_PREFIX))
+/// Returns whether a column needs the rules of a scan's table. The keys of `columns` are all names.
+pub fn is_scan_column(name: &str, columns: &HashMap<String, Vec<String>>) -> bool {
+    name.starts_with(ORIGINAL_PREFIX)
+        || name.starts_with(PAYLOAD_PREFIX)
+        || name != KEY && columns.contains_key(&format!("{ORIGINAL_PREFIX}{name}"))
+}
+
+/// Returns whether an export has the payload or a vector in the columns of Flotilla 0.2.
+pub fn has_old_columns(columns: &[Arc<Type>]) -> bool {
+    columns.iter().any(|column| column.name() == PAYLOAD || column.name().starts_with(VECTOR_PREFIX))
 }
 
 /// Replaces the field `payload` by its fields, parses geo points, and removes null values, which exports

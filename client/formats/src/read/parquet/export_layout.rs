@@ -1,34 +1,43 @@
-//! Metadata of Parquet files from `flotilla export`: the schema of the collection, and the columns that are
-//! not declared fields.
+//! Metadata of Parquet files from `flotilla export`: the schema of the collection, and the name of the key
+//! column. The other columns are those of a scan, except in the files of Flotilla 0.2.
 
 use std::collections::BTreeMap;
 
-use flotilla_model::record::{Key, Payload, Record, Vector};
+use flotilla_model::record::{Record, Value};
 use parquet::file::metadata::{FileMetaData, KeyValue};
-use parquet::record::{Field, Row};
 use serde::{Deserialize, Serialize};
 
+use super::BatchCells;
+use crate::cells::value_at;
 use crate::json;
+use crate::read::field_paths::insert_at_path;
 
 const METADATA_KEY: &str = "flotilla.export";
 
 /// Schema and special columns of an exported file.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ExportLayout {
     /// The schema of the collection.
     pub collection: serde_json::Value,
-    /// Name of the column with the keys as text.
+    /// Name of the column with the keys.
     pub key: String,
+    /// Present in the files of Flotilla 0.2 and earlier.
+    #[serde(flatten, skip_serializing)]
+    pub old: Option<OldColumns>,
+}
+
+/// The special columns of a file in which only the declared fields have columns, named by their paths.
+#[derive(Debug, Deserialize)]
+pub struct OldColumns {
     /// Name of the JSON column with all values that their own column cannot contain exactly.
-    pub payload: String,
+    payload: String,
     /// Name of the column with the expiry times.
-    pub expires_at: String,
+    pub(super) expires_at: String,
     /// Names of the vectors by column name.
-    pub vectors: BTreeMap<String, String>,
-    /// Whether the column of a field also repeats values in lists, and below names with a dot. Earlier
-    /// versions omit them.
+    pub(super) vectors: BTreeMap<String, String>,
+    /// Whether the column of a field also repeats values in lists, and below names with a dot.
     #[serde(default)]
-    pub has_all_values: bool,
+    has_all_values: bool,
 }
 
 impl ExportLayout {
@@ -43,48 +52,37 @@ impl ExportLayout {
     pub fn to_metadata(&self) -> anyhow::Result<KeyValue> {
         Ok(KeyValue::new(METADATA_KEY.to_owned(), serde_json::to_string(self)?))
     }
-
-    /// Returns whether a column contains the key, the expiry time or a vector.
-    pub fn is_special(&self, column: &str) -> bool {
-        column == self.key || column == self.expires_at || self.vectors.contains_key(column)
-    }
-
-    /// Builds the record of a row from its payload and its special columns.
-    pub fn record(&self, row: &Row, payload: Payload) -> Result<Record, String> {
-        let mut key = None;
-        let mut vectors = BTreeMap::new();
-        let mut expires_at_ms = None;
-        for (name, field) in row.get_column_iter().filter(|(_, field)| **field != Field::Null) {
-            match (self.vectors.get(name), field) {
-                (Some(vector_name), field) => {
-                    let vector = vector_from(field).map_err(|error| format!("column `{name}`: {error}"))?;
-                    vectors.insert(vector_name.clone(), vector);
-                }
-                (None, Field::Str(text)) if *name == self.key => key = Some(Key::from(text.as_str())),
-                (None, Field::TimestampMillis(ms)) if *name == self.expires_at => {
-                    expires_at_ms = u64::try_from(*ms).ok();
-                }
-                _ => {}
-            }
-        }
-        let key = key.ok_or_else(|| format!("the key in column `{}` is missing", self.key))?;
-        Ok(Record { vectors, payload, expires_at_ms, ..Record::new(key) })
-    }
 }
 
-/// Converts a list of floats or JSON to a vector.
-fn vector_from(field: &Field) -> Result<Vector, String> {
-    match field {
-        Field::ListInternal(list) => {
-            let floats =
-                list.elements().iter().map(|item| if let Field::Float(x) = item { Some(*x) } else { None });
-            let components = floats.collect::<Option<_>>();
-            components.map(Vector::Dense).ok_or_else(|| "not a list of floats".to_owned())
+impl OldColumns {
+    /// Builds the record of a row. `key` is the name of the key column.
+    pub(super) fn record(&self, key: &str, batch: &BatchCells, row: usize) -> Result<Record, String> {
+        let value_of = |name: &str| {
+            let column = batch.columns.iter().find(|column| column.name == name);
+            column.map_or(Ok(Value::Null), |column| column.value(row))
+        };
+        let found = json::key_of(&value_of(key)?);
+        let mut record = Record::new(found.ok_or_else(|| format!("the key in column `{key}` is missing"))?);
+        record.expires_at_ms = value_of(&self.expires_at)?.integer().and_then(|ms| ms.try_into().ok());
+        match value_of(&self.payload)? {
+            Value::Map(fields) => record.payload = fields,
+            Value::Null => {}
+            _ => return Err(format!("column `{}`: not a map", self.payload)),
         }
-        Field::Str(text) => {
-            let json = serde_json::from_str(text).map_err(|error| format!("not JSON ({error})"))?;
-            json::vector_from(&json).map_err(str::to_owned)
+        let special = [key, &self.payload, &self.expires_at];
+        for column in batch.columns.iter().filter(|column| !special.contains(&column.name.as_str())) {
+            match (self.vectors.get(&column.name), column.value(row)?) {
+                (_, Value::Null) => {}
+                (Some(name), value) => {
+                    let vector = json::vector_from(&json::value_to(&value));
+                    let vector = vector.map_err(|error| format!("column `{}`: {error}", column.name))?;
+                    record.vectors.insert(name.clone(), vector);
+                }
+                // The payload column contains the exact form of a value that its own column changes.
+                (None, _) if self.has_all_values && value_at(&record.payload, &column.name).is_some() => {}
+                (None, value) => _ = insert_at_path(&mut record.payload, &column.path, value),
+            }
         }
-        _ => Err("not a vector".to_owned()),
+        Ok(record)
     }
 }

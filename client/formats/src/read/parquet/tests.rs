@@ -10,6 +10,7 @@ use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::SchemaDescriptor;
 
 use super::*;
+use crate::tests::payload;
 
 const DAY_MICROS: i64 = 86_400_000_000;
 
@@ -116,7 +117,7 @@ fn binary_columns_are_skipped_unless_all_values_are_text() {
     }
     writer.close().unwrap();
     let mut reader = ParquetRecordReader::open(file.path(), &ReadOptions::default()).unwrap();
-    assert_eq!(reader.notes.len(), 2);
+    assert_eq!(reader.notes().len(), 2);
     for _ in 0..2 {
         let row = reader.next_row().unwrap().unwrap().unwrap();
         assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"name":"cat"}"#);
@@ -197,19 +198,44 @@ fn unsupported_compression_is_rejected() {
 }
 
 #[test]
-fn floats_keep_their_digits() {
-    for (float, expected) in [
-        (19.99, 19.99),
-        (-0.1, -0.1),
-        (16_777_216.0, 16_777_216.0),
-        (f32::MAX, 3.402_823_5e38),
-        (0.0, 0.0),
-        (1e-45, 1e-45),
-    ] {
-        assert_eq!(scalar(&Field::Float(float)), Ok(Value::Float(expected)));
-        assert_eq!(scalars::shortest_f32(float) as f32, float);
-    }
-    assert_eq!(scalar(&Field::Float(f32::NAN)), Ok(Value::Null));
+fn export_of_version_0_2_is_restored() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, include_bytes!("tests/export-0.2.parquet")).unwrap();
+    let mut reader = ParquetRecordReader::open(file.path(), &ReadOptions::default()).unwrap();
+    let records: Vec<Record> =
+        std::iter::from_fn(|| reader.next_record().unwrap()).map(Result::unwrap).collect();
+    let first = r#"{"at": "2026-01-02T03:04:05Z", "tags": ["a", "b"], "owner": {"team": "core", "x": null},
+        "site": [13.5, 52], "key": 7}"#;
+    let first = Record { payload: payload(first), ..Record::new(1) };
+    let second = r#"{"at": "2026-01-02T03:04:05+01:00", "tags": "c", "owner.team": "dot"}"#;
+    let expected = [
+        first.vector("v", vec![0.1, 7.038_531_3e-26]).vector("words", vec![(3, 0.5)]),
+        Record { payload: payload(second), expires_at_ms: Some(4_102_444_800_001), ..Record::new("0042") },
+        Record::new("k"),
+    ];
+    assert_eq!(records, expected);
+}
+
+#[test]
+fn invalid_items_reject_only_their_row() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let schema = "message m { repeated int96 times; optional group span { required int96 end; }
+        required group images (MAP) { repeated group key_value { required int32 key; required binary value; } } }";
+    let schema = Arc::new(parse_message_type(schema).unwrap());
+    let mut writer = SerializedFileWriter::new(file.reopen().unwrap(), schema, Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    let times = [0, i64::MAX, 0].map(int96);
+    column::<Int96Type>(&mut group, &times, Some((&[0, 1, 1, 1], Some(&[0, 0, 1, 0]))));
+    column::<Int96Type>(&mut group, &[], Some((&[0, 0, 0], None)));
+    column::<Int32Type>(&mut group, &[1], Some((&[1, 0, 0], Some(&[0, 0, 0]))));
+    column::<ByteArrayType>(&mut group, &[vec![0x89_u8].into()], Some((&[1, 0, 0], Some(&[0, 0, 0]))));
+    group.close().unwrap();
+    writer.close().unwrap();
+    let mut reader = ParquetRecordReader::open(file.path(), &ReadOptions::default()).unwrap();
+    let mut next = || reader.next_row().unwrap().unwrap();
+    assert_eq!(next(), Ok(payload(r#"{"times": []}"#)));
+    assert!(next().unwrap_err().reason.starts_with("column `times`: a timestamp outside"));
+    assert_eq!(next(), Ok(payload(r#"{"times": ["1970-01-01T00:00:00Z"]}"#)));
 }
 
 #[test]
