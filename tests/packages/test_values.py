@@ -208,14 +208,16 @@ def test_parquet_import_reads_each_type_of_vectors(db, server, tmp_path, name, c
 
 def test_parquet_export_that_pandas_has_rewritten_keeps_its_values(db, server, tmp_path):
     collection = db.create_collection("rewritten")
-    payloads = [{"mixed": 1, "map": {"a": 1.5}, "$x": 1, "n": 1}, {"mixed": "a", "map": {"b": "c"}, "$x": 2, "n": 2}]
-    collection.upsert([Record(key, payload) for key, payload in enumerate(payloads)])
+    payloads = [{"mixed": 1, "map": {"a": 1.5}, "$x": 1}, {"mixed": "a", "map": {"b": "c"}, "$x": 2}]
+    collection.upsert([Record(key, payload | {"n": 1}) for key, payload in enumerate(payloads)])
     path = tmp_path / "f.parquet"
     arguments = ["--to", server.url, "rewritten"]
     subprocess.run([BINARY, "export", *arguments, "--file", path], check=True, timeout=TIMEOUT_S)
     pandas.read_parquet(path).assign(n=7).to_parquet(path)
-    subprocess.run([BINARY, "import", *arguments, "--records", path, "--key", "key"], check=True, timeout=TIMEOUT_S)
-    assert exact([record.payload for record in collection.scan()]) == exact([each | {"n": 7} for each in payloads])
+    arguments += ["--records", path, "--key", "key"]
+    subprocess.run([BINARY, "import", *arguments], check=True, timeout=TIMEOUT_S)
+    found = [record.payload for record in collection.scan()]
+    assert exact(found) == exact([payload | {"n": 7} for payload in payloads])
 
 
 def test_http_rejects_an_integer_that_it_would_round(db, server):

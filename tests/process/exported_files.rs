@@ -1,6 +1,11 @@
 //! Output that other programs read: columns of exports, exports with values of other types, and results in a
 //! pipe.
 
+use std::time::Duration;
+
+use flotilla_tests::process::{command, run};
+use flotilla_tests::proxy::Proxy;
+use flotilla_tests::wait::eventually;
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use serde_json::json;
 
@@ -46,6 +51,36 @@ fn columns_contain_lists_and_values_of_other_types() {
     files.import("csv", &words("--records c.csv --key key"));
     let tags: Vec<_> = files.records("csv").iter().map(|record| record["payload"]["tags"].clone()).collect();
     assert_eq!(tags, [json!(["a", "b"]), json!("c"), json!([])]);
+    files.server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parquet_export_starts_again_after_a_broken_connection() {
+    let files = Files::start();
+    let row = |n| json!({"n": n, "text": "x".repeat(10_000)}).to_string() + "\n";
+    files.write("c.jsonl", (0..100).map(row).collect::<String>());
+    files.run(&words("collections create c"));
+    files.run(&words("import c --records c.jsonl --key n"));
+    let proxy = Proxy::start(([127, 0, 0, 1], 0).into(), files.server.address()).unwrap();
+    // The rows would need 10 s.
+    proxy.limit(100_000);
+    let address = proxy.address();
+    let line = format!("export c --file c.parquet --to http://{address}");
+    let mut export = command(crate::binary(), &words(&line));
+    export.current_dir(files.dir.path());
+    let export = tokio::task::spawn_blocking(|| run(export).unwrap());
+    let timeout = Duration::from_secs(60);
+    let partial_file = async || {
+        let mut entries = std::fs::read_dir(files.dir.path()).unwrap().map(Result::unwrap);
+        entries.find(|entry| entry.file_name().to_string_lossy().contains(".part-"))
+    };
+    eventually("the export has started", timeout, partial_file).await.unwrap();
+    drop(proxy);
+    let fast_proxy = async || Proxy::start(address, files.server.address()).ok();
+    let _proxy = eventually("the port is free", timeout, fast_proxy).await.unwrap();
+    let finished = export.await.unwrap();
+    assert!(finished.code == Some(0) && finished.stderr.contains("starts again"), "{finished:?}");
+    assert_eq!(cells(&files, "c.parquet", "key"), (0..100).map(|n| n.to_string()).collect::<Vec<_>>());
     files.server.terminate().unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! Reads exported files that another program, such as pandas, wrote again without their metadata.
 //!
 //! The columns `$original.NAME` and `$payload.NAME` keep their meaning. In the files of Flotilla 0.2, the
-//! columns with JSON become text: geo points, and `payload`, which contains all values without another column.
+//! columns with JSON become text: geo points, and `payload`, which contains all other values.
 
 use std::collections::HashMap;
 use std::collections::btree_map::Entry;

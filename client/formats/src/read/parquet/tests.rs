@@ -220,7 +220,8 @@ fn export_of_version_0_2_is_restored() {
 fn invalid_items_reject_only_their_row() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let schema = "message m { repeated int96 times; optional group span { required int96 end; }
-        required group images (MAP) { repeated group key_value { required int32 key; required binary value; } } }";
+        required group images (MAP) { repeated group key_value {
+            required int32 key; required binary value; } } }";
     let schema = Arc::new(parse_message_type(schema).unwrap());
     let mut writer = SerializedFileWriter::new(file.reopen().unwrap(), schema, Arc::default()).unwrap();
     let mut group = writer.next_row_group().unwrap();
