@@ -28,7 +28,7 @@ class Host:
     def __init__(self, address: Address, is_master: bool = True) -> None:
         self.address = address
         self.idle: list[Connection] = []
-        self._is_master = is_master
+        self.is_master = is_master
         self._penalized_until = 0.0
         self._latency_s = 0.0
 
@@ -36,7 +36,7 @@ class Host:
         is_penalized = time.monotonic() < self._penalized_until
         if preference == "nearest":
             return is_penalized, self._latency_s
-        return is_penalized, preference != "balanced" and self._is_master != (preference == "master")
+        return is_penalized, preference != "balanced" and self.is_master != (preference == "master")
 
     def record_success(self, latency_s: float) -> None:
         previous = self._latency_s or latency_s
