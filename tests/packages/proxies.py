@@ -147,12 +147,17 @@ class HttpHandler(BaseHTTPRequestHandler):
 
     def _forward(self, body, fault):
         headers = {
-            name: self.headers[name] for name in ("content-type", "authorization") if name in self.headers
+            name: self.headers[name]
+            for name in ("accept", "content-type", "authorization")
+            if name in self.headers
         }
         with closing(HTTPConnection(self.server.upstream_address, timeout=TIMEOUT_S)) as upstream:
             upstream.request("POST", self.path, body, headers)
             response = upstream.getresponse()
-            if forwards_messages(fault):
+            if "after_bytes" in fault:
+                self._send_headers(response.status, response.headers["content-type"])
+                self._send_chunk(response.read(fault["after_bytes"]))
+            elif forwards_messages(fault):
                 self._send_headers(response.status, response.headers["content-type"])
                 for line in response:
                     self._send_chunk(line)
