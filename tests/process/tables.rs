@@ -106,8 +106,7 @@ async fn table_has_the_records_of_each_kind_of_scan() {
     for partitions in [1, 3] {
         let dir = crate::folder();
         let (_server, client) = start(&dir, partitions).await;
-        let response =
-            client.upsert_stream(upserts(encode(&records, 1_500))).await.unwrap();
+        let response = client.upsert_stream(upserts(encode(&records, 1_500))).await.unwrap();
         assert_eq!((response.inserted, response.batches), (2_500, 2));
         // Small pages, so that each partition has several.
         let unsorted = v1::TableOptions { split_rows: 900, ..Default::default() };

@@ -12,7 +12,8 @@ pub const EXPIRY: &str = "$expires_at_ms";
 pub const VECTOR_PREFIX: &str = "$vectors.";
 /// The same for a field.
 pub const PAYLOAD_PREFIX: &str = "$payload.";
-pub(crate) const ORIGINAL_PREFIX: &str = "$original.";
+/// The start of the name of a column with originals.
+pub const ORIGINAL_PREFIX: &str = "$original.";
 /// The key of the metadata that marks a column of JSON texts.
 pub const JSON_METADATA: &str = "flotilla.json";
 /// Maximum number of columns, with the members of structs.

@@ -29,3 +29,4 @@ pub use decoder::{Decoder, read_schema};
 pub use page_builder::PageBuilder;
 pub use rows::TableRows;
 pub use shape::{Selection, TableShape};
+pub use vectors::tensor_width;

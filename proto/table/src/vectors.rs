@@ -16,7 +16,10 @@ use half::bf16;
 use crate::cells::item_range;
 
 /// Returns the length of the members if the column contains tensors of two dimensions.
-pub(crate) fn tensor_width(field: &Field) -> Result<Option<usize>, String> {
+///
+/// # Errors
+/// The tensors have more dimensions, or a permutation.
+pub fn tensor_width(field: &Field) -> Result<Option<usize>, String> {
     if field.extension_type_name() != Some("arrow.fixed_shape_tensor") {
         return Ok(None);
     }

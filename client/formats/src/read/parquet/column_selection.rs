@@ -136,12 +136,9 @@ fn skip_partial_maps(data_type: &DataType, columns: &mut [Conversion]) -> usize 
 pub(super) fn tensor_width(file: &FileMetaData, name: &str) -> anyhow::Result<Option<usize>> {
     let schema = parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()).ok();
     let column = schema.as_ref().and_then(|schema| schema.field_with_name(name).ok());
-    let tensor = column.filter(|column| column.extension_type_name() == Some("arrow.fixed_shape_tensor"));
-    let Some(metadata) = tensor.and_then(|column| column.extension_type_metadata()) else { return Ok(None) };
-    let metadata: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
-    let Some([_, width]) = metadata["shape"].as_array().map(Vec::as_slice) else { return Ok(None) };
-    ensure!(metadata["permutation"][0] != 1, "column `{name}` contains transposed tensors: {metadata}");
-    Ok(width.as_u64().map(|width| width as usize).filter(|width| *width > 0))
+    column
+        .map_or(Ok(None), flotilla_table::tensor_width)
+        .map_err(|reason| anyhow::anyhow!("column `{name}`: {reason}"))
 }
 
 fn is_millis(column: &ColumnDescriptor) -> bool {

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use flotilla_model::record::{Payload, Value};
-use flotilla_table::layout::{KEY, PAYLOAD_PREFIX};
+use flotilla_table::layout::{KEY, ORIGINAL_PREFIX, PAYLOAD_PREFIX};
 use parquet::schema::types::Type;
 use serde_json::Value as Json;
 
@@ -18,7 +18,6 @@ use crate::read::field_paths::remove_field;
 
 /// Name of the column with the values that have no other column.
 const PAYLOAD: &str = "payload";
-const ORIGINAL_PREFIX: &str = "$original.";
 
 /// Returns whether a column needs the rules of a scan's table. The keys of `columns` are all names.
 pub fn is_scan_column(name: &str, columns: &HashMap<String, Vec<String>>) -> bool {
