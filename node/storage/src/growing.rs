@@ -73,6 +73,19 @@ pub(super) fn fits_with_kept(row: &StoredRow, shapes: &[VectorShape]) -> bool {
         && Key::from_bytes(&row.key).is_some()
 }
 
+/// Applies the log of a view at `at` to a segment. Searches find its patched vectors in growing segments.
+pub(crate) fn with_patches(
+    segment: Arc<dyn SegmentView>,
+    log: PatchLog,
+    at: LogIndex,
+    shapes: &Shapes,
+) -> Arc<dyn SegmentView> {
+    PatchedView::of(segment, log, at, shapes, |view, ordinal, rows, shapes| {
+        let layer = GrowingSegment::layer_of(view, ordinal, rows, shapes)?;
+        Ok(layer.chunks().bind(LogIndex::MAX, layer.live(), shapes.clone()))
+    })
+}
+
 impl GrowingSegment {
     /// Creates a segment with the rows of a manifest and their marks; `None` if one of them does not fit.
     pub fn restore(rows: &InlineRows, marks: &[LogIndex], shapes: &[VectorShape]) -> Option<GrowingSegment> {
@@ -309,7 +322,7 @@ impl ChunkList {
     /// Binds the chunks to a view at `at` that sees `live` rows.
     pub fn bind(self, at: LogIndex, live: u32, shapes: Shapes) -> Arc<dyn SegmentView> {
         let log = self.patches().until(at);
-        PatchedView::of(Arc::new(self.bind_stored(at, live, shapes.clone())), log, at, &shapes)
+        with_patches(Arc::new(self.bind_stored(at, live, shapes.clone())), log, at, &shapes)
     }
 
     /// Like [`ChunkList::bind`], without the patches.

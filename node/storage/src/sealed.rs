@@ -90,7 +90,7 @@ use flotilla_env::segment_file::SparseNumbers;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
-pub(super) use folded::{Folded, FolderPath, GroupFolder};
+pub(super) use folded::{Folded, GroupFolder};
 pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
@@ -99,7 +99,7 @@ pub(super) use header::{HEADER, SegmentHeader};
 use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
-pub(super) use layer_folder::LayerFolder;
+pub(super) use layer_folder::{FolderPath, LayerFolder};
 use parking_lot::Mutex;
 pub(super) use patches::{PatchEntry, SavedPatches, SegmentPatches};
 use remote::Stubs;

@@ -73,7 +73,7 @@ impl PartitionMachine {
         let Some(position) = self.replaces.find_part(id, sequence).map_err(Rejection::Replace)? else {
             return Ok(0);
         };
-        // The leader has compared these rows with the stored ones. Another write can have changed those since.
+        // The leader has compared these rows with the stored ones. Those can have changed since.
         let mut patch_bytes = 0;
         for row in rows.iter_mut().filter(|row| row.version != 0) {
             if self.store.version_of(&row.key)? != Some(row.version) {

@@ -19,7 +19,6 @@ use super::log::{PatchLog, PatchedField, PatchedMatches};
 use crate::field_changes::vector_name;
 use crate::filter_cache::cached_bytes;
 use crate::forward::forward_row_access;
-use crate::growing::GrowingSegment;
 use crate::payload_filter::{PayloadFilter, decode_into};
 use crate::payload_index::WordIndexBuilder;
 use crate::payload_reader::FieldCallback;
@@ -36,12 +35,18 @@ const FILTER_BYTES_MAX: usize = 64 << 10;
 /// Cost of testing a patched value, in index values read.
 const PATCHED_VALUE_COST: u64 = 16;
 
+/// Returns a segment in memory with one vector of some rows of a view. Growing segments contain patches, so
+/// this module cannot create one.
+pub(crate) type LayerBuilder =
+    fn(&dyn SegmentView, u16, &[u32], &Shapes) -> Result<Arc<dyn SegmentView>, Fault>;
+
 /// A segment with patched rows, as a view sees it.
 pub(crate) struct PatchedView {
     segment: Arc<dyn SegmentView>,
     log: PatchLog,
     at: LogIndex,
     shapes: Shapes,
+    build_layer: LayerBuilder,
 }
 
 impl PatchedView {
@@ -51,11 +56,12 @@ impl PatchedView {
         log: PatchLog,
         at: LogIndex,
         shapes: &Shapes,
+        build_layer: LayerBuilder,
     ) -> Arc<dyn SegmentView> {
         if log.is_empty() {
             segment
         } else {
-            Arc::new(PatchedView { segment, log, at, shapes: shapes.clone() })
+            Arc::new(PatchedView { segment, log, at, shapes: shapes.clone(), build_layer })
         }
     }
 
@@ -100,12 +106,6 @@ impl PatchedView {
     /// Returns the vector of a row; `None` if the log has not changed it.
     fn patched_vector(&self, ordinal: u16, row: u32) -> Option<Option<StoredVector>> {
         self.log.state(row)?.fields.vector(ordinal)
-    }
-
-    /// Returns a segment in memory with the present vectors of these rows.
-    fn index_vectors(&self, ordinal: u16, rows: &[u32]) -> Result<Arc<dyn SegmentView>, Fault> {
-        let layer = GrowingSegment::layer_of(self, ordinal, rows, &self.shapes)?;
-        Ok(layer.chunks().bind(LogIndex::MAX, layer.live(), self.shapes.clone()))
     }
 
     /// Returns the present words of these rows, for a part of the field's index.
@@ -386,11 +386,8 @@ impl SegmentView for PatchedView {
             self.record_query();
             let name = vector_name(ordinal);
             let changed = (&[&name[..]][..], 0..self.rows());
-            let runs = self
-                .log
-                .cache
-                .vectors
-                .runs(ordinal, &self.log, changed, |rows| self.index_vectors(ordinal, rows))?;
+            let build = |rows: &[u32]| (self.build_layer)(self, ordinal, rows, &self.shapes);
+            let runs = self.log.cache.vectors.runs(ordinal, &self.log, changed, build)?;
             layers.extend(runs.into_iter().map(|run| VectorLayer { segment: run.index, rows: run.rows }));
         }
         Ok(layers)

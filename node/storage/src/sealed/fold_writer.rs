@@ -14,9 +14,9 @@ use super::{
     Draft, DraftOptions, LayerFolder, PAYLOAD_DIR, SealedSegment, SegmentHeader, Source, payload_dir,
 };
 use crate::field_changes::{collect_payload, root_of};
-use crate::growing::GrowingSegment;
+use crate::growing::{GrowingSegment, with_patches};
 use crate::io_context::IoContext;
-use crate::patches::{INCLUDED_ROWS_FACTOR, PatchLog, PatchedView};
+use crate::patches::{INCLUDED_ROWS_FACTOR, PatchLog};
 use crate::payload_index::{self, FieldGroup, Payloads};
 use crate::payload_reader::{FieldCallback, skip_value};
 use crate::{Fault, SegmentView};
@@ -39,7 +39,7 @@ impl SealedSegment {
         let firsts = log.patches(0..log.len()).map(|patch| patch.overwrite_index());
         let first = firsts.chain(earlier.as_ref().map(|old| old.first)).min().unwrap_or(LogIndex::MAX);
         let stored = Arc::new(self.clone().bind_folded(0, self.rows(), earlier.clone()));
-        let view = PatchedView::of(stored, log.clone(), 0, options.shapes);
+        let view = with_patches(stored, log.clone(), 0, options.shapes);
         let groups = earlier.as_ref().map_or(&[][..], |old| &old.groups);
         let writer = FoldWriter { segment: self, groups, log, view: &*view, options, take_number };
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::damage::FileCursor;
 use super::expiry_times::{EXPIRIES, ExpiryTimes};
 use super::file::{FileEntry, cast};
-use super::layer_folder::{LayerFolder, present_rows};
+use super::layer_folder::{FolderPath, LayerFolder, present_rows};
 use super::row_numbers::RowNumbers;
 use super::versions::RowVersions;
 use super::{HEADER, SealedSegment, SegmentHeader, payload_dir};
@@ -52,10 +52,6 @@ impl FoldedEntry {
 fn folder_name(number: u64) -> String {
     format!("fields.{number}")
 }
-
-/// The folder of a group or a layer. It is removed after its last user has ended.
-#[derive(Debug)]
-pub(crate) struct FolderPath(pub PathBuf);
 
 /// The files of a group.
 #[derive(Debug)]

@@ -3,14 +3,13 @@
 //! Each row has the key and the new vector of a patched row, and the number of that row in its version. A
 //! fold writes a layer without an index. Merges of layers build one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_env::fs;
 use flotilla_index::Bitset;
 use flotilla_meter as meter;
 
-use super::folded::FolderPath;
 use super::{Draft, DraftOptions, GraphEntry, IndexBuild, SealedSegment, SegmentHeader};
 use crate::Fault;
 use crate::io_context::IoContext;
@@ -20,6 +19,10 @@ use crate::stamped_file::FileFormat;
 /// The file with the ordinal of the vector, and its index if it has one.
 const LAYER: &str = "LAYER";
 const FORMAT: FileFormat = FileFormat { magic: *b"FLOTLAYR", version: 1 };
+
+/// The folder of a group or a layer. It is removed after its last user has ended.
+#[derive(Debug)]
+pub(crate) struct FolderPath(pub PathBuf);
 
 /// See the module.
 #[derive(Debug)]

@@ -12,8 +12,9 @@ use super::expiry_times::ExpiryTimes;
 use super::folded::{Folded, FoldedEntry};
 use super::view::SealedView;
 use super::{LayerFolder, SealedSegment};
+use crate::growing::with_patches;
 use crate::io_context::IoContext;
-use crate::patches::{Patch, PatchCallback, PatchFile, PatchFileEntry, PatchLog, PatchedView};
+use crate::patches::{Patch, PatchCallback, PatchFile, PatchFileEntry, PatchLog};
 use crate::shape::Shapes;
 use crate::{Fault, SegmentView};
 
@@ -191,7 +192,7 @@ impl SealedSegment {
         drop(patches);
         let view = Arc::new(self.bind_folded(at, live, folded));
         match log {
-            Some(log) => PatchedView::of(view, log, at, shapes),
+            Some(log) => with_patches(view, log, at, shapes),
             None => view,
         }
     }

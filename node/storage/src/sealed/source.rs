@@ -9,8 +9,8 @@ use flotilla_model::ids::LogIndex;
 
 use super::{Folded, SealedSegment, SegmentPatches};
 use crate::column::VectorColumn;
-use crate::growing::ChunkList;
-use crate::patches::{PatchLog, PatchedView};
+use crate::growing::{ChunkList, with_patches};
+use crate::patches::PatchLog;
 use crate::shape::{Shapes, VectorShape};
 use crate::{Fault, SegmentView};
 
@@ -101,7 +101,7 @@ impl Source {
                 Arc::new(sealed.clone().bind_folded(at, sealed.kept_at(at), patches.saved.folded.clone()))
             }
         };
-        PatchedView::of(view, log, at, shapes)
+        with_patches(view, log, at, shapes)
     }
 
     /// Returns a view for reads of single rows, after all commands so far.

@@ -118,8 +118,8 @@ impl Store {
         Ok(WriteCount { affected, inserted })
     }
 
-    /// Patches the record with this key by the command at `index`. Returns false and does nothing unless it is
-    /// still the row from which the difference was computed.
+    /// Patches the record with this key by the command at `index`. Returns false and does nothing unless it
+    /// is still the row from which the difference was computed.
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.

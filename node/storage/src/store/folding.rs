@@ -90,8 +90,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Calls `write` with a function that returns the numbers of new folders in a segment. Removes them unless
-    /// it returns true.
+    /// Calls `write` with a function that returns the numbers of new folders in a segment. Removes them
+    /// unless it returns true.
     pub(super) fn change_folders(
         &self,
         segment: &SealedSegment,

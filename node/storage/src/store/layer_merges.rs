@@ -95,8 +95,8 @@ impl Store {
             .map(Some)
     }
 
-    /// Commits the merged layer in the place of its newest source. No layer between the sources has one of its
-    /// rows. Returns false if the sources or their segment no longer exist.
+    /// Commits the merged layer in the place of its newest source. No layer between the sources has one of
+    /// its rows. Returns false if the sources or their segment no longer exist.
     fn replace_layers(
         &self,
         segment: &Arc<SealedSegment>,

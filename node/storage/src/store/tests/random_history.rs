@@ -105,7 +105,9 @@ impl RandomHistory {
             self.command(command);
             self.store().freeze(self.index(), machine(self.index()));
             while self.store().seal().unwrap().is_some() {}
-            while self.store().fold_patches(Duration::MAX, &progress).unwrap() {}
+            while self.store().fold_patches(Duration::MAX, &progress).unwrap() {
+                self.folded += 1;
+            }
             self.layer_merges += usize::from(self.store().merge_layers(false, &progress).unwrap());
             return;
         }
