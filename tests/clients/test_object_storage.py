@@ -227,7 +227,7 @@ def test_patches_transfer_no_vectors(store):
         docs.upsert({"key": np.arange(ROWS), "n": np.zeros(ROWS, int), "vector": vectors})
         wait_until(lambda: store.metric("partition_object_bytes") > vectors.nbytes, "the files are in the store")
     shutil.rmtree(store.folder / "server" / "data" / "cache")
-    with store.server() as client:
+    with store.server(FLOTILLA_STORAGE_CACHE_BYTES="0") as client:
         docs = client["docs"]
         store.proxy.reset()
         docs.patch([flotilla_db.Patch(n, increment={"n": n}) for n in range(ROWS)])
@@ -237,12 +237,15 @@ def test_patches_transfer_no_vectors(store):
         transfers = [request for request in store.proxy.forwarded if request.name.startswith("partitions/")]
         assert not [request for request in transfers if request.method in ("GET", "PUT", "POST")]
         assert docs.search(vectors[7], limit=1)[0].payload == {"n": 7, "small": True}
-        # Only the comparison reads the vectors.
+        # An upsert waits only 2 s for the vectors that it compares, so they must be in the cache.
+        assert sum(1 for _ in docs.scan(with_vectors=True)) == ROWS
         docs.upsert({"key": np.arange(ROWS), "n": np.full(ROWS, -1), "vector": vectors})
+        assert docs.count("n = -1") == ROWS and store.metric("partition_growing_records") == 0
         docs.replace("n < 0", {"key": np.arange(ROWS), "n": np.full(ROWS, -2), "vector": vectors})
         assert docs.count("n = -2") == ROWS and store.metric("partition_growing_records") == 0
         assert len(list((store.folder / "server").rglob("seg-*"))) == 1
-        assert not [request for request in store.proxy.forwarded if request.name.startswith("partitions/") and request.method == "PUT"]
+        uploads = [request.name for request in store.proxy.forwarded if request.method in ("PUT", "POST")]
+        assert not [name for name in uploads if name.startswith("partitions/")]
 
 
 def test_writes_continue_and_reads_fail_clearly_while_the_store_fails(store):
