@@ -10,6 +10,7 @@ cost   both programs, with the default history. Each of three rounds changes a d
        of all records with another counter
 reads  the CPU time of reads beside a fresh load: after ten patches of each record, and during 2,000 patches per second, the own time of
        which is subtracted
+layers the same for searches of a text field and of a second vector, after a patch of both in 10 % of the records, and during such patches
 
 Prints one JSON line per measurement, with times in microseconds. Requires Linux, the Python package, and what scaleout.py requires.
 """
@@ -115,12 +116,14 @@ def measure_cost(options, base):
         measure_changes(options, shape, kind, base)
 
 
-def patch_request(keys, random):
-    patches = [
-        records_pb2.Patch(key=record_pb2.Key(number=key), set={"views": record_pb2.Value(integer=views)})
-        for key, views in zip(keys.tolist(), random.integers(0, VIEWS_MAX, len(keys)).tolist())
-    ]
+def encode_patches(keys, changes):
+    patches = [records_pb2.Patch(key=record_pb2.Key(number=key), **change) for key, change in zip(keys.tolist(), changes)]
     return records_pb2.PatchRequest(collection="c", patches=records_pb2.PatchList(patches=patches)).SerializeToString()
+
+
+def patch_request(keys, random):
+    numbers = random.integers(0, VIEWS_MAX, len(keys)).tolist()
+    return encode_patches(keys, ({"set": {"views": record_pb2.Value(integer=views)}} for views in numbers))
 
 
 @contextlib.contextmanager
@@ -173,6 +176,22 @@ def recall(collection, queries, filter):
     return f"{np.mean([len(found & truth) / 10 for found, truth in pairs]):.3f}"
 
 
+def compare(fresh, patched, reads, state, other_cores=0):
+    for name, (method, messages) in reads.items():
+        rounds = [[micros_per_read(fresh, method, messages), micros_per_read(patched, method, messages, other_cores)] for _ in range(ROUNDS)]
+        times = np.median(rounds, axis=0)
+        report(state=state, read=name, fresh=round(times[0]), patched=round(times[1]), ratio=float(times[1] / times[0]))
+
+
+def compare_during(requests, fresh, patched, reads):
+    with patching(patched, requests):
+        before, seconds = patched.cpu_seconds().sum(), 10
+        time.sleep(seconds)
+        cores = (patched.cpu_seconds().sum() - before) / seconds
+        report(state="during patches", micros_per_patch=round(cores * 1e6 / PATCHES_PER_SECOND))
+        compare(fresh, patched, reads, "during patches", cores)
+
+
 def measure_reads(options, base):
     rows, queries, random = len(base), np.load(options.queries)[:QUERIES], np.random.default_rng(1)
     columns = {"key": np.arange(rows), "views": random.integers(0, VIEWS_MAX, rows), "group": random.integers(0, GROUPS, rows), "vector": base}
@@ -185,36 +204,54 @@ def measure_reads(options, base):
         for filter in (None, "views < 100"):
             report(filter=filter, **{name: recall(one, queries, filter) for name, one in zip(("fresh_recall", "patched_recall"), collections)})
         reads = read_requests(queries)
+        compare(fresh, patched, reads, "after ten patches")
+        requests = [patch_request(random.choice(rows, BATCH, replace=False), random) for _ in range(3_000)]
+        compare_during(requests, fresh, patched, reads)
 
-        def compare(state, other_cores):
-            for name, (method, messages) in reads.items():
-                rounds = [[micros_per_read(fresh, method, messages), micros_per_read(patched, method, messages, other_cores)] for _ in range(ROUNDS)]
-                times = np.median(rounds, axis=0)
-                report(state=state, read=name, fresh=round(times[0]), patched=round(times[1]), ratio=float(times[1] / times[0]))
 
-        compare("after ten patches", 0)
-        with patching(patched, [patch_request(random.choice(rows, BATCH, replace=False), random) for _ in range(3_000)]):
-            before, seconds = patched.cpu_seconds().sum(), 10
-            time.sleep(seconds)
-            cores = (patched.cpu_seconds().sum() - before) / seconds
-            report(state="during patches", micros_per_patch=round(cores * 1e6 / PATCHES_PER_SECOND))
-            compare("during patches", cores)
+def measure_layers(options, base):
+    rows, queries, random = len(base), np.load(options.queries)[:QUERIES], np.random.default_rng(1)
+    titles = texts(rows, random, 8)
+    columns = {"key": np.arange(rows), "title": titles, "vector": base, "second": base[:, :SECOND_DIMS].copy()}
+    searches = {
+        "first vector": [{"vector": record_pb2.Vector(values=query)} for query in queries],
+        "second vector": [{"vector": record_pb2.Vector(values=query[:SECOND_DIMS]), "vector_name": "second"} for query in queries],
+        "text": [{"text": search_pb2.TextQuery(query=text)} for text in texts(QUERIES, random, 3)],
+    }
+    reads = {
+        name: (SEARCH, [search_pb2.SearchRequest(collection="c", with_payload=True, **one).SerializeToString() for one in fields])
+        for name, fields in searches.items()
+    }
+
+    def change(row):
+        return {"set": {"title": record_pb2.Value(text=titles[row])}, "vectors": {"second": record_pb2.Vector(values=base[row, -SECOND_DIMS:])}}
+
+    keys = [random.choice(rows, BATCH, replace=False) for _ in range(1_000)]
+    requests = [encode_patches(batch, map(change, random.integers(0, rows, BATCH))) for batch in keys]
+    with contextlib.ExitStack() as stack:
+        fresh, patched = (Deployment(stack, options, shape) for shape in ("single", options.patched))
+        for server in (fresh, patched):
+            load(server, columns, has_second=True)
+        patched.call(PATCH, requests[: rows // 10 // BATCH], in_flight=2)
+        wait_for_rest(patched, rows)
+        compare(fresh, patched, reads, "after patches")
+        compare_during(requests, fresh, patched, reads)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("measurements", nargs="+", choices=["cost", "reads"])
+    parser.add_argument("measurements", nargs="+", choices=["cost", "reads", "layers"])
     for name in ("bin", "vectors", "queries"):
         parser.add_argument(f"--{name}", required=True)
     parser.add_argument("--previous")
     parser.add_argument("--rows", type=int)
     parser.add_argument("--kinds", default="no vectors,vectors,text,equal vectors", help="the changes of `cost`")
-    parser.add_argument("--patched", default="single", choices=["single", "previous"], help="the program that `reads` patches")
+    parser.add_argument("--patched", default="single", choices=["single", "previous"], help="the program that `reads` and `layers` patch")
     parser.add_argument("--log", default=os.devnull)
     options = parser.parse_args()
     base = np.asarray(np.load(options.vectors, mmap_mode="r")[: options.rows])
     for name in options.measurements:
-        {"cost": measure_cost, "reads": measure_reads}[name](options, base)
+        {"cost": measure_cost, "reads": measure_reads, "layers": measure_layers}[name](options, base)
 
 
 if __name__ == "__main__":

@@ -44,13 +44,13 @@ pub(super) type CopiedVectors = Vec<(u32, Arc<[f32]>)>;
 pub struct FilterMatches {
     rows: Arc<Bitset>,
     cached: Option<Arc<CachedFilter>>,
-    /// Whether patches may have added rows to the cached ones.
-    is_patched: bool,
+    /// The rows that patches have added to the cached ones, if any.
+    added: Option<Arc<CachedFilter>>,
 }
 
 impl From<Bitset> for FilterMatches {
     fn from(rows: Bitset) -> FilterMatches {
-        FilterMatches { rows: Arc::new(rows), cached: None, is_patched: false }
+        FilterMatches { rows: Arc::new(rows), cached: None, added: None }
     }
 }
 
@@ -73,7 +73,7 @@ impl FilterMatches {
                 Arc::new(rows)
             }
         };
-        FilterMatches { rows, cached: Some(cached), is_patched: false }
+        FilterMatches { rows, cached: Some(cached), added: None }
     }
 
     /// Returns only the rows that are also in `visible`.
@@ -85,15 +85,19 @@ impl FilterMatches {
 
     /// Returns the result of the same filter after patches.
     pub(super) fn with_rows(self, rows: Bitset) -> FilterMatches {
-        FilterMatches { rows: Arc::new(rows), cached: self.cached, is_patched: true }
+        let added = self.cached.as_ref().and_then(|cached| {
+            let mut added = rows.clone();
+            added.and_not(&cached.rows);
+            (added.count() > 0).then(|| CachedFilter::new(added, 0, cached.packed.len(), &cached.budget))
+        });
+        FilterMatches { rows: Arc::new(rows), cached: self.cached, added }
     }
 
-    /// Returns the rows that patches have added, if any. The packed codes lack them.
-    pub(super) fn added_rows(&self) -> Option<Bitset> {
-        let cached = self.cached.as_ref().filter(|_| self.is_patched)?;
-        let mut added = (*self.rows).clone();
-        added.and_not(&cached.rows);
-        (added.count() > 0).then_some(added)
+    /// Returns the rows that patches have added, if any. They have their own packed codes.
+    pub(super) fn added_rows(&self) -> Option<FilterMatches> {
+        let added = self.added.clone()?;
+        added.uses.fetch_add(1, Ordering::Relaxed);
+        Some(FilterMatches::live(added, None).within(self))
     }
 
     /// Whether the filter was used before. Its codes are then packed, if there is enough memory.
@@ -131,7 +135,7 @@ impl FilterMatches {
     /// rows, and each of `values` would need a read call.
     pub(super) fn copied_vectors(&self, ordinal: usize, values: Rows<'_>) -> Option<&CopiedVectors> {
         let file = values.file()?;
-        let cached = self.cached.as_ref().filter(|_| self.is_repeated() && self.added_rows().is_none())?;
+        let cached = self.cached.as_ref().filter(|_| self.is_repeated() && self.added.is_none())?;
         let slot = cached.copied.get(ordinal)?;
         if let Some(copied) = slot.get() {
             return Some(&copied.value);
@@ -161,6 +165,19 @@ pub(super) struct CachedFilter {
     /// By ordinal too.
     copied: Box<[OnceLock<Budgeted<CopiedVectors>>]>,
     budget: Arc<CodeBudget>,
+}
+
+impl CachedFilter {
+    fn new(rows: Bitset, filter_bytes: usize, vectors: usize, budget: &Arc<CodeBudget>) -> Arc<CachedFilter> {
+        Arc::new(CachedFilter {
+            rows: Arc::new(rows),
+            uses: AtomicU64::new(1),
+            filter_bytes,
+            packed: (0..vectors).map(|_| OnceLock::new()).collect(),
+            copied: (0..vectors).map(|_| OnceLock::new()).collect(),
+            budget: Arc::clone(budget),
+        })
+    }
 }
 
 /// Remaining memory for packed codes, in bytes.
@@ -216,14 +233,7 @@ impl FilterCache {
             return Ok(cached);
         }
         // The evaluation runs without the lock, so another reader may cache the same filter meanwhile.
-        let cached = Arc::new(CachedFilter {
-            rows: Arc::new(evaluate()?),
-            uses: AtomicU64::new(1),
-            filter_bytes: cached_bytes(filter),
-            packed: (0..self.vectors).map(|_| OnceLock::new()).collect(),
-            copied: (0..self.vectors).map(|_| OnceLock::new()).collect(),
-            budget: Arc::clone(&self.budget),
-        });
+        let cached = CachedFilter::new(evaluate()?, cached_bytes(filter), self.vectors, &self.budget);
         // Each segment stores its own copy of the filter.
         let bytes_max = (self.rows * FILTER_BYTES_PER_ROW).clamp(FILTER_BYTES.0, FILTER_BYTES.1);
         if cached.filter_bytes <= bytes_max {

@@ -207,7 +207,7 @@ impl PartitionMachine {
             for item in items {
                 let (position, patch) = &item.change;
                 let earlier = changed.get(&item.key);
-                let version = match earlier {
+                let version = match earlier.or(test.records.get(&item.key)) {
                     Some(row) => Some(row.version),
                     None => machine.store.version_of(&item.key)?,
                 };
@@ -228,7 +228,7 @@ impl PartitionMachine {
                         (None, Some(row)) => {
                             schema.patch_row(row.clone(), *position, patch, &options, true)?
                         }
-                        (None, None) => match record_of(&test.view, machine.in_place.as_ref(), &item.key)? {
+                        (None, None) => match test.record(machine.in_place.as_ref(), &item.key)? {
                             Some(row) => schema.patch_row(row, *position, patch, &options, false)?,
                             None => Err(PatchError(patch.condition().rejection_reason(None))),
                         },

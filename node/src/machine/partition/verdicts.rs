@@ -25,9 +25,18 @@ pub(super) struct ItemTest {
     pub verdicts: BTreeMap<Vec<u8>, KeyVerdict>,
     /// For the other keys.
     condition: Option<RecordCondition>,
+    /// The stored records of those keys, if the test has read them for their weight.
+    pub records: BTreeMap<Vec<u8>, StoredRow>,
 }
 
 impl ItemTest {
+    /// Like [`record_of`].
+    pub fn record(&self, in_place: Option<&InPlace>, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+        self.records
+            .get(key)
+            .map_or_else(|| record_of(&self.view, in_place, key), |row| Ok(Some(row.clone())))
+    }
+
     /// Returns the reason to reject the `nth` item of a key. `earlier` is the row that its earlier items have
     /// written. A key without a record passes.
     pub fn rejection(
@@ -43,7 +52,7 @@ impl ItemTest {
         let Some(condition) = &self.condition else { return Ok(None) };
         let holds = match earlier {
             Some(row) => condition.holds(row)?,
-            None => record_of(&self.view, in_place, key)?.map_or(Ok(true), |row| condition.holds(&row))?,
+            None => self.record(in_place, key)?.map_or(Ok(true), |row| condition.holds(&row))?,
         };
         Ok((!holds).then(|| CONDITION_FAILED.to_owned()))
     }
@@ -91,8 +100,12 @@ impl PartitionMachine {
         fields: &FieldTypes,
         evaluation: Option<Evaluation>,
     ) -> ApplyResult<ItemTest> {
-        let mut test =
-            ItemTest { view: self.view_before(entry.index), verdicts: BTreeMap::new(), condition: None };
+        let mut test = ItemTest {
+            view: self.view_before(entry.index),
+            verdicts: BTreeMap::new(),
+            condition: None,
+            records: BTreeMap::new(),
+        };
         if let Some(Evaluation { weight_max, verdicts, .. }) = evaluation {
             for (key, verdict) in verdicts {
                 if write_index_of(&test.view, &key)? == verdict.write_index {
@@ -106,11 +119,12 @@ impl PartitionMachine {
             let mut seen = BTreeSet::new();
             let mut total = 0;
             for key in keys.filter(|key| !test.verdicts.contains_key(*key)) {
-                total += if seen.insert(key) {
-                    record_of(&test.view, self.in_place.as_ref(), key)?.as_ref().map_or(0, weight)
-                } else {
-                    REPEATED_KEY_WEIGHT
-                };
+                if !seen.insert(key) {
+                    total += REPEATED_KEY_WEIGHT;
+                } else if let Some(row) = record_of(&test.view, self.in_place.as_ref(), key)? {
+                    total += weight(&row);
+                    test.records.insert(key.to_vec(), row);
+                }
                 if total > weight_max {
                     return Err(Rejection::NeedsEvaluation.into());
                 }

@@ -3,8 +3,8 @@
 //! The collections are persistent: a copy is cheap, and does not see later patches. So each view has its own
 //! copy, and reads it without a lock.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
 use flotilla_meter as meter;
@@ -18,7 +18,7 @@ use super::runs::RunCache;
 use super::{Patch, RowState, encode};
 use crate::field_changes::{FieldChanges, vector_name, vector_ordinal};
 use crate::payload_reader::{ValueHead, read_head};
-use crate::{SegmentView, TextField, WordLayer};
+use crate::{FilterMatches, SegmentView, TextField, WordLayer};
 
 /// The memory of a patch besides its encoded forms, and that of each of its fields, in bytes.
 const PATCH_BYTES: usize = 160;
@@ -60,6 +60,27 @@ pub(super) struct PatchedField {
     pub cells: OrdMap<u32, Cell>,
     /// The number of changes. It identifies the values among the copies of a log.
     pub changes: u64,
+    list: Arc<OnceLock<Vec<(u32, Cell)>>>,
+}
+
+impl PatchedField {
+    /// Returns the cells as an array, which is faster to scan. The first call after a change creates it.
+    pub fn list(&self) -> &[(u32, Cell)] {
+        meter::charge(10 * self.cells.len());
+        self.list.get_or_init(|| self.cells.iter().map(|(row, cell)| (*row, *cell)).collect())
+    }
+
+    /// Sets the cell of a row to a stored value, or removes it.
+    fn set(&mut self, row: u32, value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.cells.insert(row, Cell::of(value)),
+            None => self.cells.remove(&row),
+        };
+        // Earlier copies of the log keep their array.
+        if Arc::strong_count(&self.list) > 1 || self.list.get().is_some() {
+            self.list = Arc::default();
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +100,8 @@ pub(super) struct PatchedMatches {
     pub patched: Bitset,
     /// Those of them that pass, and perhaps some deleted ones.
     pub passing: Bitset,
+    /// The result for all live rows.
+    pub combined: OnceLock<FilterMatches>,
 }
 
 /// The results of reads, which all copies of a log share.
@@ -225,7 +248,7 @@ impl PatchLog {
                 self.fields.insert(name.into(), PatchedField::default());
             }
             if let Some(field) = self.fields.get_mut(name) {
-                field.cells.insert(row, Cell::of(value));
+                field.set(row, Some(value));
                 field.changes += 1;
             }
             bytes += FIELD_BYTES;
@@ -255,10 +278,7 @@ impl PatchLog {
             let fields = previous.as_deref().and_then(decode_state).unwrap_or_default().fields;
             for (name, _) in after.fields.entries() {
                 let Some(field) = log.fields.get_mut(name) else { continue };
-                match fields.get(name) {
-                    Some(value) => field.cells.insert(row, Cell::of(value)),
-                    None => field.cells.remove(&row),
-                };
+                field.set(row, fields.get(name));
                 field.changes -= 1;
                 if field.changes == 0 {
                     log.fields.remove(name);

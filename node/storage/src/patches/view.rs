@@ -5,8 +5,8 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{Bitset, Device, Neighbor, Stats, VectorBlock, metered};
 use flotilla_meter as meter;
@@ -153,35 +153,37 @@ impl PatchedView {
         let cached = filters.lock().iter().rfind(|(other, _)| **other == *filter).cloned();
         let rows = self.rows() as usize;
         // The result of a later view lacks the rows that were deleted since.
-        let (mut matches, changed) = match cached.as_ref().map(|(_, matches)| matches) {
+        let mut changed = Vec::new();
+        let [mut patched, mut passing] = match cached.as_ref().map(|(_, matches)| matches) {
             Some(earlier) if earlier.at <= self.at => {
                 if (earlier.at, earlier.patched.len()) == (self.at, rows) {
                     return Ok(earlier.clone());
                 }
                 let later = metered::each(100, self.log.patches_after(earlier.at)).map(|patch| patch.row);
-                let mut changed: Vec<u32> =
-                    later.filter(|row| fields.iter().any(|field| field.cells.contains_key(row))).collect();
-                metered::sort(&mut changed);
-                changed.dedup();
+                changed.extend(later.filter(|row| fields.iter().any(|field| field.cells.contains_key(row))));
                 // A growing segment can have gained rows.
-                let [patched, passing] = [&earlier.patched, &earlier.passing].map(|set| {
+                [&earlier.patched, &earlier.passing].map(|set| {
                     if set.len() == rows { set.clone() } else { Bitset::with_rows(rows, set.iter()) }
-                });
-                (PatchedMatches { at: self.at, patched, passing }, changed)
+                })
             }
             _ => {
-                let changed = fields.iter().flat_map(|field| metered::each(10, field.cells.keys().copied()));
-                let patched = Bitset::with_rows(rows, changed);
-                let changed = patched.iter().collect();
-                (PatchedMatches { at: self.at, patched, passing: Bitset::new(rows) }, changed)
+                fields.iter().for_each(|field| changed.extend(field.list().iter().map(|(row, _)| *row)));
+                [Bitset::new(rows), Bitset::new(rows)]
             }
         };
-        for row in &changed {
-            matches.patched.insert(*row);
-            matches.passing.remove(*row);
+        if !changed.is_sorted() {
+            metered::sort(&mut changed);
         }
-        let live = changed.into_iter().filter(|row| self.is_live(*row)).collect();
-        self.select(filter, live)?.into_iter().for_each(|row| _ = matches.passing.insert(row));
+        changed.dedup();
+        for row in &changed {
+            patched.insert(*row);
+            passing.remove(*row);
+        }
+        if self.live() < self.rows() {
+            changed.retain(|row| self.is_live(*row));
+        }
+        self.select(filter, changed)?.into_iter().for_each(|row| _ = passing.insert(row));
+        let matches = PatchedMatches { at: self.at, patched, passing, combined: OnceLock::new() };
         let matches = Arc::new(matches);
         let key = match cached {
             Some((key, other)) => (other.at < self.at).then_some(key),
@@ -257,11 +259,11 @@ fn test_cells(leaf: &FieldCondition, field: &PatchedField, rows: Vec<u32>) -> (V
     let mut passing = Vec::new();
     let mut undecided = Vec::new();
     let is_dense = rows.len() * 8 > field.cells.len();
-    let mut cells = field.cells.iter().peekable();
+    let mut cells = if is_dense { field.list() } else { &[] }.iter().peekable();
     for row in metered::each(30, rows) {
         let cell = if is_dense {
-            while cells.next_if(|(other, _)| **other < row).is_some() {}
-            cells.next_if(|(other, _)| **other == row).map(|(_, cell)| cell)
+            while cells.next_if(|(other, _)| *other < row).is_some() {}
+            cells.next_if(|(other, _)| *other == row).map(|(_, cell)| cell)
         } else {
             field.cells.get(&row)
         };
@@ -398,9 +400,9 @@ impl SegmentView for PatchedView {
         // A cell contains a whole top-level field.
         let is_top_level = !field.contains('.');
         for patched in self.patched_on(field) {
-            meter::charge(10 * patched.cells.len());
-            column
-                .patch(patched.cells.iter().map(|(row, cell)| (*row, cell.value().filter(|_| is_top_level))));
+            column.patch(
+                patched.list().iter().map(|(row, cell)| (*row, cell.value().filter(|_| is_top_level))),
+            );
         }
         Ok(Some(column))
     }
@@ -429,6 +431,9 @@ impl SegmentView for PatchedView {
             return Ok(stored);
         }
         let matches = self.patched_matches(filter, &fields)?;
+        if let Some(combined) = matches.combined.get() {
+            return Ok(combined.clone());
+        }
         meter::charge(self.rows() as usize / 16);
         let mut rows = Bitset::clone(&stored);
         rows.and_not(&matches.patched);
@@ -438,7 +443,7 @@ impl SegmentView for PatchedView {
             let live = metered::each(5, matches.passing.iter()).filter(|row| self.is_live(*row));
             live.for_each(|row| _ = rows.insert(row));
         }
-        Ok(stored.with_rows(rows))
+        Ok(matches.combined.get_or_init(|| stored.with_rows(rows)).clone())
     }
 
     fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {

@@ -3,7 +3,7 @@
 use std::collections::hash_map::Entry;
 
 use flotilla_index::{
-    AnyIndex, Bitset, Effort, IndexSearch, Neighbor, RowFilter, RowLists, Rows, Stats, TopK,
+    AnyIndex, Bitset, Effort, IndexSearch, Neighbor, PackedCodes, RowFilter, RowLists, Rows, Stats, TopK,
     VectorIndex as _, VectorQuery,
 };
 use flotilla_meter as meter;
@@ -56,19 +56,21 @@ impl SealedView {
                 Method::Graph { ef } if count <= GRAPH_PASSAGES_MAX => ef.saturating_add(2 * count),
                 Method::Clusters { ef } => ef,
                 _ => {
-                    let matching = request.rows.filter(|rows| self.packs_codes(request.vector, rows));
                     let Some(packed) =
-                        matching.and_then(|rows| rows.packed(ordinal, |rows| graph.pack(rows)))
+                        request.rows.and_then(|rows| self.packed(graph, ordinal, request, rows))
                     else {
                         return graph.scan_codes(&query, count, rerank_count, stats);
                     };
                     let mut found = graph.scan_packed(&query, packed, count, rerank_count, stats)?;
-                    if let Some(added) = matching.and_then(FilterMatches::added_rows) {
+                    if let Some(added) = request.rows.and_then(FilterMatches::added_rows) {
                         let distance_max = found
                             .get(count.saturating_sub(1))
                             .map_or(query.distance_max, |last| last.distance);
                         let query = VectorQuery { filter: RowFilter::Bits(&added), distance_max, ..query };
-                        found.extend(graph.scan_codes(&query, count, rerank_count, stats)?);
+                        found.extend(match self.packed(graph, ordinal, request, &added) {
+                            Some(packed) => graph.scan_packed(&query, packed, count, rerank_count, stats)?,
+                            None => graph.scan_codes(&query, count, rerank_count, stats)?,
+                        });
                         found.sort_unstable();
                         found.truncate(count);
                     }
@@ -77,6 +79,16 @@ impl SealedView {
             };
             Some(graph.search(&query, count, Effort { width, rerank_count }, stats))
         })
+    }
+
+    fn packed<'a>(
+        &self,
+        graph: &AnyIndex,
+        ordinal: usize,
+        request: &NearestQuery<'_>,
+        rows: &'a FilterMatches,
+    ) -> Option<&'a PackedCodes> {
+        self.packs_codes(request.vector, rows).then(|| rows.packed(ordinal, |rows| graph.pack(rows)))?
     }
 
     pub(super) fn accepted_in<'a>(

@@ -127,14 +127,17 @@ fn packed_codes_and_patched_rows_are_searched_together() {
         StoredRow::from_domain(&record, &coded_spec()).unwrap()
     };
     let in_place = InPlace::new(true);
-    store.upsert_with(2, (0..ROWS).step_by(3).map(patched).collect(), Some(&in_place)).unwrap();
-    store.publish(2);
-    let view = store.view();
-    let (common, total, _) = agreement(&view, Some(&below(8)), 2);
-    assert!(common * 100 >= total * 99, "{common} of {total}");
-    let segment = view.segment(0).unwrap();
-    let rows = segment.matching(&below(8)).unwrap();
-    assert!(segment.packs_codes("a", &rows) && rows.added_rows().is_some());
+    // The second round must not use the codes that the first one has packed for its added rows.
+    for index in [2, 3] {
+        store.upsert_with(index, (index..ROWS).step_by(3).map(patched).collect(), Some(&in_place)).unwrap();
+        store.publish(index);
+        let view = store.view();
+        let (common, total, _) = agreement(&view, Some(&below(8)), 2);
+        assert!(common * 100 >= total * 99, "{common} of {total}");
+        let rows = view.segment(0).unwrap().matching(&below(8)).unwrap();
+        let added = rows.added_rows().unwrap();
+        assert!([&rows, &added].iter().all(|rows| rows.packed(0, |_| None).is_some()));
+    }
 }
 
 /// After a few scans, rows without a graph are searched by codes, which reads few of the vectors.
