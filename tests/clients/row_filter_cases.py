@@ -106,7 +106,7 @@ METHODS = {
     "Records/Get": named(GETS),
     "Records/Scan": named(SCANS),
     "Records/ScanStream": named(SCANS + TABLES),
-    "Records/PlanScan": named(TABLES),
+    "Records/PlanScan": named([*TABLES, Refusable(table={"pin": True})]),
     "Records/Count": named(COUNTS),
     "Records/Aggregate": named(AGGREGATES),
     "Records/Pipeline": [type(read)({kind: read}) for kind, reads in (READS | {"search_batch": BATCHES}).items() for read in reads[::2]],

@@ -182,6 +182,12 @@ impl Action for Get {
 
 impl Action for Scan {
     fn check_fields(&mut self, restriction: &Restriction) -> Result<(), Violation> {
+        if self.table.as_ref().is_some_and(|table| table.is_pinned) {
+            return Err(Violation::new(
+                "table.pin",
+                "moments are not available with a row filter or hidden fields",
+            ));
+        }
         restriction.check_fields(self.order.fields())?;
         restriction.check_projection(&self.content.fields)
     }
