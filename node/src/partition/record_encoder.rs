@@ -1,5 +1,5 @@
-//! Encodes rows of segments as the requested records, or as a page of a table. Stored payloads are converted directly, without
-//! building a record.
+//! Encodes rows of segments as the requested records, or as a page of a table. Stored payloads are converted
+//! directly, without building a record.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,12 @@ pub(super) fn encode_table<'a>(
     let vectors: Vec<_> = vectors
         .map(|(name, vector)| (name.as_str(), vector, spec.column_name(name), spec.vector_ordinal(name)))
         .collect();
-    let requested = RecordParts { vectors: parts.vectors && !schema.is_empty(), ..parts.clone() };
+    let mut requested = parts.clone();
+    if parts.vectors && schema.is_empty() {
+        // The types depend only on the values of passages, but the check for a vector reads the payload.
+        requested.vectors = spec.vectors.values().any(|vector| vector.form.has_passages());
+        requested.payload = true;
+    }
     let mut fits = Ok(());
     visit_rows(view, &requested, rows, |segment, row, key| {
         if parts.payload {

@@ -56,7 +56,8 @@ pub struct ScanQuery {
     pub parts: RecordParts,
     /// Whether to keep the view for the following pages.
     pub keep_view: bool,
-    /// Requests a page of a table instead of records: see [`PageBuilder::new`](flotilla_table::PageBuilder::new).
+    /// Requests a page of a table instead of records: see
+    /// [`PageBuilder::new`](flotilla_table::PageBuilder::new).
     pub table_schema: Option<Bytes>,
 }
 

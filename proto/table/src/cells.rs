@@ -22,8 +22,8 @@ const VALUE_BYTES: usize = 2;
 const MAP_BYTES: usize = 12;
 const DAY_MILLIS: i64 = 86_400_000;
 
-/// The size of the values of a row so far. Dictionaries and views repeat values, so a small batch can describe
-/// a row of any size.
+/// The size of the values of a row so far. Dictionaries and views repeat values, so a small batch can
+/// describe a row of any size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RowSize(pub usize);
 

@@ -26,8 +26,8 @@ pub(crate) fn spec() -> CollectionSpec {
     }
 }
 
-/// Reads the bytes as the table of a write, and as the schema of a scan. The checks of the decoder must reject
-/// each input that would make the library panic.
+/// Reads the bytes as the table of a write, and as the schema of a scan. The checks of the decoder must
+/// reject each input that would make the library panic.
 pub fn arrow_stream(bytes: &[u8]) {
     let spec = spec();
     let mut data = Bytes::copy_from_slice(bytes);

@@ -60,8 +60,8 @@ pub fn date(days: i64) -> Result<Value, String> {
     Ok(midnight.trim_end_matches("T00:00:00Z").into())
 }
 
-/// Converts the integer `digits`, divided by 10^`scale`, to an integer if the scale is at most 0, otherwise to
-/// a float.
+/// Converts the integer `digits`, divided by 10^`scale`, to an integer if the scale is at most 0, otherwise
+/// to a float.
 ///
 /// # Errors
 /// Returns an error if the number has more digits than the value can contain, instead of rounding it. Unlike

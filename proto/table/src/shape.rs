@@ -1,6 +1,7 @@
 //! Finds the types of the values of records, and derives the schema of their table.
 //!
-//! The shapes of pages merge in any order to the same result, so the schema does not depend on the partitions.
+//! The shapes of pages merge in any order to the same result, so the schema does not depend on the
+//! partitions.
 
 use std::collections::BTreeMap;
 

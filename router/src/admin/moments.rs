@@ -181,8 +181,8 @@ pub(crate) async fn pin(
         let reason = format!("collection `{name}` keeps no history, so it has no moment to pin");
         return Err(ApiError::FailedPrecondition(reason).into());
     }
-    // The history drops a cut if a newer one has its millisecond, and returns the moment before both. That can
-    // lack acknowledged writes. The moment before a second cut is never older than the first cut.
+    // The history drops a cut if a newer one has its millisecond, and returns the moment before both. That
+    // can lack acknowledged writes. The moment before a second cut is never older than the first cut.
     take(router, placement.id, deadline).await?;
     Ok(undo_text(placement, Some(take(router, placement.id, deadline).await?)))
 }

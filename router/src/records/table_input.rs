@@ -91,7 +91,8 @@ impl TableInput {
         Ok(self.memory.grow(self.decoder.bytes() + self.unread.len())?)
     }
 
-    /// Converts the next row, which becomes the item `position` of the write. Returns `None` after the last one.
+    /// Converts the next row, which becomes the item `position` of the write. Returns `None` after the last
+    /// one.
     fn next_item<T>(
         &mut self,
         spec: &CollectionSpec,

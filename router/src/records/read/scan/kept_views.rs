@@ -26,7 +26,8 @@ const VIEW_USE_TIMEOUT: Duration = Duration::from_secs(1);
 const VIEW_USE_DIVISOR: u32 = 4;
 
 impl ScanState {
-    /// Uses the views of the partitions with further records for this scan that were not called for [`VIEW_USE_INTERVAL`].
+    /// Uses the views of the partitions with further records for this scan that were not called for
+    /// [`VIEW_USE_INTERVAL`].
     pub(super) async fn keep_views(&mut self, router: &Router, deadline: Deadline) {
         let Some(Cursors { placement, runs, used_at, .. }) = &mut self.cursors else { return };
         let mut idle: Vec<(PartitionId, ShownView)> = Vec::new();
