@@ -1,8 +1,10 @@
 """Branches, undo and changes."""
 
+import asyncio
+
 import pytest
 
-from flotilla_db import F, FlotillaError, FlotillaWarning, Record
+from flotilla_db import F, FlotillaError, FlotillaWarning, Record, connect_async
 
 
 def fill(items, count):
@@ -75,3 +77,16 @@ def test_publication_is_atomic_and_never_forced(db, items):
         fill(items, 3)
     assert (items.count(), branch.count()) == (3, 1)
     db.delete_collection("job")
+
+
+def test_asyncio_publishes_only_a_finished_block(db, items):
+    async def publish(key, divisor):
+        client = connect_async(db.url, api_key=db.api_key)
+        async with client, client.publish(items.name, "async-job") as branch:
+            await branch.upsert([Record(key)])
+            await branch.upsert([Record(10 // divisor)])
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(publish(1, 0))
+    asyncio.run(publish(2, 1))
+    assert [record.key for record in items.scan()] == [2, 10]

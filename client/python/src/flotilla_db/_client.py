@@ -181,6 +181,18 @@ class AsyncClient:
         """Atomically gives a branch the name of its parent. Fails if that has changed, unless `force`."""
         await self._caller.call("collections/promote", {"name": branch, "force": force})
 
+    @contextlib.asynccontextmanager
+    async def publish(self, name: str, branch: str) -> AsyncGenerator[AsyncCollection, None]:
+        """Like `Client.publish`, for an `async with` block."""
+        collection = await self.branch(name, branch)
+        try:
+            yield collection
+        except BaseException:
+            with contextlib.suppress(FlotillaError):
+                await self.delete_collection(branch)
+            raise
+        await self.promote(branch)
+
     async def undo(
         self, name: str, to: str | None = None, *, filter: FilterLike | None = None, dry_run: bool = False
     ) -> UndoResult:
