@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._caller import TIMEOUT_S_MAX, Caller, Message, Request
+from ._columns import kinds_of
 from ._errors import FlotillaError, describe_outcome
 from ._input import BATCH_TEXT_BYTES, Batch, Input
 from ._models import Conflict, WriteResult
@@ -96,12 +97,19 @@ def add_response(result: WriteResult, response: Message, first_row: int | None =
     return result
 
 
-def _fingerprints(keys: list[int | str]) -> set[str]:
-    """Equal for all notations of a number or a UUID. Other collisions only reduce the concurrency."""
+def _fingerprints(keys: list[int | str]) -> set[Any]:
+    """Numbers if all keys are. Otherwise texts, which are equal for all notations of a number or a UUID."""
+    if kinds_of(keys) == {int}:
+        return set(keys)
     text = "\n".join(map(str, keys)).lower()
     for decoration in ("urn:uuid:", "-", "{", "}"):
         text = text.replace(decoration, "")
     return set(text.split("\n"))
+
+
+def _may_share_key(first: set[Any], second: set[Any]) -> bool:
+    """A false alarm only reduces the concurrency."""
+    return type(next(iter(first))) is not type(next(iter(second))) or not first.isdisjoint(second)
 
 
 def _append_rows(ranges: list[range], rows: range) -> None:
@@ -114,7 +122,7 @@ def _append_rows(ranges: list[range], rows: range) -> None:
 @dataclass
 class _Pending:
     rows: range
-    fingerprints: set[str]
+    fingerprints: set[Any]
     request: Request
     started: float
 
@@ -187,7 +195,7 @@ class BulkWrite:
         fingerprints = _fingerprints(batch.keys)
         # The last row of a key must win, so batches with a common key never run at the same time.
         while len(self._pending) >= self._in_flight_max or any(
-            not fingerprints.isdisjoint(pending.fingerprints) for pending in self._pending
+            _may_share_key(fingerprints, pending.fingerprints) for pending in self._pending
         ):
             await self._finish_oldest()
         request = self._caller.prepare(self._method, self._message(batch))
