@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arrow_array::RecordBatch;
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{
@@ -10,9 +11,10 @@ use flotilla_proto::convert::{
 pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};
+use flotilla_table::ipc;
 
 use crate::services::{self, rpc};
-use crate::{Client, Error, Patch, PayloadEdit, Result, Tokens, UpsertResult};
+use crate::{Client, Error, ErrorKind, Patch, PayloadEdit, Result, Tokens, UpsertResult};
 
 /// A record that a write left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,12 +106,48 @@ impl Client {
         waits: impl Fn(&Error) -> bool,
     ) -> Result<UpsertResult> {
         let reserved = self.request_ids.reserve();
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
+        self.send_upsert(collection, request, mode, ttl, waits).await
+    }
+
+    /// Like [`Client::upsert_despite_overload`], for at most 1,000 rows with the columns of
+    /// [`Client::scan_table`]. Null omits a field or a vector.
+    ///
+    /// # Errors
+    /// [`ErrorKind::FixRequest`] if a row is invalid, or if the server is too old for tables. No row is written
+    /// then.
+    pub async fn upsert_table(
+        &self,
+        collection: &str,
+        rows: &RecordBatch,
+        mode: WriteMode,
+        ttl: Duration,
+        waits: impl Fn(&Error) -> bool,
+    ) -> Result<UpsertResult> {
+        let reserved = self.request_ids.reserve();
+        let table =
+            ipc::encode_stream(rows).map_err(|error| Error::new(ErrorKind::FixRequest, error.to_string()))?;
+        let request =
+            passed::UpsertRequest { table: table.into(), ..upsert_request(collection, &[], reserved.id) };
+        let result = self.send_upsert(collection, request, mode, ttl, waits).await?;
+        if rows.num_rows() > 0 && result.upserted == 0 && result.conflicts.is_empty() {
+            return Err(Error::new(ErrorKind::FixRequest, "the server does not accept tables; upgrade it"));
+        }
+        Ok(result)
+    }
+
+    async fn send_upsert(
+        &self,
+        collection: &str,
+        request: passed::UpsertRequest,
+        mode: WriteMode,
+        ttl: Duration,
+        waits: impl Fn(&Error) -> bool,
+    ) -> Result<UpsertResult> {
         let message = passed::UpsertRequest {
             mode: mode.into(),
-            ttl_ms,
+            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
             sync_term: self.sync_term,
             undo_step: self.undo_step,
             defer_embedding: self.defers_embedding,

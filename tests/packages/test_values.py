@@ -206,6 +206,45 @@ def test_parquet_import_reads_each_type_of_vectors(db, server, tmp_path, name, c
     assert (numpy.array(first.vectors["default"]).tolist(), second.vectors) == (vector, {})
 
 
+@pytest.mark.parametrize(
+    ("fields", "options"),
+    [
+        ({}, []),
+        ({"id": "keyword", "price": "float"}, ["--key", "id"]),
+        ({"id": "integer", "code": "integer"}, ["--key", "code", "--batch", "300"]),
+        ({"at": "datetime", "month": "datetime"}, ["--key", "id", "--mode", "insert"]),
+        ({"seen": "datetime"}, ["--key", "id", "--skip-field", "tags"]),
+    ],
+)
+def test_parquet_import_stores_its_columns_like_their_records(db, server, tmp_path, request, fields, options):
+    rows = range(6_000)
+    columns = {
+        "id": [None if row == 1_100 else -7 if row == 5_500 else row % 5_900 for row in rows],
+        "code": ["" if row == 1_100 else f"{row}" for row in rows],
+        "price": [{2_200: float("nan"), 3_300: float("inf"), 5: None}.get(row, row / 4) for row in rows],
+        "at": pyarrow.array([2**62 if row == 2_300 else row for row in rows], pyarrow.timestamp("us")),
+        "month": ["never" if row == 3_400 else "2026-01-01" for row in rows],
+        "seen": [3 if row == 700 else 1_700_000_000_000 for row in rows],
+        "tags": [[None, "a"][: row % 3] for row in rows],
+        "key": [{"a": row % 2 or None} for row in rows],
+        "v": [{4_400: [0, 0], 4_401: [1], 9: None}.get(row, [row + 0.1, 1]) for row in rows],
+    }
+    pyarrow.parquet.write_table(pyarrow.table(columns), tmp_path / "f.parquet")
+    results = []
+    # With this option, the command converts each row to a record.
+    for number, way in enumerate([[], ["--json-field", "absent"]]):
+        collection = db.create_collection(f"columns-{request.node.callspec.id}-{number}", dims=2, fields=fields)
+        command = [BINARY, "import", "--to", server.url, collection.name, "--records", tmp_path / "f.parquet"]
+        command += ["--vector-field", "v", "--rejects", tmp_path / "rejects", *options, *way]
+        summary = json.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
+        del summary["seconds"], summary["records_per_s"]
+        records = collection.scan(with_vectors=True)
+        stored = [(each.key, each.payload, [vector.tolist() for vector in each.vectors.values()]) for each in records]
+        results.append((summary, sorted((tmp_path / "rejects").read_text().splitlines()), exact(stored)))
+    assert results[0][0]["rejected"] >= 4
+    assert results[0] == results[1]
+
+
 def test_parquet_export_that_pandas_has_rewritten_keeps_its_values(db, server, tmp_path):
     collection = db.create_collection("rewritten")
     payloads = [{"mixed": 1, "map": {"a": 1.5}, "$x": 1}, {"mixed": "a", "map": {"b": "c"}, "$x": 2}]

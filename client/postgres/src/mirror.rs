@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::ensure;
+use arrow_array::RecordBatch;
 use flotilla_client::{
     Client, Collection, CollectionSpec, Distance, ErrorKind, Get, Key, Patch, Record, RecordParts, WriteMode,
 };
@@ -13,11 +14,12 @@ use flotilla_model::record::Vector;
 use flotilla_model::schema::check_key;
 use flotilla_proto::convert::record_to_encoded;
 use flotilla_proto::v1;
+use flotilla_table::WriteColumns;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 
 use crate::collections::stored_name;
-use crate::reader::{REPEATED_KEY, SourceRow, TableReader};
+use crate::reader::{REPEATED_KEY, SourceCell, SourceRow, TableReader};
 use crate::table::{Table, TableChanged};
 
 /// A local model embeds only about 20 long texts per second, and changes wait for the running batch.
@@ -68,14 +70,15 @@ impl Mirror {
     /// Applies the checks of the server, so that one row cannot fail its batch.
     pub(crate) fn check_rows(&self, rows: Vec<SourceRow>) -> anyhow::Result<CheckedRows> {
         let mut checked = CheckedRows::new();
-        for SourceRow { key, mut record } in rows {
+        for SourceRow { key, cells } in rows {
+            let mut record = cells.map(|cells| self.reader.record(&key, cells));
             if let Ok(record) = &mut record {
                 self.adapt_vectors(record)?;
             }
             let stored_key = key.canonical();
             let problem = if checked.contains_key(&stored_key) {
                 Some(REPEATED_KEY.to_owned())
-            } else if key != stored_key && !stored_key.notations().contains(&key) {
+            } else if !has_usual_notation(&key) {
                 Some(format!("key: `{key}` is a UUID in an unusual notation, such as mixed case"))
             } else {
                 record
@@ -230,6 +233,53 @@ impl Mirror {
         (is_valid && self.record_bytes(stored) == wanted).then_some(patch)
     }
 
+    /// Stores a page of the first copy as a table, which the server checks. If that fails, the records show the
+    /// rejected rows. Returns these rows.
+    pub(crate) async fn copy(&self, rows: Vec<SourceRow>) -> anyhow::Result<Vec<(Key, String)>> {
+        if let Some(table) = self.table(&rows).filter(|_| self.client.batch_size(rows.len()) == rows.len()) {
+            let started = Instant::now();
+            let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;
+            match self
+                .client
+                .upsert_table(&self.spec.name, &table, WriteMode::Upsert, Duration::ZERO, waits)
+                .await
+            {
+                Ok(_) => return Ok(Vec::new()),
+                Err(error) if *error.kind() != ErrorKind::FixRequest => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+        self.write(&[], self.check_rows(rows)?).await
+    }
+
+    /// Returns `None` if a row is invalid, or has a vector that is not dense.
+    fn table(&self, rows: &[SourceRow]) -> Option<RecordBatch> {
+        let keys = rows.iter().map(|row| row.key.canonical()).collect_vec();
+        if rows.is_empty()
+            || !keys.iter().all_unique()
+            || !rows.iter().all(|row| has_usual_notation(&row.key))
+        {
+            return None;
+        }
+        let mut columns = WriteColumns::default();
+        for (position, column) in self.reader.table.columns.iter().enumerate() {
+            let (mut values, mut vectors) = (Vec::new(), Vec::new());
+            for row in rows {
+                match row.cells.as_ref().ok()?.get(position)? {
+                    SourceCell::Value(value) => values.push(value),
+                    SourceCell::Vector(None) => vectors.push(None),
+                    SourceCell::Vector(Some(vector)) => vectors.push(Some(vector.dense()?)),
+                }
+            }
+            if column.form.is_none() {
+                columns.add_values(&column.name, &values).ok()?;
+            } else {
+                columns.add_dense(&stored_name(&column.name), &vectors);
+            }
+        }
+        columns.finish(&keys).ok()
+    }
+
     /// Stores the rows, and deletes the records of the other `keys` and of rejected rows. Returns these rows.
     pub(crate) async fn write(&self, keys: &[Key], rows: CheckedRows) -> anyhow::Result<Vec<(Key, String)>> {
         let mut deleted = keys.iter().map(Key::canonical).filter(|key| !rows.contains_key(key)).collect_vec();
@@ -260,6 +310,11 @@ impl Mirror {
         }
         Ok(rejected)
     }
+}
+
+fn has_usual_notation(key: &Key) -> bool {
+    let stored = key.canonical();
+    *key == stored || stored.notations().contains(key)
 }
 
 /// Whether a model has refused a text, or the vectors of the texts exceed the size of a request.

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_client::{Key, Record, Value};
 use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::Vector;
 use itertools::Itertools as _;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
@@ -26,8 +27,17 @@ pub(crate) const REPEATED_KEY: &str = "key: several rows have this key, or notat
 pub struct SourceRow {
     /// A UUID has the notation of the table.
     pub key: Key,
-    /// The record, or the reason why the row has none.
-    pub record: Result<Record, String>,
+    /// The content of each column, or the reason why the row has no record.
+    pub cells: Result<Vec<SourceCell>, String>,
+}
+
+/// The content of a column in one row.
+#[derive(Debug)]
+pub enum SourceCell {
+    /// Of a field.
+    Value(Value),
+    /// Of a vector, or `None` for NULL.
+    Vector(Option<Vector>),
 }
 
 /// See the module. All reads fail if the table has changed since its description.
@@ -144,8 +154,8 @@ impl TableReader {
             {
                 Err(error) if error.is::<TooLarge>() && count > 1 => self.batch_rows.set(count.div_ceil(4)),
                 Err(error) if error.is::<TooLarge>() => {
-                    let record = Err(format!("a row with an unknown key: {error}"));
-                    return Ok(Some(vec![SourceRow { key: Key::from(""), record }]));
+                    let cells = Err(format!("a row with an unknown key: {error}"));
+                    return Ok(Some(vec![SourceRow { key: Key::from(""), cells }]));
                 }
                 rows => return Ok(Some(self.convert(&rows?)?).filter(|rows| !rows.is_empty())),
             }
@@ -189,7 +199,7 @@ impl TableReader {
                     {
                         Err(cause) if !has_sqlstate(&cause, DATA_EXCEPTION) => return Err(cause),
                         Ok(rows) if !rows.is_empty() => {
-                            vec![SourceRow { key: key.clone(), record: Err(error.to_string()) }]
+                            vec![SourceRow { key: key.clone(), cells: Err(error.to_string()) }]
                         }
                         _ => Vec::new(),
                     }
@@ -298,36 +308,46 @@ impl TableReader {
                 cells.split_at_checked(self.table.key.len()).context("a row lacks its key")?;
             let key = key_of(key);
             // Only a held row has these two marks.
-            let record = match values.get(self.table.columns.len()..) {
+            let cells = match values.get(self.table.columns.len()..) {
                 Some([_, Some("t")]) => Err("key: is NULL".to_owned()),
                 Some([Some("t"), _]) => Err(REPEATED_KEY.to_owned()),
-                _ => self.record(key.canonical(), values),
+                _ => self.cells(values),
             };
-            Ok(SourceRow { key, record })
+            Ok(SourceRow { key, cells })
         });
         rows.collect()
     }
 
-    fn record(&self, key: Key, values: &[Option<&str>]) -> Result<Record, String> {
-        let mut record = Record::new(key);
-        for (column, text) in self.table.columns.iter().zip(values) {
-            let name = column.name.clone();
-            let value = match (column.form, text) {
-                (Some(_), None) => continue,
-                (Some(form), Some(text)) => {
-                    let vector = parse_vector(form, text)
-                        .ok_or_else(|| format!("{name}: must be a flat array without NULL"))?;
-                    record.vectors.insert(name, vector);
-                    continue;
-                }
-                (None, None) => Value::Null,
+    fn cells(&self, texts: &[Option<&str>]) -> Result<Vec<SourceCell>, String> {
+        let cells = self.table.columns.iter().zip(texts).map(|(column, text)| {
+            let name = &column.name;
+            Ok(match (column.form, text) {
+                (Some(_), None) => SourceCell::Vector(None),
+                (Some(form), Some(text)) => SourceCell::Vector(Some(
+                    parse_vector(form, text)
+                        .ok_or_else(|| format!("{name}: must be a flat array without NULL"))?,
+                )),
+                (None, None) => SourceCell::Value(Value::Null),
                 (None, Some(text)) => {
-                    self.value(column, text).map_err(|reason| format!("{name}: {reason}"))?
+                    SourceCell::Value(self.value(column, text).map_err(|reason| format!("{name}: {reason}"))?)
                 }
-            };
-            record.payload.insert(name, value);
+            })
+        });
+        cells.collect()
+    }
+
+    /// Returns the record of a row. Its vectors have the names of their columns.
+    pub fn record(&self, key: &Key, cells: Vec<SourceCell>) -> Record {
+        let mut record = Record::new(key.canonical());
+        for (column, cell) in self.table.columns.iter().zip(cells) {
+            match cell {
+                SourceCell::Value(value) => drop(record.payload.insert(column.name.clone(), value)),
+                SourceCell::Vector(vector) => {
+                    record.vectors.extend(vector.map(|vector| (column.name.clone(), vector)))
+                }
+            }
         }
-        Ok(record)
+        record
     }
 
     fn value(&self, column: &Column, text: &str) -> anyhow::Result<Value> {

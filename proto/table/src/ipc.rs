@@ -96,6 +96,12 @@ pub fn encode_schema(schema: &Schema) -> Result<Vec<u8>, Violation> {
     Ok(std::mem::take(StreamWriter::try_new(Vec::new(), schema).map_err(failure)?.get_mut()))
 }
 
+/// Returns a whole stream with one batch.
+pub fn encode_stream(batch: &RecordBatch) -> Result<Vec<u8>, Violation> {
+    let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).map_err(failure)?;
+    writer.write(batch).and_then(|()| writer.into_inner()).map_err(failure)
+}
+
 /// Returns the messages of a batch without those of its schema.
 pub fn encode_batch(batch: &RecordBatch) -> Result<Vec<u8>, Violation> {
     let mut skipped = encode_schema(batch.schema_ref())?.len();

@@ -1,7 +1,9 @@
 //! The names of the columns of a table, and their meaning.
 
+use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Field, Schema};
 use flotilla_model::Violation;
+use flotilla_model::record::names_on_path;
 use flotilla_model::schema::CollectionSpec;
 
 /// The column of the keys.
@@ -81,6 +83,16 @@ pub fn roles(schema: &Schema, spec: &CollectionSpec) -> Result<Vec<Role>, Violat
         )),
         None => Ok(roles),
     }
+}
+
+/// Whether a table of [`WriteColumns`](crate::WriteColumns) can have integers at the path of a field.
+pub fn may_have_integers(table: &RecordBatch, path: &str) -> bool {
+    let columns = names_on_path(path)
+        .map(|name| table.schema_ref().field_with_name(&format!("{PAYLOAD_PREFIX}{name}")));
+    columns.flatten().any(|column| match column.data_type() {
+        DataType::Utf8 => column.extension_type_name().is_some(),
+        other => !matches!(other, DataType::Timestamp(..) | DataType::Date32 | DataType::FixedSizeBinary(_)),
+    })
 }
 
 /// A derived vector can have the name of its text, so the name alone does not decide.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! scan:  stored rows -> TableShape -> schema;  stored rows + schema -> PageBuilder -> IPC messages
-//! write: IPC messages -> Decoder -> record batches -> TableRows -> records or patches
+//! write: WriteColumns -> IPC messages -> Decoder -> record batches -> TableRows -> records or patches
 //! ```
 //!
 //! Invariant: writing the rows of a scan results in the records that it has read.
@@ -24,9 +24,11 @@ mod shape;
 #[cfg(test)]
 mod tests;
 mod vectors;
+mod write_columns;
 
 pub use decoder::{Decoder, read_schema};
 pub use page_builder::PageBuilder;
 pub use rows::TableRows;
 pub use shape::{Selection, TableShape};
 pub use vectors::tensor_width;
+pub use write_columns::WriteColumns;

@@ -23,7 +23,7 @@ use serde_json::json;
 
 use crate::fuzz::spec;
 use crate::layout::{COLUMNS_MAX, JSON_METADATA};
-use crate::{Decoder, PageBuilder, Selection, TableRows, TableShape, ipc, json};
+use crate::{Decoder, PageBuilder, Selection, TableRows, TableShape, WriteColumns, ipc, json};
 
 const ALL: Selection<'_> =
     Selection { with_payload: true, fields: None, with_vectors: true, restriction: None };
@@ -144,6 +144,33 @@ fn written_table_has_the_records_that_were_read() {
             usize::from(schema.field_with_name("a").is_ok_and(|a| a.data_type().is_nested()));
     }
     assert!(typed_nested_columns > 50, "{typed_nested_columns}");
+}
+
+#[test]
+fn columns_of_a_write_keep_their_values() {
+    let seed = Seed::for_test("columns_of_a_write_keep_their_values");
+    let mut rng = seed.generator(0);
+    for _ in 0..1_000 {
+        let variety = rng.random_range(0..4_096);
+        let vector = [0.1, 2.0];
+        let mut records = random_records(&mut rng);
+        for record in &mut records {
+            let mut simple = Record::new(record.key.clone()).field("key", random_value(&mut rng, 0, variety));
+            simple.vectors.extend(rng.random_bool(0.5).then(|| ("text".to_owned(), vector.to_vec().into())));
+            *record = simple;
+        }
+        let mut columns = WriteColumns::default();
+        columns
+            .add_values("key", &Vec::from_iter(records.iter().map(|record| &record.payload["key"])))
+            .unwrap();
+        columns.add_dense(
+            "text",
+            &Vec::from_iter(records.iter().map(|record| record.vectors.get("text")?.dense())),
+        );
+        let batch = columns.finish(&Vec::from_iter(records.iter().map(|record| record.key.clone()))).unwrap();
+        let written = records_of(ipc::encode_stream(&batch).unwrap()).unwrap();
+        assert_eq!(format!("{written:?}"), format!("{records:?}"));
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arrow_array::RecordBatch;
 use flotilla_formats::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use flotilla_formats::read::field_paths::remove_field;
 use flotilla_formats::read::records::Records;
@@ -21,6 +22,8 @@ use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
+use flotilla_table::TableRows;
+use flotilla_table::layout::may_have_integers;
 
 use super::derived_vectors;
 use super::derived_vectors::TEXT_BYTES;
@@ -63,6 +66,8 @@ pub struct Batch {
     pub places: Vec<RowPosition>,
     /// The valid records.
     pub records: Vec<Record>,
+    /// If present, it contains the fields and the vectors of the records, which have only their keys.
+    pub table: Option<RecordBatch>,
     /// The invalid rows.
     pub rejects: Vec<RejectedRow>,
     /// Whether rows are whole records, as written by `flotilla export`.
@@ -77,12 +82,27 @@ pub fn is_too_large(error: &flotilla_client::Error) -> bool {
 }
 
 impl Batch {
+    /// Moves the values of the table into the records.
+    pub fn without_table(mut self) -> anyhow::Result<Batch> {
+        let Some(table) = self.table.take() else { return Ok(self) };
+        let rows = TableRows::new(&table, &CollectionSpec::default())?;
+        for (row, (place, key_only)) in self.take_records().enumerate() {
+            match rows.record(row) {
+                Ok(record) => self.push(place, record),
+                Err(error) => self.reject(place, key_only, reason(&error.field, &error.description)),
+            }
+        }
+        Ok(self)
+    }
+
     /// Removes the first `count` records, and returns them.
     pub fn take_first(&mut self, count: usize) -> Batch {
+        debug_assert!(self.table.is_none());
         Batch {
             rows: self.rows.clone(),
             places: self.places.drain(..count).collect(),
             records: self.records.drain(..count).collect(),
+            table: None,
             rejects: Vec::new(),
             ..*self
         }
@@ -197,7 +217,7 @@ impl Batches {
         while row_count < rows && bytes < AHEAD_BYTES {
             if position == self.buffered.len() {
                 let Some(batch) = self.read_batch()? else { break };
-                self.buffered.push_back(batch);
+                self.buffered.push_back(batch.without_table()?);
             }
             let batch = &self.buffered[position];
             if visit(batch)?.is_break() {
@@ -250,6 +270,11 @@ impl Batches {
 
     /// Returns the next batch, or `None` at the end of the records.
     pub fn next_batch(&mut self) -> anyhow::Result<Option<Batch>> {
+        self.next_to_send()?.map(Batch::without_table).transpose()
+    }
+
+    /// Like [`Batches::next_batch`], but the batch can have a [table](Batch::table).
+    pub fn next_to_send(&mut self) -> anyhow::Result<Option<Batch>> {
         let mut batch = if self.buffered.is_empty() { self.read_batch()? } else { self.buffered.pop_front() };
         if let (Some(batch), Some(field)) = (&mut batch, &mut self.declared_key) {
             batch.records.iter_mut().for_each(|record| field.convert(record));
@@ -262,7 +287,36 @@ impl Batches {
         Ok(batch)
     }
 
+    /// Returns the next rows as a table, if they need no conversion.
+    fn read_table(&mut self) -> anyhow::Result<Option<Batch>> {
+        if self.whole || self.removes_key || self.has_model || self.vectors.is_some() {
+            return Ok(None);
+        }
+        let Some(plain) = self.records.next_plain_rows(self.size)? else { return Ok(None) };
+        let rows = self.row..self.row + plain.len as u64;
+        self.row = rows.end;
+        self.without_vector.fetch_add((plain.len - plain.vectors) as u64, Ordering::Relaxed);
+        let last = self.records.position();
+        let places = rows.clone().map(|row| RowPosition { row, ..last.clone() }).collect();
+        let keys = if self.key.is_some() {
+            plain.keys
+        } else {
+            rows.clone().map(|row| self.row_keys.key(row)).collect()
+        };
+        let table = plain.columns.finish(&keys)?;
+        let converts_key = self
+            .declared_key
+            .as_ref()
+            .is_some_and(|field| field.converts(|name| may_have_integers(&table, name)));
+        let records = keys.into_iter().map(Record::new).collect();
+        let batch = Batch { rows, places, records, table: Some(table), ..Batch::default() };
+        Ok(Some(if converts_key { batch.without_table()? } else { batch }))
+    }
+
     fn read_batch(&mut self) -> anyhow::Result<Option<Batch>> {
+        if let Some(batch) = self.read_table()? {
+            return Ok(Some(batch));
+        }
         let mut batch = Batch { rows: self.row..self.row, whole: self.whole, ..Batch::default() };
         let mut bytes = 0;
         let mut text_bytes = 0;

@@ -26,6 +26,11 @@ impl KeyField {
         Some(KeyField { name: name.to_owned(), kind, has_printed_note: false })
     }
 
+    /// Whether [`KeyField::convert`] can change the values of a column.
+    pub fn converts(&self, has_integers: impl Fn(&str) -> bool) -> bool {
+        self.kind == if has_integers(&self.name) { FieldType::Keyword } else { FieldType::Integer }
+    }
+
     /// Converts the value of the field to the declared type. An integer field cannot contain a text key, so
     /// such a record loses the field. Prints a note for the first one.
     pub fn convert(&mut self, record: &mut Record) {

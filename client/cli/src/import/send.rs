@@ -7,10 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use flotilla_client::{Client, Error, UpsertResult, WriteMode};
+use flotilla_client::{Client, Error, ErrorKind, UpsertResult, WriteMode};
 use flotilla_formats::read::row::RowPosition;
 use flotilla_model::record::{Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
+use flotilla_table::layout::may_have_integers;
 use serde_json::Value as Json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -129,16 +130,19 @@ impl ImportSink {
     }
 
     /// Writes a batch and updates the progress file.
-    async fn write(self: &Arc<ImportSink>, mut batch: Batch) -> anyhow::Result<()> {
+    async fn write(self: &Arc<ImportSink>, batch: Batch) -> anyhow::Result<()> {
         let rows = batch.rows.clone();
-        let size = batch.records.len();
-        // The batches shrink only here, because the waiting ones were read long ago.
-        while let Some(count) =
-            Some(self.client.batch_size(size)).filter(|count| *count < batch.records.len())
-        {
-            self.write_records(batch.take_first(count)).await?;
+        if !self.write_table(&batch).await? {
+            let mut batch = batch.without_table()?;
+            let size = batch.records.len();
+            // The batches shrink only here, because the waiting ones were read long ago.
+            while let Some(count) =
+                Some(self.client.batch_size(size)).filter(|count| *count < batch.records.len())
+            {
+                self.write_records(batch.take_first(count)).await?;
+            }
+            self.write_records(batch).await?;
         }
-        self.write_records(batch).await?;
         let has_grown = self.resume.as_ref().is_some_and(|resume| resume.acknowledge(rows));
         if !has_grown {
             return Ok(());
@@ -148,6 +152,31 @@ impl ImportSink {
             sink.resume.as_ref().map_or(Ok(()), |resume| resume.save(|| sink.sync_rejects()))
         })
         .await?
+    }
+
+    /// Writes the table of a batch. Returns false if its records must be written instead, for example to find
+    /// the invalid ones.
+    async fn write_table(&self, batch: &Batch) -> anyhow::Result<bool> {
+        let Some(table) = &batch.table else { return Ok(false) };
+        let size = table.num_rows();
+        let mut fields = self.spec.fields.iter();
+        // The server accepts all integers: see `check_millis`.
+        let has_millis =
+            fields.any(|(path, kind)| *kind == FieldType::Datetime && may_have_integers(table, path));
+        if has_millis || self.merges || self.client.batch_size(size) < size {
+            return Ok(false);
+        }
+        let started = Instant::now();
+        let waits = |error: &Error| self.waits(error, started);
+        match self.client.upsert_table(&self.spec.name, table, self.mode, self.ttl, waits).await {
+            Ok(result) => {
+                self.warn(&result.warnings);
+                self.add_result(size, &result);
+                Ok(true)
+            }
+            Err(error) if *error.kind() == ErrorKind::FixRequest || is_too_large(&error) => Ok(false),
+            Err(error) => Err(batch_error(batch, error)),
+        }
     }
 
     /// Writes a batch. The client checks records against the schema as the server does, and rejects invalid
@@ -181,11 +210,7 @@ impl ImportSink {
                     batch.retain(|index| indexes.contains(&index));
                 }
                 Ok(result) => {
-                    let total = batch.records.len() as u64;
-                    let conflicts = result.conflicts.len() as u64;
-                    self.add_written(total.saturating_sub(conflicts), result.inserted);
-                    self.counts.conflicts.fetch_add(conflicts, Ordering::Relaxed);
-                    self.progress.advance(conflicts);
+                    self.add_result(batch.records.len(), &result);
                     return Ok(());
                 }
                 Err(error) if batch.records.len() > 1 && is_too_large(&error) => {
@@ -239,6 +264,13 @@ impl ImportSink {
                 self.progress.print(&format!("warning: {warning}"));
             }
         }
+    }
+
+    fn add_result(&self, sent: usize, result: &UpsertResult) {
+        let conflicts = result.conflicts.len() as u64;
+        self.add_written((sent as u64).saturating_sub(conflicts), result.inserted);
+        self.counts.conflicts.fetch_add(conflicts, Ordering::Relaxed);
+        self.progress.advance(conflicts);
     }
 
     fn add_written(&self, records: u64, inserted: u64) {
@@ -357,7 +389,7 @@ pub async fn send_all(mut batches: Batches, sink: Arc<ImportSink>, workers: usiz
     let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
     let reader = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
         let keys_in_flight = Arc::new(KeysInFlight::default());
-        while let Some(batch) = batches.next_batch()? {
+        while let Some(batch) = batches.next_to_send()? {
             let keys = keys_in_flight.reserve(&batch.records);
             // The channel closes when a worker fails. The error of the worker is reported instead.
             if sender.blocking_send((batch, keys)).is_err() {

@@ -31,7 +31,8 @@ pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> a
         let next = cursor.filter(|_| rows.is_some()).map(|key| key.to_string());
         let mut records = Vec::new();
         for row in rows.unwrap_or_default() {
-            records.push(record_to(&row.record.map_err(|reason| anyhow!("record {}: {reason}", row.key))?));
+            let cells = row.cells.map_err(|reason| anyhow!("record {}: {reason}", row.key))?;
+            records.push(record_to(&reader.record(&row.key, cells)));
         }
         writeln!(std::io::stdout(), "{}", json!({"records": records, "next": next}))?;
     }

@@ -13,6 +13,7 @@ mod column_cells;
 mod column_selection;
 mod edited_export;
 mod export_layout;
+mod plain_rows;
 mod range_index;
 
 use std::collections::HashMap;
@@ -24,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, RecordBatch};
 use bytes::Bytes;
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, check_path};
@@ -49,6 +50,7 @@ use super::row::{InvalidRow, RowResult};
 use crate::files;
 
 pub use export_layout::ExportLayout;
+pub use plain_rows::PlainRows;
 
 /// Streaming Parquet reader.
 pub struct ParquetRecordReader {
@@ -81,6 +83,8 @@ struct BatchCells {
     /// The columns whose names have the same meaning as in a scan.
     table: Option<TableRows>,
     columns: Vec<FieldColumn>,
+    /// All columns before their conversion.
+    arrays: Vec<ArrayRef>,
 }
 
 struct FieldColumn {
@@ -221,20 +225,30 @@ impl ParquetRecordReader {
 
     /// Returns the position of the next row in `self.batch`.
     fn advance(&mut self) -> anyhow::Result<Option<usize>> {
+        self.load_batch()?;
+        Ok(self.batch.rows.next())
+    }
+
+    /// Reads batches until one has further rows. Returns false at the end.
+    fn load_batch(&mut self) -> anyhow::Result<bool> {
         while self.batch.rows.is_empty() {
             let batch = catch_panics(|| Ok(self.batches.next().transpose()?))?;
             self.read += batch.as_ref().map_or(0, |batch| batch.num_rows() as u64);
             // The library does not compare the columns with the metadata.
             let is_consistent = self.read == self.count || self.read < self.count && batch.is_some();
             ensure!(is_consistent, "the file is corrupt: it states {} rows, found {}", self.count, self.read);
-            let Some(batch) = batch else { return Ok(None) };
+            let Some(batch) = batch else { return Ok(false) };
             self.batch = catch_panics(|| self.cells(&batch))?;
         }
-        Ok(self.batch.rows.next())
+        Ok(true)
     }
 
     fn cells(&self, batch: &RecordBatch) -> anyhow::Result<BatchCells> {
-        let mut cells = BatchCells { rows: 0..batch.num_rows(), ..BatchCells::default() };
+        let mut cells = BatchCells {
+            rows: 0..batch.num_rows(),
+            arrays: batch.columns().to_vec(),
+            ..BatchCells::default()
+        };
         let schema = batch.schema_ref();
         let columns = zip(schema.fields(), batch.columns());
         if let Some(ExportLayout { collection, key, old: None }) = &self.layout {

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use flotilla_model::record::{Key, Payload, Record};
 use smart_default::SmartDefault;
 
+use super::parquet::PlainRows;
 use super::row::{InputFile, InvalidRow, RowPosition, RowResult};
 use super::row_edits::RowEdits;
 use super::row_source::RowSource;
@@ -120,6 +121,22 @@ impl Records {
             let Err(reason) = edited else { return Ok(payload) };
             Err(InvalidRow::new(reason, json::payload_to(&payload).to_string().as_bytes()))
         })))
+    }
+
+    /// Returns at most `rows_max` further rows as columns, or `None` if [`Records::next_row`] must read the next
+    /// one. [`Records::position`] is then that of the last of them.
+    pub fn next_plain_rows(&mut self, rows_max: usize) -> anyhow::Result<Option<PlainRows>> {
+        let rows = match &mut self.rows {
+            RowSource::Parquet(file) if self.folder_fields.is_empty() => {
+                file.next_plain_rows(rows_max, &self.edits.options)
+            }
+            _ => Ok(None),
+        };
+        let rows = match &self.file {
+            Some(file) => rows.with_context(|| file.name.clone())?,
+            None => rows?,
+        };
+        Ok(rows.inspect(|rows| self.row_count += rows.len as u64))
     }
 
     /// Returns the key of the last row. Only for CSV, where the type of a value in the payload depends on the

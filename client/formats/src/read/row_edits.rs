@@ -13,12 +13,12 @@ use super::read_options::ReadOptions;
 use crate::json;
 
 /// Name of the field with the dynamic fields of Milvus.
-const DYNAMIC_FIELDS: &str = "$meta";
+pub(super) const DYNAMIC_FIELDS: &str = "$meta";
 
 /// Applies `--skip-field` and `--json-field`, and expands `$meta`.
 #[derive(Debug, Default)]
 pub struct RowEdits {
-    options: Arc<ReadOptions>,
+    pub options: Arc<ReadOptions>,
     /// The fields of `--skip-field` and `--json-field` that no row has had yet.
     pub unseen: BTreeSet<String>,
     /// Whether a row had the field `$meta`.

@@ -104,11 +104,11 @@ impl Worker<'_> {
             offset += rows.len() as u64;
             let writing = self.writing.lock().await;
             let mut current = Vec::new();
-            for SourceRow { key, record } in rows {
-                ensure!(record.is_ok() || key != Key::from(""), UnknownKey);
+            for SourceRow { key, cells } in rows {
+                ensure!(cells.is_ok() || key != Key::from(""), UnknownKey);
                 // This also finds a key that the view repeats.
-                if self.record_write(&key) && record.is_ok() {
-                    current.push(SourceRow { key, record });
+                if self.record_write(&key) && cells.is_ok() {
+                    current.push(SourceRow { key, cells });
                 } else {
                     stale_keys.push(key);
                 }

@@ -73,7 +73,7 @@ impl Worker<'_> {
                 let Some(rows) = mirror.reader.page(connection, &mut cursor).await? else { return Ok(None) };
                 let count = rows.len() as u64;
                 rows.iter().for_each(|row| _ = self.record_write(&row.key));
-                self.list_rejections(&[], mirror.write(&[], mirror.check_rows(rows)?).await?);
+                self.list_rejections(&[], mirror.copy(rows).await?);
                 Ok(Some(count))
             });
             let Some(count) = copy_page.await? else { return Ok(()) };

@@ -41,6 +41,9 @@ pub(super) enum Conversion {
 
 /// The cells of one top-level column in one batch.
 pub(super) struct ColumnCells {
+    /// With the type after the conversion.
+    pub field: FieldRef,
+    array: ArrayRef,
     cells: Cells,
     invalid: InvalidCells,
 }
@@ -58,7 +61,7 @@ impl ColumnCells {
         let (field, array, invalid) = convert(field, array, conversions)?;
         let cells = Cells::new(&array, &field);
         let cells = cells.map_err(|reason| anyhow::anyhow!("column `{}`: {reason}", field.name()))?;
-        Ok(ColumnCells { cells, invalid })
+        Ok(ColumnCells { field, array, cells, invalid })
     }
 
     /// Returns the value of a row, in which NaN is null.
@@ -69,6 +72,26 @@ impl ColumnCells {
         let mut value = self.cells.value(row, &mut RowSize::default())?;
         remove_nan(&mut value);
         Ok(value)
+    }
+
+    /// Returns some rows, if all have a value that an import does not change.
+    pub fn plain_slice(&self, start: usize, len: usize) -> Option<ArrayRef> {
+        let kind = self.array.data_type();
+        let is_always_plain =
+            kind.is_integer() || *kind == DataType::Utf8 && self.field.extension_type_name().is_none();
+        let mut values = (start..start + len).map(|row| self.cells.value(row, &mut RowSize::default()));
+        let are_plain = is_always_plain || values.all(|value| value.as_ref().is_ok_and(is_plain));
+        (self.invalid.is_empty() && are_plain).then(|| self.array.slice(start, len))
+    }
+}
+
+/// An import removes NaN, and the dots at the end of names.
+fn is_plain(value: &Value) -> bool {
+    match value {
+        Value::Float(float) => !float.is_nan(),
+        Value::List(items) => items.iter().all(is_plain),
+        Value::Map(fields) => fields.iter().all(|(name, value)| !name.ends_with('.') && is_plain(value)),
+        _ => true,
     }
 }
 

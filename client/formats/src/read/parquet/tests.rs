@@ -76,6 +76,30 @@ fn column_types_are_converted() {
 }
 
 #[test]
+fn rows_are_plain_until_a_batch_needs_a_conversion() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let schema = Arc::new(parse_message_type("message m { required int64 id; required double x; }").unwrap());
+    let mut writer = SerializedFileWriter::new(file.reopen().unwrap(), schema, Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    column::<Int64Type>(&mut group, &Vec::from_iter(0..1_000), None);
+    let floats = (0..1_000).map(|row| if row == 600 { f64::NAN } else { 0.5 });
+    column::<DoubleType>(&mut group, &floats.collect_vec(), None);
+    group.close().unwrap();
+    writer.close().unwrap();
+
+    let options = ReadOptions { key: Some("id".to_owned()), ..ReadOptions::default() };
+    let mut reader = ParquetRecordReader::open(file.path(), &options).unwrap();
+    assert_eq!(reader.next_plain_rows(10, &options).unwrap().unwrap().len, 10);
+    let rows = reader.next_plain_rows(1_000, &options).unwrap().unwrap();
+    assert_eq!(rows.keys, (10..512).map(flotilla_model::record::Key::Number).collect_vec());
+    let table =
+        TableRows::new(&rows.columns.finish(&rows.keys).unwrap(), &CollectionSpec::default()).unwrap();
+    assert_eq!(table.record(501).unwrap(), Record::new(511).field("id", 511).field("x", 0.5));
+    assert!(reader.next_plain_rows(1_000, &options).unwrap().is_none());
+    assert_eq!(reader.next_row().unwrap().unwrap().unwrap()["id"], Value::Int(512));
+}
+
+#[test]
 fn names_lose_final_dots() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f.parquet");
