@@ -310,3 +310,21 @@ def test_repeated_task_writes_nothing_however_its_rows_arrive(db):
     # A task can compute other values in its second attempt.
     job.write(0, [table.set_column(1, "n", [[-1] * 2_500])])
     assert items.count(F.n == -1) == 2_500
+
+
+@pytest.mark.parametrize("engine", ["duckdb", "polars"])
+def test_write_of_a_partial_read_keeps_the_other_fields(db, engine):
+    def read(*fields):
+        if engine == "polars":
+            return flotilla_db.polars.scan(items, fields=fields).collect()
+        connection = duckdb.connect().register("lazy", flotilla_db.duckdb.table(items, fields=fields))
+        assert connection.sql('SELECT "$fields" FROM lazy').fetchall() == [(list(fields),)]
+        return connection.sql("FROM lazy")
+
+    payload = {"x": 1, "title": "t", "map": {"a": 1, "b": 2}}
+    items = db.create_collection(f"partial-{engine}")
+    items.upsert([Record(1, payload)])
+    assert items.upsert(read("x")).written == 1
+    with pytest.raises(flotilla_db.InvalidArgumentError, match="only in part"):
+        items.patch(read("map.a"))
+    assert items.get([1])[0].payload == payload

@@ -57,7 +57,10 @@ def test_copy_keeps_all_kinds_of_values(engine, db, last_key):
 def test_read_selects_rows_and_fields_and_hides_the_key(engine, db, capfd):
     db.create_collection("items").upsert(numbers(50).append_column("other", [["a"] * 50]))
     rows = engine.read(db, "items", filter="n >= 40", fields=["n"])
-    assert engine.collect(rows).sort_by("key").to_pylist() == numbers(50)[40:].to_pylist()
+    expected = [row | {"$fields": ["n"]} for row in numbers(50)[40:].to_pylist()]
+    assert engine.collect(rows).sort_by("key").to_pylist() == expected
+    engine.write(rows, db, "items")
+    assert db["items"].count("other = 'a'") == 50
     assert engine.read(db, "items", filter="n < 0").count() == 0
     engine.describe(rows)
     output = "".join(capfd.readouterr())

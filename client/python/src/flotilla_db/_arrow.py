@@ -13,6 +13,7 @@ import msgspec
 from ._caller import Caller, Message
 from ._connection import Connection
 from ._errors import FlotillaError, error_from_json, error_with_code, warn
+from ._frame_layout import FIELDS
 from ._results import optional_module
 
 if TYPE_CHECKING:
@@ -67,9 +68,21 @@ async def _read_message(connection: Connection, timeout: float) -> Any:
 async def read_batches(caller: Caller, request: Message) -> AsyncGenerator[pyarrow.RecordBatch, None]:
     """Yields the batches of a `ScanRequest` as they arrive: at least one, which can be empty.
 
+    With `fields`, a further column contains them, so that a write does not delete the others.
     Retries until the first byte. A stream that breaks later raises `FlotillaError`.
     """
     arrow = optional_module("pyarrow")
+    # All batches share this column.
+    selections: Any = ()
+
+    def with_selection(batch: Any) -> Any:
+        nonlocal selections
+        if (paths := request.get("fields")) is None:
+            return batch
+        if len(selections) <= len(batch):
+            selections = arrow.repeat(arrow.scalar(list(paths), arrow.list_(arrow.string())), len(batch) + 1)
+        return batch.append_column(FIELDS, selections[: len(batch)])
+
     call = caller.prepare("records/scan_stream", request).call
     call.reads_table = call.is_idempotent = True
     if request.get("table", {}).get("schema"):
@@ -88,12 +101,12 @@ async def read_batches(caller: Caller, request: Message) -> AsyncGenerator[pyarr
         is_empty = True
         while (message := await _read_message(connection, call.timeout)) is not None:
             is_empty = False
-            yield arrow.ipc.read_record_batch(message, schema)
+            yield with_selection(arrow.ipc.read_record_batch(message, schema))
         # The connection is free after the end of the response.
         if not await connection.read(1, call.timeout):
             call.in_flight = None
             host.release(connection)
         if is_empty:
-            yield arrow.RecordBatch.from_pylist([], schema=schema)
+            yield with_selection(arrow.RecordBatch.from_pylist([], schema=schema))
     finally:
         call.abandon()

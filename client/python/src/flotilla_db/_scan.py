@@ -14,7 +14,6 @@ from . import _arrow_results
 from ._arrow import read_batches
 from ._caller import Caller, Message
 from ._errors import error_with_code, invalid
-from ._frame_layout import FIELDS
 from ._models import Record
 from ._results import Records, has_pyarrow, optional_module, records_from_json, warn_of_json
 from ._runtime import blocking, iterate
@@ -84,22 +83,12 @@ class AsyncScan:
         return records
 
     async def _batches(self, is_sorted: bool) -> AsyncGenerator[pyarrow.RecordBatch, None]:
-        arrow = optional_module("pyarrow")
         # For the server, the limit 0 means all records.
         limit = None if self._limit is None or self._limit >= _LIMIT_END else max(self._limit, 1)
         request = {**self._request, **present(limit=limit), "table": {"sorted": is_sorted}}
-        paths = self._request.get("fields")
-        # All batches share this column.
-        selections = ()
         async with contextlib.aclosing(read_batches(self._caller, request)) as batches:
-            async for received in batches:
-                batch: Any = received[: self._limit]
-                if paths is not None:
-                    if len(selections) <= len(batch):
-                        selection = arrow.scalar(list(paths), arrow.list_(arrow.string()))
-                        selections = arrow.repeat(selection, len(batch) + 1)
-                    batch = batch.append_column(FIELDS, selections[: len(batch)])
-                yield batch
+            async for batch in batches:
+                yield batch[: self._limit]
 
     async def _table(self, is_sorted: bool = False) -> Any:
         table = optional_module("pyarrow").Table.from_batches(

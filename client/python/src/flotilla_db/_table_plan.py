@@ -13,6 +13,7 @@ from ._arrow import read_batches
 from ._caller import Caller
 from ._collection import Collection
 from ._filters import FilterLike
+from ._frame_layout import FIELDS
 from ._runtime import iterate, run
 from ._values import Key, present, to_json
 
@@ -36,7 +37,7 @@ class TablePlan:
         """Yields record batches with at least one column. `options` override fields of the `ScanRequest`."""
         # The server returns originals only with the column of their field.
         fields = [name.removeprefix("$original.") for name in columns if name.startswith("$original.")]
-        names = {*columns, *fields, *(f"$payload.{name}" for name in fields)}
+        names = {*columns, *fields, *(f"$payload.{name}" for name in fields)} - {FIELDS} or {"key"}
         schema = pyarrow.schema([field for field in self.schema if field.name in names])
         stream = pyarrow.BufferOutputStream()
         pyarrow.ipc.new_stream(stream, schema).close()
@@ -59,5 +60,7 @@ def plan_table(
     plan = run(caller.call("records/plan_scan", request | {"table": present(**table)}))
     if plan["moment"]:
         request["collection"] = f"{collection.name}@{plan['moment']}"
-    schema = pyarrow.ipc.open_stream(base64.b64decode(plan["schema"])).schema.remove_metadata()
+    schema: Any = pyarrow.ipc.open_stream(base64.b64decode(plan["schema"])).schema.remove_metadata()
+    if fields is not None:
+        schema = pyarrow.schema([*schema, (FIELDS, pyarrow.list_(pyarrow.string()))])
     return TablePlan(request, schema, plan["rows"], plan["bytes"], plan["boundaries"])
