@@ -74,8 +74,12 @@ impl PayloadEdit {
         paths.sort_unstable();
         // In this order, a path that lies within another one directly follows it.
         if let Some(pair) = paths.windows(2).find(|pair| pair[1].starts_with(&pair[0])) {
-            let description =
-                format!("`{}` lies within `{}`: name one of them", pair[1].join("."), pair[0].join("."));
+            let [outer, inner] = [&pair[0], &pair[1]].map(|path| path.join("."));
+            let description = if outer == inner {
+                format!("`{outer}` has two changes: keep one of them")
+            } else {
+                format!("`{inner}` lies within `{outer}`: name one of them")
+            };
             return Err(Violation::new(location, description));
         }
         let bytes = check_values(&format!("{location}.set"), &self.set)?;
@@ -377,7 +381,7 @@ mod tests {
             (Patch::new(1).unset(""), "a step is empty"),
             (Patch::new(1).set("a", 1).set("a.b", 1), "`a.b` lies within `a`"),
             (Patch::new(1).set("a.b", 1).set("a-b", 1).unset("a"), "`a.b` lies within `a`"),
-            (Patch::new(1).unset("a").unset("a"), "`a` lies within `a`"),
+            (Patch::new(1).unset("a").unset("a"), "`a` has two changes"),
             (Patch::new(1).set("a", f64::NAN), "not a finite number"),
             (Patch::new(1).set("a", deep), "levels"),
             (Patch::new(1).set("a", "x".repeat(PAYLOAD_BYTES_MAX)), "bytes"),

@@ -203,8 +203,8 @@ mod tests {
             (7.into(), patch().increment("a", "1"), "patch.increment.a: must be a number"),
             (7.into(), patch().increment("a", f64::NAN), "patch.increment.a: the value is NaN"),
             (7.into(), no_list, "patch.add.a: must be a list"),
-            (7.into(), patch().increment("a", 1).set("a", 2), "patch: `a` lies within `a`"),
-            (7.into(), patch().increment("a", 1).add("a", [2]), "patch: `a` lies within `a`"),
+            (7.into(), patch().increment("a", 1).set("a", 2), "patch: `a` has two changes"),
+            (7.into(), patch().increment("a", 1).add("a", [2]), "patch: `a` has two changes"),
         ] {
             let error = applied(Some(stored), change).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
