@@ -39,6 +39,8 @@ const RELAY_LIFETIME: Duration = Duration::from_secs(10);
 /// Flow control windows, in bytes: received but unread data of one call, and of one connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Each frame of a response costs a system call. On a slow link, a larger one would delay the pings.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 
 /// The way to a node through another one.
 #[derive(Debug)]
@@ -220,6 +222,7 @@ impl Pool {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
+            .max_frame_size(FRAME_BYTES_MAX)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         let trust = self.trust.clone();
