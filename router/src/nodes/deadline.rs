@@ -8,6 +8,7 @@ use flotilla_port::schedule::with_deadline;
 use flotilla_proto::api_error::{self, ApiError};
 use tokio::time::Instant;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 /// Each hop keeps this fraction (1/n) of the remaining time for its response, up to a maximum.
 const MARGIN_DIVISOR: u32 = 20;
@@ -50,6 +51,17 @@ impl Deadline {
         let stoppable = poll_fn(|context| with_deadline(Some(self.0), || work.as_mut().poll(context))?);
         let result = tokio::time::timeout_at(self.0, stoppable).await;
         result.unwrap_or_else(|_| Err(deadline_exceeded("deadline exceeded")))
+    }
+
+    /// Waits until an overloaded node can accept the part of a stream that it has rejected, because the client
+    /// cannot repeat a single part. Returns other errors, and this one if too little time remains.
+    pub(crate) async fn wait_after_overload(self, status: Status) -> Result<(), Status> {
+        let is_overload =
+            status.code() == Code::ResourceExhausted && api_error::tenant_limit(&status).is_none();
+        let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
+        let delay = delay.filter(|delay| is_overload && *delay < self.remaining() / 2).ok_or(status)?;
+        tokio::time::sleep(delay).await;
+        Ok(())
     }
 }
 

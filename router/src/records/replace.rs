@@ -33,7 +33,7 @@ use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::check_max;
 use flotilla_port::schedule;
-use flotilla_proto::api_error::{ApiError, invalid, rewrite_status, tenant_limit};
+use flotilla_proto::api_error::{ApiError, invalid, rewrite_status};
 use flotilla_proto::checked_records::decode_checked;
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::filter_to_wire;
@@ -44,7 +44,6 @@ use flotilla_proto::{shard, v1};
 use futures::FutureExt as _;
 use tokio::time::Instant;
 use tonic::{Code, Status};
-use tonic_types::StatusExt as _;
 
 use self::registration::Registration;
 pub(crate) use self::source::ReplaceBatch;
@@ -507,21 +506,10 @@ impl Replacement {
             match sent.await {
                 Ok(response) => return Ok(response),
                 Err(CallError::StalePlacement) => placement = placements.next().await?,
-                // The client cannot repeat a single part, so the router waits while the partition is
-                // overloaded.
-                Err(CallError::Failed(status)) => match overload_delay(&status) {
-                    Some(delay) if delay < deadline.remaining() / 2 => tokio::time::sleep(delay).await,
-                    _ => return Err(status),
-                },
+                Err(CallError::Failed(status)) => deadline.wait_after_overload(status).await?,
             }
         }
     }
-}
-
-/// Returns the delay after which a node can accept a step that it has rejected.
-fn overload_delay(status: &Status) -> Option<Duration> {
-    let is_overload = status.code() == Code::ResourceExhausted && tenant_limit(status).is_none();
-    status.get_details_retry_info().filter(|_| is_overload)?.retry_delay
 }
 
 impl Drop for Replacement {

@@ -114,7 +114,8 @@ impl Progress {
         }
     }
 
-    async fn write_one(&mut self, router: &Router, upsert: RecordRequest<Write>) -> Result<(), Status> {
+    async fn write_one(&mut self, router: &Router, mut upsert: RecordRequest<Write>) -> Result<(), Status> {
+        upsert.action.is_streamed = true;
         let started = Instant::now();
         let outcome = router.run_part(|deadline| write::write(router, upsert, deadline)).await;
         router.traffic.writes.record(started.elapsed(), &outcome);

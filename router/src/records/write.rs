@@ -44,6 +44,7 @@ use crate::admin::moments;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::{Deadline, with_partial_outcome};
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
+use crate::nodes::node_client::NodeClient;
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::reserve_calls;
@@ -88,6 +89,8 @@ pub struct Write {
     pub table: Option<Bytes>,
     /// The first records of an upsert, if the router has encoded them itself.
     pub decoded: Vec<Record>,
+    /// Whether it is a part of a stream, which waits for overloaded nodes.
+    pub is_streamed: bool,
 }
 
 impl Write {
@@ -104,6 +107,7 @@ impl Write {
             undo_step: 0,
             table: None,
             decoded: Vec::new(),
+            is_streamed: false,
         }
     }
 
@@ -299,6 +303,7 @@ pub(super) async fn apply(
         after_ms: 0,
         undo_step: None,
         is_automatic: sync_term != 0,
+        is_streamed: request.action.is_streamed,
     };
     if request_id.is_from_client() {
         context.content_hash = content_hash(&request.action.change, sent_hash, is_plain).map_err(invalid)?;
@@ -401,6 +406,7 @@ struct WriteContext<'a> {
     /// See `shard.WriteRequest`, like the next field.
     undo_step: Option<u64>,
     is_automatic: bool,
+    is_streamed: bool,
 }
 
 impl WriteContext<'_> {
@@ -423,8 +429,7 @@ impl WriteContext<'_> {
         let _calls = if parts.len() > 1 { Some(reserve_calls(parts.len())?) } else { None };
         let caller = &current_caller();
         let calls = parts.iter().map(|&(partition, ref items)| -> BoxFuture<'_, _> {
-            let partition_call = PartitionCall::leader("write", placement, partition, deadline);
-            Box::pin(router.fanout.call(partition_call, move |shard, call| {
+            let send = move |shard: NodeClient, call| {
                 let command = Some(pending.command(items));
                 let write = shard::WriteRequest {
                     target: None,
@@ -437,7 +442,18 @@ impl WriteContext<'_> {
                     is_automatic: self.is_automatic,
                 };
                 shard.write_batched(call, write, self.records.as_ref())
-            }))
+            };
+            Box::pin(async move {
+                loop {
+                    let call = PartitionCall::leader("write", placement, partition, deadline);
+                    match router.fanout.call(call, send).await {
+                        Err(CallError::Failed(status)) if self.is_streamed => {
+                            Box::pin(deadline.wait_after_overload(status)).await.map_err(CallError::Failed)?
+                        }
+                        outcome => return outcome,
+                    }
+                }
+            })
         });
         let outcomes = run_all(turns::limit(calls.collect(), placement)).await;
         drop(memory);

@@ -265,6 +265,19 @@ async fn data_loss_is_reported() {
     assert_eq!((error.code(), details), (Code::ResourceExhausted, true));
 }
 
+#[tokio::test]
+async fn stream_waits_for_an_overloaded_node() {
+    let mut harness = TestRouter::with_collection().await;
+    let refusal = |retry_after| Fault::Refuse(ApiError::Exhausted { what: "memory".into(), retry_after });
+    let batches = || tokio_stream::iter([upsert((0..30).map(record))]);
+    (0..4).for_each(|_| harness.fake.fault("write", refusal(Duration::from_millis(1))));
+    let response = harness.records.upsert_stream(batches()).await.unwrap().into_inner();
+    assert_eq!((response.upserted, response.inserted), (30, 30));
+    harness.fake.fault("write", refusal(Duration::from_secs(3_600)));
+    let error = harness.records.upsert_stream(batches()).await.unwrap_err();
+    assert_eq!(error.code(), Code::ResourceExhausted);
+}
+
 /// Whether the status contains the details, recognized by the reason.
 fn has_retry_info(status: &tonic::Status) -> bool {
     String::from_utf8_lossy(status.details()).contains("google.rpc.RetryInfo")
