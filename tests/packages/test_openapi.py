@@ -23,6 +23,7 @@ from suite import IS_LONG
 
 CHECKS = [not_a_server_error, status_code_conformance, content_type_conformance, response_schema_conformance]
 JSON_LINES = "application/x-ndjson"
+ARROW = "application/vnd.apache.arrow.stream"
 COLLECTION = "vms"
 # schemathesis reads each response to its end, and this stream has none.
 ENDLESS = {"cluster/watch"}
@@ -36,7 +37,7 @@ SETTINGS = {"FLOTILLA_STORAGE_SYNC": "false"}
 set_hypothesis_home_dir(ROOT / "target/tools/cache/hypothesis")
 
 
-@schemathesis.serializer(JSON_LINES)
+@schemathesis.serializer(JSON_LINES, ARROW)
 def stream_of_one_message(_context, message):
     return message if isinstance(message, bytes) else json.dumps(message).encode() + b"\n"
 
@@ -96,6 +97,7 @@ def test_description_is_valid_and_contains_each_rpc(schema):
 def test_responses_conform(method, schema, target, pytestconfig):
     operation = schema[f"/v1/{method}"]["POST"]
     requests = working_requests(method)
+    media_type = next(name for name in operation.get_request_payload_content_types() if name != ARROW)
 
     def check(case):
         response = case.call(base_url=target.url, timeout=TIMEOUT_S)
@@ -122,8 +124,8 @@ def test_responses_conform(method, schema, target, pytestconfig):
         # Most generated requests fail early. One generated field in a working request reaches more code.
         if isinstance(case.body, dict):
             for name, value in case.body.items():
-                check(operation.Case(body=request | {name: value}))
+                check(operation.Case(body=request | {name: value}, media_type=media_type))
 
     for request in requests:
-        check(operation.Case(body=request))
+        check(operation.Case(body=request, media_type=media_type))
     check_generated()

@@ -149,6 +149,14 @@ def sorted_scans(g):
 
 
 @attack()
+def tables(g):
+    for content in [data.rows, data.large]:
+        scan = {"collection": g.collection(content), **WHOLE}
+        yield from native("Records/PlanScan", {**scan, "table": {"split_rows": 1}})
+        yield from native("Records/ScanStream", {**scan, "table": {"sorted": True}})
+
+
+@attack()
 def large_responses(g, content=data.large):
     name = g.collection(content)
     yield from native("Records/Get", {"collection": name, "keys": KEYS, **WHOLE})
