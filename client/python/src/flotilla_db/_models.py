@@ -100,7 +100,10 @@ class WriteResult(Struct, repr_omit_defaults=True):
     kept: int = 0
     """The records that a replacement has left as they are, because another call wrote them meanwhile."""
     undo: str = ""
-    """After a delete, a replacement or a patch by filter: the moment before it, for `Client.undo`."""
+    """After a delete, a replacement or a patch by filter: the moment before it, for `Client.undo`.
+
+    Small deletes within one second are one step, and only the first one has a moment.
+    """
 
 
 class SearchedField(Struct, frozen=True):
