@@ -115,8 +115,8 @@ impl Client {
     /// [`Client::scan_table`]. Null omits a field or a vector.
     ///
     /// # Errors
-    /// [`ErrorKind::FixRequest`] if a row is invalid, or if the server is too old for tables. No row is written
-    /// then.
+    /// [`ErrorKind::FixRequest`] if a row is invalid, or if the server is too old for tables. No row is
+    /// written then.
     pub async fn upsert_table(
         &self,
         collection: &str,

@@ -38,6 +38,7 @@ use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::target::Target;
 
+pub mod batch;
 pub mod batches;
 mod derived_vectors;
 pub mod dry_run;

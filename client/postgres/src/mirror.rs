@@ -233,8 +233,8 @@ impl Mirror {
         (is_valid && self.record_bytes(stored) == wanted).then_some(patch)
     }
 
-    /// Stores a page of the first copy as a table, which the server checks. If that fails, the records show the
-    /// rejected rows. Returns these rows.
+    /// Stores a page of the first copy as a table, which the server checks. If that fails, the records show
+    /// the rejected rows. Returns these rows.
     pub(crate) async fn copy(&self, rows: Vec<SourceRow>) -> anyhow::Result<Vec<(Key, String)>> {
         if let Some(table) = self.table(&rows).filter(|_| self.client.batch_size(rows.len()) == rows.len()) {
             let started = Instant::now();

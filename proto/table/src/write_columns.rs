@@ -1,4 +1,5 @@
-//! Builds the table of a write. Its columns have prefixes, so their meaning does not depend on the collection.
+//! Builds the table of a write. Its columns have prefixes, so their meaning does not depend on the
+//! collection.
 
 use std::sync::Arc;
 

@@ -53,8 +53,8 @@ impl Deadline {
         result.unwrap_or_else(|_| Err(deadline_exceeded("deadline exceeded")))
     }
 
-    /// Waits until an overloaded node can accept the part of a stream that it has rejected, because the client
-    /// cannot repeat a single part. Returns other errors, and this one if too little time remains.
+    /// Waits until an overloaded node can accept the part of a stream that it has rejected, because the
+    /// client cannot repeat a single part. Returns other errors, and this one if too little time remains.
     pub(crate) async fn wait_after_overload(self, status: Status) -> Result<(), Status> {
         let is_overload =
             status.code() == Code::ResourceExhausted && api_error::tenant_limit(&status).is_none();

@@ -9,7 +9,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType};
 use itertools::Itertools as _;
 use serde_json::json;
 
-use super::batches::RejectedRow;
+use super::batch::RejectedRow;
 use super::send::reject_invalid_records;
 use super::{PreparedImport, derived_vectors};
 use crate::output;
@@ -58,7 +58,7 @@ pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> 
 }
 
 impl DryRunReport {
-    fn add(&mut self, batch: super::batches::Batch) {
+    fn add(&mut self, batch: super::batch::Batch) {
         self.rows += batch.rows.end - batch.rows.start;
         self.rejected += batch.rejects.len() as u64;
         let remaining = SHOWN_MAX.saturating_sub(self.first.len());

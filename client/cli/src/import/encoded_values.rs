@@ -7,7 +7,7 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::Datatype;
 use serde::de::IgnoredAny;
 
-use super::batches::Batch;
+use super::batch::Batch;
 use crate::cells::for_each_leaf;
 
 /// Maximum number of fields that a note names.

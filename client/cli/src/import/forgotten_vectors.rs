@@ -11,7 +11,8 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
 use itertools::Itertools as _;
 
-use super::batches::{Batch, Batches};
+use super::batch::Batch;
+use super::batches::Batches;
 use super::derived_vectors;
 use crate::cells::for_each_leaf;
 

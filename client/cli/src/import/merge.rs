@@ -11,7 +11,7 @@ use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::batches::{Batch, is_too_large, reason};
+use super::batch::{Batch, is_too_large, reason};
 use crate::cells::for_each_leaf;
 
 /// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and

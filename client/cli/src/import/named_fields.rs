@@ -10,7 +10,8 @@ use flotilla_formats::read::csv::{delimiter_beside, delimiter_name};
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::similar_names::most_similar;
 
-use super::batches::{Batch, Batches, RowContent};
+use super::batch::{Batch, RowContent};
+use super::batches::Batches;
 use crate::cells::{for_each_leaf, value_at};
 use crate::json;
 

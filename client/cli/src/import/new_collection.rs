@@ -17,7 +17,7 @@ use flotilla_model::schema::{
 };
 use itertools::Itertools as _;
 
-use super::batches::{Batch, reason};
+use super::batch::{Batch, reason};
 use super::dry_run;
 use crate::{models, output};
 

@@ -11,7 +11,8 @@ use flotilla_formats::vector_file;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, Strategy};
 
-use super::batches::{Batch, Batches, Vectors};
+use super::batch::Batch;
+use super::batches::{Batches, Vectors};
 use super::encoded_values;
 use super::named_fields::NamedFields;
 use super::new_collection::SchemaInference;

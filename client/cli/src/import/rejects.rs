@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::Value as Json;
 
-use super::batches::{RejectedRow, RowContent};
+use super::batch::{RejectedRow, RowContent};
 use crate::{files, json};
 
 /// A JSON Lines file with the rejected rows of an import, up to a maximum number of rows.

@@ -16,7 +16,8 @@ use serde_json::Value as Json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::batches::{Batch, Batches, RejectedRow, is_too_large, reason};
+use super::batch::{Batch, RejectedRow, is_too_large, reason};
+use super::batches::Batches;
 use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
 use super::rejects::RejectsFile;

@@ -12,7 +12,8 @@ use flotilla_model::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
 use flotilla_model::record::{Value, names_on_path};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::batches::{Batch, Batches};
+use super::batch::Batch;
+use super::batches::Batches;
 
 /// Maximum time for searching the existing records for text.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);

@@ -123,8 +123,8 @@ impl Records {
         })))
     }
 
-    /// Returns at most `rows_max` further rows as columns, or `None` if [`Records::next_row`] must read the next
-    /// one. [`Records::position`] is then that of the last of them.
+    /// Returns at most `rows_max` further rows as columns, or `None` if [`Records::next_row`] must read the
+    /// next one. [`Records::position`] is then that of the last of them.
     pub fn next_plain_rows(&mut self, rows_max: usize) -> anyhow::Result<Option<PlainRows>> {
         let rows = match &mut self.rows {
             RowSource::Parquet(file) if self.folder_fields.is_empty() => {

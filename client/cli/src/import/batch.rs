@@ -1,0 +1,116 @@
+//! The rows of one request of an import.
+
+use std::ops::Range;
+
+use arrow_array::RecordBatch;
+use flotilla_formats::read::row::RowPosition;
+use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
+use flotilla_model::record::{Payload, Record};
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
+use flotilla_table::TableRows;
+
+/// A row that is not a valid record, or that the server rejected.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RejectedRow {
+    /// Position in the input.
+    pub place: RowPosition,
+    /// Why the row is invalid.
+    pub reason: String,
+    /// Content of the row, as far as it was parsed.
+    pub content: RowContent,
+}
+
+/// Content of an invalid row.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RowContent {
+    /// The raw text of a row that could not be parsed; empty for formats without text.
+    Text(String),
+    /// The parsed fields.
+    Fields(Payload),
+    /// The complete record.
+    Whole(Box<Record>),
+}
+
+/// Consecutive rows: the records for one upsert, and the invalid rows among them.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// Row numbers in the batch.
+    pub rows: Range<u64>,
+    /// Position of each record in the input.
+    pub places: Vec<RowPosition>,
+    /// The valid records.
+    pub records: Vec<Record>,
+    /// If present, it contains the fields and the vectors of the records, which have only their keys.
+    pub table: Option<RecordBatch>,
+    /// The invalid rows.
+    pub rejects: Vec<RejectedRow>,
+    /// Whether rows are whole records, as written by `flotilla export`.
+    pub whole: bool,
+    /// Number of vectors that were lists of integers from 0 to 255 in their field.
+    pub byte_vectors: usize,
+}
+
+/// Whether the server has too little memory for a request of this size.
+pub fn is_too_large(error: &flotilla_client::Error) -> bool {
+    [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS].iter().any(|text| error.to_string().contains(text))
+}
+
+impl Batch {
+    /// Moves the values of the table into the records.
+    pub fn without_table(mut self) -> anyhow::Result<Batch> {
+        let Some(table) = self.table.take() else { return Ok(self) };
+        let rows = TableRows::new(&table, &CollectionSpec::default())?;
+        for (row, (place, key_only)) in self.take_records().enumerate() {
+            match rows.record(row) {
+                Ok(record) => self.push(place, record),
+                Err(error) => self.reject(place, key_only, reason(&error.field, &error.description)),
+            }
+        }
+        Ok(self)
+    }
+
+    /// Removes the first `count` records, and returns them.
+    pub fn take_first(&mut self, count: usize) -> Batch {
+        debug_assert!(self.table.is_none());
+        Batch {
+            rows: self.rows.clone(),
+            places: self.places.drain(..count).collect(),
+            records: self.records.drain(..count).collect(),
+            table: None,
+            rejects: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// Adds a valid record.
+    pub fn push(&mut self, place: RowPosition, record: Record) {
+        self.places.push(place);
+        self.records.push(record);
+    }
+
+    /// Adds a record as an invalid row.
+    pub fn reject(&mut self, place: RowPosition, record: Record, reason: String) {
+        let content =
+            if self.whole { RowContent::Whole(Box::new(record)) } else { RowContent::Fields(record.payload) };
+        self.rejects.push(RejectedRow { place, reason, content });
+    }
+
+    /// Removes and returns the valid records, with their positions.
+    pub fn take_records(&mut self) -> impl Iterator<Item = (RowPosition, Record)> + use<> {
+        std::mem::take(&mut self.places).into_iter().zip(std::mem::take(&mut self.records))
+    }
+
+    /// Keeps only the records at some indexes.
+    pub fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
+        let mut index = 0..;
+        self.places.retain(|_| index.next().is_some_and(&is_kept));
+        let mut index = 0..;
+        self.records.retain(|_| index.next().is_some_and(&is_kept));
+    }
+}
+
+/// Formats the reason why a record is invalid.
+pub fn reason(field: &str, description: &str) -> String {
+    format!("{}: {description}", field.trim_start_matches('.'))
+}
