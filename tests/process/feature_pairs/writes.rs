@@ -425,6 +425,12 @@ pub async fn aborted_replacement(run: &mut Run) -> Activity {
     Activity::new(open.probe(), async move |run| {
         let is_interrupted = run.interruptions != open.interruptions;
         let [first, mut last] = open.request.replace_messages();
+        if last.records.is_empty() {
+            // The message contains a table.
+            last.table.clear();
+            let key = v1::Key { kind: Some(v1::key::Kind::Text("invalid".to_owned())) };
+            last.records.push(v1::Record { key: Some(key), ..Default::default() });
+        }
         last.records.last_mut().unwrap().payload.remove("group");
         if run.rng.random() {
             open.call.abort();
