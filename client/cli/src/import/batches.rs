@@ -21,7 +21,7 @@ use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_table::layout::may_have_integers;
 
-use super::batch::{Batch, RejectedRow, RowContent, reason};
+use super::batch::{Batch, RejectedRow, RowContent};
 use super::derived_vectors;
 use super::derived_vectors::TEXT_BYTES;
 use super::key_field::KeyField;
