@@ -263,7 +263,8 @@ impl Mirror {
         }
         let mut columns = WriteColumns::default();
         for (position, column) in self.reader.table.columns.iter().enumerate() {
-            let (mut values, mut vectors) = (Vec::new(), Vec::new());
+            let mut values = Vec::new();
+            let mut vectors = Vec::new();
             for row in rows {
                 match row.cells.as_ref().ok()?.get(position)? {
                     SourceCell::Value(value) => values.push(value),
