@@ -17,7 +17,8 @@ pub(super) async fn run(
     is_forced: bool,
     format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let mut spec = status::get(client, name).await?.spec.unwrap_or_default();
+    let known = status::get(client, name).await?;
+    let mut spec = known.spec.clone().unwrap_or_default();
     let publication = Publication::new(name, &spec);
     let connection = match Connection::open(&spec.source).await {
         Err(error) if !is_forced => {
@@ -39,7 +40,7 @@ pub(super) async fn run(
                 schema.excluded_tables.push(removed.table.clone());
             }
         }
-        update(client, name, Action::Define, &spec).await?;
+        status::update_from(client, known, Action::Define, &spec).await?;
         warn(async { withdraw_unused(&mut connection?, &publication, &spec).await }.await);
         let text = format!("collection {collection} does not follow {} any more", removed.table);
         return output::print(format, &text, &json!({"removed_table": removed.table}));

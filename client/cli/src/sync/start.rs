@@ -75,10 +75,7 @@ impl SyncStartArgs {
             }
             // A second instance must not interrupt the first one.
             if self.store || sync.spec.as_ref() != Some(&spec) {
-                // A runner begins a term whenever a table starts again, which is no conflict.
-                let present = find_sync(&client, &name).await?.filter(|present| present.spec == sync.spec);
-                let sync = v1::TableSync { spec: Some(spec), status: None, ..present.unwrap_or(sync) };
-                client.update_sync(Action::Define, sync).await?;
+                status::update_from(&client, sync, Action::Define, &spec).await?;
             }
             anyhow::Ok(())
         };

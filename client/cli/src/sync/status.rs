@@ -12,21 +12,41 @@ use serde_json::json;
 use crate::output::{self, OutputFormat, one_line, or_dash, size_text, thousands, time_text};
 use crate::table::ItemTable;
 
+const UPDATE_ATTEMPTS_MAX: usize = 20;
+
 /// Fails if the sync does not exist.
 pub(super) async fn get(client: &Client, name: &str) -> anyhow::Result<v1::TableSync> {
     let found = client.list_syncs(name).await?.into_iter().find(|sync| sync.name == name);
     found.with_context(|| format!("sync `{name}` does not exist; `flotilla sync status` lists all"))
 }
 
-/// Uses the present term, because a runner begins one whenever a table starts again.
+/// Applies an action with a new spec to the present sync.
 pub(super) async fn update(
     client: &Client,
     name: &str,
     action: Action,
     spec: &v1::SyncSpec,
 ) -> anyhow::Result<()> {
-    let sync = v1::TableSync { spec: Some(spec.clone()), status: None, ..get(client, name).await? };
-    client.update_sync(action, sync).await?;
+    update_from(client, get(client, name).await?, action, spec).await
+}
+
+/// Like [`update`], but fails if the spec differs from that of `known`. A runner begins a term whenever a
+/// table starts again, which is no conflict.
+pub(super) async fn update_from(
+    client: &Client,
+    mut known: v1::TableSync,
+    action: Action,
+    spec: &v1::SyncSpec,
+) -> anyhow::Result<()> {
+    for attempt in 1.. {
+        let sync = v1::TableSync { spec: Some(spec.clone()), status: None, ..known.clone() };
+        let Err(error) = client.update_sync(action, sync).await else { break };
+        let is_new_term = |present: &v1::TableSync| present.term != known.term && present.spec == known.spec;
+        match get(client, &known.name).await {
+            Ok(present) if is_new_term(&present) && attempt < UPDATE_ATTEMPTS_MAX => known = present,
+            _ => return Err(error.into()),
+        }
+    }
     Ok(())
 }
 
