@@ -137,7 +137,7 @@ async fn play_round(run: &mut Run, begins: &[Feature], ends: &[Feature]) -> Vec<
     }
     open.sort_by_key(|(feature, _)| ends.iter().position(|other| other == feature));
     let can_end = |feature: Feature, open: &[(Feature, Activity)]| {
-        open.iter().all(|(other, _)| !feature.waits_for(*other))
+        open.iter().all(|(other, _)| !feature.waits_for(*other, begins))
     };
     while !open.is_empty() {
         let next = open.iter().position(|(feature, _)| can_end(*feature, &open));

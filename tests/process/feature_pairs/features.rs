@@ -89,9 +89,17 @@ impl Feature {
         }
     }
 
-    /// Whether this feature cannot end before `other`.
-    pub fn waits_for(self, other: Feature) -> bool {
+    fn is_interrupted_in(self, round: &[Feature]) -> bool {
+        round.iter().skip_while(|other| **other != self).any(|later| later.interrupts(self))
+    }
+
+    /// Whether this feature cannot end before `other`, in a round that begins these features.
+    pub fn waits_for(self, other: Feature, round: &[Feature]) -> bool {
         match self {
+            // Its second attempt waits for the slot move, which waits for each open replacement.
+            _ if self.is_replacement() && other.is_replacement() && round.contains(&Feature::Growth) => {
+                self.is_interrupted_in(round) && !other.is_interrupted_in(round)
+            }
             Feature::Growth | Feature::ReplicaMove | Feature::Compaction => {
                 other.is_replacement() || other == Feature::Kill
             }
