@@ -57,6 +57,7 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Context;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -91,7 +92,7 @@ pub use crate::limits::{PortKind, PortLimits};
 pub use crate::owner_connections::OwnerConnections;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
 use crate::rejection::{missing_tls, rejection};
-use crate::schedule::Pacer;
+use crate::schedule::{OwnWakes, Pacer};
 use crate::socket::Hangup;
 
 /// Label values of the metric of closed connections.
@@ -552,9 +553,10 @@ async fn serve_connection<IO, F>(
         }
     });
     let mut hangup = pin!(hangup.wait());
+    let wakes = OwnWakes::new();
     let mut is_closing = false;
     loop {
-        let serving = poll_fn(|cx| {
+        let mut poll_paced = |cx: &mut Context<'_>| {
             pacer.poll(state.runtime_share(), cx, |cx| {
                 let poll = connection.as_mut().poll(cx);
                 state.account.iter().for_each(|account| account.finish_receiving());
@@ -564,9 +566,9 @@ async fn serve_connection<IO, F>(
                     poll
                 }
             })
-        });
+        };
         tokio::select! {
-            result = serving => {
+            result = poll_fn(|cx| wakes.poll(cx, &mut poll_paced)) => {
                 if let Err(error) = result {
                     tracing::debug!(error, "a connection ended with an error");
                     if is_protocol_violation(&*error) {

@@ -15,6 +15,7 @@
 
 mod computation;
 mod fair_queue;
+mod own_wakes;
 mod pacer;
 mod scheduled;
 mod stopwatch;
@@ -30,6 +31,7 @@ use futures::FutureExt as _;
 
 pub use self::computation::{Computation, compute, compute_for};
 pub use self::fair_queue::{FairQueue, Turn};
+pub(crate) use self::own_wakes::OwnWakes;
 pub use self::pacer::PacedExecutor;
 pub(crate) use self::pacer::Pacer;
 pub(crate) use self::scheduled::Scheduled;
