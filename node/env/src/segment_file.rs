@@ -225,11 +225,11 @@ pub struct RangeRead<'a> {
 }
 
 /// Copies several ranges, and waits about as long as for one. The files do not become resident. Ranges
-/// of remote files must be loaded.
+/// of remote files must be loaded. Returns the number of those that may have needed the disk.
 ///
 /// # Errors
 /// `UnexpectedEof` if a range exceeds its file. The content of all buffers is then unspecified.
-pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
+pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<usize> {
     reads.retain_mut(|RangeRead { file, offset, buffer }| {
         let is_cached = file.reader_at(*offset).is_some_and(|(reader, at)| reader.read_cached(buffer, at));
         if !is_cached {
@@ -237,6 +237,7 @@ pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
         }
         !is_cached
     });
+    let missing = reads.len();
     // The disk now works on all missing ranges, so one wait serves all of them.
     for RangeRead { file, offset, buffer } in reads {
         // A thread of the runtime must not wait.
@@ -247,7 +248,7 @@ pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
             buffer.copy_from_slice(file.get(range).ok_or(io::ErrorKind::UnexpectedEof)?);
         }
     }
-    Ok(())
+    Ok(missing)
 }
 
 impl From<Vec<u8>> for SegmentFile {

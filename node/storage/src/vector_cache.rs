@@ -4,7 +4,10 @@
 //! vectors can stay on disk. The kernel caches whole pages, so a single frequently used vector occupies a
 //! whole page. If these files together exceed half of the process's memory limit, this cache therefore stores
 //! single vectors, up to a configured size. Below that, the kernel caches all of them anyway, and this cache
-//! costs one comparison. Very small files are read through their maps, which saves a system call per vector.
+//! costs one comparison.
+//!
+//! Some files are read through their maps, which saves a system call per vector: very small ones, and those
+//! in which many different filters select few rows, such as the records of one customer.
 //!
 //! Like the kernel's page cache that it replaces, one cache serves the whole process. Its keys contain a
 //! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
@@ -23,6 +26,13 @@ const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// largest graph needs about as much.
 const RESIDENT_BYTES_MAX: u64 = 512 << 20;
 const RESIDENT_LIMIT_DIVISOR: u64 = 16;
+/// The fraction (1/n) of the memory limit up to which filters can make files resident. The kernel then has no
+/// reason to evict their pages, for which a search would wait one by one.
+const FILTERED_LIMIT_DIVISOR: u64 = 4;
+/// A file becomes resident after one scan of a new filter for this number of its bytes.
+const BYTES_PER_SCAN: u64 = 8 << 20;
+/// A read from the disk cancels this number of scans, so a file stays on disk until its used part is cached.
+const SCANS_PER_MISS: u64 = 8;
 
 static SHARED: OnceLock<VectorCache> = OnceLock::new();
 
@@ -66,7 +76,7 @@ pub struct VectorCache {
     entries: Option<Cache<VectorKey, Arc<[f32]>>>,
     files: AtomicU64,
     on_disk: AtomicU64,
-    resident_bytes_max: AtomicU64,
+    memory_limit: AtomicU64,
     is_enabled: AtomicBool,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -97,14 +107,14 @@ impl VectorCache {
     /// Registers a file of this many bytes, with vectors that stay on disk.
     pub fn register_file(&'static self, bytes: u64) -> VectorFile {
         self.on_disk.fetch_add(bytes, Ordering::Relaxed);
-        VectorFile { cache: self, number: self.files.fetch_add(1, Ordering::Relaxed), bytes }
+        let number = self.files.fetch_add(1, Ordering::Relaxed);
+        VectorFile { cache: self, number, bytes, filtered_scans: AtomicU64::new(0) }
     }
 
     /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes
     /// (zero: unknown). Otherwise clears and disables it.
     pub fn set_memory_limit(&self, limit: u64) {
-        self.resident_bytes_max
-            .store(RESIDENT_BYTES_MAX.min(limit / RESIDENT_LIMIT_DIVISOR), Ordering::Relaxed);
+        self.memory_limit.store(limit, Ordering::Relaxed);
         let is_needed =
             self.entries.is_some() && limit > 0 && self.on_disk.load(Ordering::Relaxed) > limit / 2;
         if self.is_enabled.swap(is_needed, Ordering::Relaxed) && !is_needed {
@@ -137,12 +147,30 @@ pub struct VectorFile {
     cache: &'static VectorCache,
     number: u64,
     bytes: u64,
+    filtered_scans: AtomicU64,
 }
 
 impl VectorFile {
-    /// Whether all registered files together are small enough to be read through their maps.
+    /// Whether all registered files together are small enough to read this one through its maps.
     pub fn may_be_resident(&self) -> bool {
-        self.cache.on_disk.load(Ordering::Relaxed) <= self.cache.resident_bytes_max.load(Ordering::Relaxed)
+        let limit = self.cache.memory_limit.load(Ordering::Relaxed);
+        let bytes_max = if self.filtered_scans.load(Ordering::Relaxed) > self.bytes / BYTES_PER_SCAN {
+            limit / FILTERED_LIMIT_DIVISOR
+        } else {
+            RESIDENT_BYTES_MAX.min(limit / RESIDENT_LIMIT_DIVISOR)
+        };
+        self.cache.on_disk.load(Ordering::Relaxed) <= bytes_max
+    }
+
+    /// Counts a scan of the rows of a filter that was not used recently.
+    pub fn record_filtered_scan(&self) {
+        self.filtered_scans.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a read that has waited for the disk.
+    pub fn record_miss(&self) {
+        let cancel = |scans: u64| Some(scans.saturating_sub(SCANS_PER_MISS));
+        let _ = self.filtered_scans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, cancel);
     }
 
     /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and
@@ -225,6 +253,22 @@ mod tests {
         assert!(!cache.register_file(1).may_be_resident());
         cache.set_memory_limit(u64::MAX);
         assert!(!cache.register_file(RESIDENT_BYTES_MAX).may_be_resident());
+    }
+
+    #[test]
+    fn filters_make_a_cached_file_resident_if_the_memory_suffices() {
+        let cache = cache(0, Eviction::Lru);
+        let [file, other] = [100 * BYTES_PER_SCAN; 2].map(|bytes| cache.register_file(bytes));
+        cache.set_memory_limit(800 * BYTES_PER_SCAN);
+        for _ in 0..1_000 {
+            (0..SCANS_PER_MISS).for_each(|_| file.record_filtered_scan());
+            assert!(!file.may_be_resident(), "the file is not cached");
+            file.record_miss();
+        }
+        (0..=100).for_each(|_| file.record_filtered_scan());
+        assert!(file.may_be_resident() && !other.may_be_resident());
+        let _further = cache.register_file(1);
+        assert!(!file.may_be_resident());
     }
 
     #[test]

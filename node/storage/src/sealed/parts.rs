@@ -109,6 +109,21 @@ impl VectorParts {
         });
     }
 
+    fn cache(&self) -> Option<&VectorFile> {
+        self.on_disk.get()?.as_ref()
+    }
+
+    /// Whether the vectors stay on disk, but are nevertheless read in place. A remote row would stay pinned
+    /// until the end of the search.
+    pub fn is_resident(&self) -> bool {
+        !self.is_remote && self.cache().is_some_and(VectorFile::may_be_resident)
+    }
+
+    /// See [`VectorFile::record_filtered_scan`].
+    pub fn record_filtered_scan(&self) {
+        self.cache().inspect(|cache| cache.record_filtered_scan());
+    }
+
     /// Returns the rows of all parts.
     pub fn rows(&self) -> Rows<'_> {
         let needs_reader = self.is_large || self.on_disk.get().is_some();
@@ -155,7 +170,9 @@ impl VectorParts {
             reads.iter().for_each(|read| read.file.load_or_stop(read.offset..read.offset + self.row_bytes));
             read_ranges(reads)
         });
-        read.ok()?;
+        if read.ok()? > 0 {
+            self.cache().inspect(|cache| cache.record_miss());
+        }
         Some(vectors)
     }
 }
@@ -166,8 +183,7 @@ impl RowReader for VectorParts {
             self.copy_rows(rows).unwrap_or_else(|| rows.iter().map(|row| read(*row).into()).collect())
         };
         Some(match self.on_disk.get()? {
-            // In place, a remote row would stay pinned until the end of the search.
-            Some(cache) if cache.may_be_resident() && !self.is_remote => return None,
+            _ if self.is_resident() => return None,
             Some(cache) => cache.vectors(rows, copy),
             None => copy(rows),
         })
@@ -184,7 +200,7 @@ impl RowReader for VectorParts {
     }
 
     fn release(&self, rows: Range<usize>) {
-        if self.is_remote || !matches!(self.on_disk.get(), Some(Some(cache)) if cache.may_be_resident()) {
+        if !self.is_resident() {
             self.for_each_piece(rows, SegmentFile::release);
         }
     }

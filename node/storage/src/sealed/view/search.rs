@@ -20,6 +20,8 @@ const RERANK_FACTOR_OF_EF: usize = 2;
 const MEMBER_CLUSTERS_EF_MAX: usize = 100;
 /// A scan finds more passages than this faster than a graph.
 const GRAPH_PASSAGES_MAX: usize = 1_000;
+/// Up to this number of resident vectors, a scan costs less than the codes of clusters with their re-ranking.
+const SCANNED_ROWS_MAX: usize = 200;
 
 impl SealedView {
     /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
@@ -35,14 +37,23 @@ impl SealedView {
             let (Method::Graph { ef } | Method::Clusters { ef }) = request.method else { return None };
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
+        let values = &self.sealed.files.columns[ordinal].values;
         if matches!(request.method, Method::Exact | Method::Codes)
             && column.is_aligned()
-            && !self.sealed.files.columns[ordinal].values.is_remote()
+            && !values.is_remote()
             && let Some(rows) = request.rows
-            && let Some(copies) = rows.copied_vectors(ordinal, column.rows)
         {
-            let query = VectorQuery::new(column.rows, column.distance, request.query);
-            return Some(query.with_filter(RowFilter::Bits(rows)).scan_copies(request.limit, copies, stats));
+            if !rows.is_repeated() {
+                values.record_filtered_scan();
+            }
+            if values.is_resident() && rows.count() <= SCANNED_ROWS_MAX {
+                return None;
+            }
+            if let Some(copies) = rows.copied_vectors(ordinal, column.rows) {
+                let query = VectorQuery::new(column.rows, column.distance, request.query);
+                let query = query.with_filter(RowFilter::Bits(rows));
+                return Some(query.scan_copies(request.limit, copies, stats));
+            }
         }
         if request.method == Method::Exact {
             return None;
