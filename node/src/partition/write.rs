@@ -264,8 +264,12 @@ impl Replica {
         let affected = rows.max(1) as u64;
         self.shared.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
+        // A move would repeat a step without rows endlessly.
         #[cfg(feature = "planted")]
-        if flotilla_env::planted::has(flotilla_env::planted::Bug::AckBeforeCommit) && self.group.is_leader() {
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::AckBeforeCommit)
+            && rows > 0
+            && self.group.is_leader()
+        {
             let group = self.group.clone();
             let log_index = group.applied() + 1;
             flotilla_env::task::spawn(async move { group.propose(command).await });
