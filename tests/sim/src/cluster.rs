@@ -19,7 +19,7 @@ use crate::plan::Plan;
 use crate::workload::RunState;
 use crate::{bugs, conditions, host, invariants, net, system_calls, workload};
 
-/// Maximum latency between the router of the backups and one node. Many writes fit into it.
+/// Maximum latency between the router of the backups and each node. Many writes fit into it.
 const SLOW_CUT_LATENCY: Duration = Duration::from_millis(150);
 
 /// Timeout of the start of a cluster without faults.
@@ -113,7 +113,9 @@ impl SimulatedCluster {
             sim.host(format!("router{n}"), move || host::run_router(nodes.clone()));
         }
         if matches!(Focus::of(plan.seed), Some(Focus::SlowCuts)) {
-            sim.set_link_max_message_latency("router2", "node1", SLOW_CUT_LATENCY);
+            for name in &names {
+                sim.set_link_max_message_latency("router2", name.as_str(), SLOW_CUT_LATENCY);
+            }
         }
         sim.client("clients", workload::run(plan.clone(), state.clone(), recorder.clone()));
         SimulatedCluster { sim, names, disks, nodes: registry, state, recorder, store }
