@@ -3,7 +3,7 @@
 //! Most are inside the node or the router, and need the feature `planted`. The others are in the simulated
 //! disk, or change the calls to a router as a bug inside it would.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use flotilla_test_env::Disk;
@@ -12,9 +12,8 @@ use crate::focus::Focus;
 use crate::plan::ALIAS_SEEDS;
 use crate::sweep::{self, RunOutput};
 
-/// Each bug must be found by [`FINDING_SEEDS_MIN`] of this number of seeds.
+/// The search for a bug ends after this number of seeds.
 const SEEDS: u64 = 100;
-const FINDING_SEEDS_MIN: usize = 3;
 
 /// The log never syncs its writes.
 const NO_SYNC: &str = "no-sync";
@@ -72,24 +71,23 @@ impl PlantedBug {
 
     /// Returns up to `count_max` seeds that fail with this bug, each with the start of its error. A failed
     /// recovery does not count, because it does not point to the bug.
-    fn finding_seeds(self, count_max: usize, jobs: usize) -> Vec<(u64, String)> {
-        let mut found = Vec::new();
+    fn finding_seeds(self, count_max: usize, jobs: usize) -> BTreeMap<u64, String> {
+        let mut found = BTreeMap::new();
         let runs = sweep::seed_arguments(self.first_seed, SEEDS, Some(self.name));
         sweep::run_each(&runs, jobs, |index, RunOutput { is_good, error, .. }| {
             let line = error.lines().next().unwrap_or_default().trim_start_matches("FAILED: ");
             if !is_good && !line.starts_with("not healed") {
-                found.push((self.first_seed + index as u64, line.chars().take(100).collect()));
+                found.insert(self.first_seed + index as u64, line.chars().take(100).collect());
             }
             found.len() < count_max
         });
         found
     }
 
-    /// Prints how many seeds find this bug. Returns whether they are enough.
-    pub fn print_rate(self, jobs: usize) -> bool {
+    /// Prints how many seeds find this bug.
+    pub fn print_rate(self, jobs: usize) {
         let count = self.finding_seeds(usize::MAX, jobs).len();
         println!("{}: found by {count} of {SEEDS} seeds from {}", self.name, self.first_seed);
-        count >= FINDING_SEEDS_MIN
     }
 }
 
@@ -127,20 +125,18 @@ pub fn plant_in_disk(disk: &Disk) {
     }
 }
 
-/// Prints a table with a seed that finds each bug. Returns whether all were found, by seeds that pass without
-/// a bug. With parallel jobs, the seed is not always the first one.
-pub fn print_table(jobs: usize) -> bool {
-    println!("| bug | found by seed | as |\n|---|---|---|");
+/// Prints a table with `count` seeds that find each bug. Returns whether all bugs have that many, and these
+/// seeds pass without a bug. With parallel jobs, they are not always the first ones.
+pub fn print_table(count: usize, jobs: usize) -> bool {
+    println!("| bug | found by seeds | as |\n|---|---|---|");
     let mut are_all_found = true;
     let mut seeds = BTreeSet::new();
     for bug in PlantedBug::all() {
-        if let Some((seed, error)) = bug.finding_seeds(1, jobs).pop() {
-            println!("| `{}` | {seed} | {error} |", bug.name);
-            seeds.insert(seed);
-        } else {
-            println!("| `{}` | none | |", bug.name);
-            are_all_found = false;
-        }
+        let found = bug.finding_seeds(count, jobs);
+        let errors: Vec<&str> = found.values().map(String::as_str).collect();
+        println!("| `{}` | {:?} | {} |", bug.name, found.keys(), errors.join("; "));
+        are_all_found &= found.len() == count;
+        seeds.extend(found.into_keys());
     }
     let runs: Vec<_> = seeds.into_iter().flat_map(|seed| sweep::seed_arguments(seed, 1, None)).collect();
     sweep::run_each(&runs, jobs, |_, output| {

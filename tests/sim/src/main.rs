@@ -54,15 +54,12 @@ struct Arguments {
     /// Activates a planted bug
     #[arg(long, value_parser = bugs::parse_bug)]
     bug: Option<PlantedBug>,
-    /// Activates each planted bug and prints the seed that finds it
-    #[arg(long, conflicts_with_all = ["seed", "seeds", "bug"])]
-    bugs: bool,
-    /// With --bug: prints how many of 100 seeds find it, and fails if they are fewer than 3
+    /// Activates each planted bug, and fails unless this number of 100 seeds find it [default: 1]
+    #[arg(long, num_args = 0..=1, default_missing_value = "1", conflicts_with_all = ["seed", "seeds", "bug"])]
+    bugs: Option<usize>,
+    /// With --bug: prints how many of 100 seeds find it
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
     rate: bool,
-    /// Prints the names of the planted bugs
-    #[arg(long, exclusive = true)]
-    list_bugs: bool,
     /// With --seeds: fails unless each kind of fault and of call occurs, at least once per 100 seeds
     #[arg(long, requires = "seeds")]
     cover: bool,
@@ -117,13 +114,11 @@ fn main() -> ExitCode {
         return crash_points(&arguments, ScenarioRun { scenario, seed, bug: arguments.bug }, jobs);
     }
     let Some(seed) = arguments.seed else {
-        let is_success = if arguments.list_bugs {
-            PlantedBug::all().for_each(|bug| println!("{}", bug.name));
-            true
-        } else if arguments.bugs {
-            bugs::print_table(jobs)
+        let is_success = if let Some(count) = arguments.bugs {
+            bugs::print_table(count, jobs)
         } else if let (true, Some(bug)) = (arguments.rate, arguments.bug) {
-            bug.print_rate(jobs)
+            bug.print_rate(jobs);
+            true
         } else {
             sweep::sweep(
                 arguments.from,

@@ -38,6 +38,8 @@ const SLOWNESS_SEEDS: SeedCount = SeedCount { default: 4, long: 40 };
 const FOLLOWER_READ_SEEDS_START: u64 = 36_000;
 const FOLLOWER_READ_SEEDS: SeedCount = SeedCount { default: 4, long: 60 };
 const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 30 };
+/// The number of seeds, of 100, that must find each planted bug.
+const FINDING_SEEDS: SeedCount = SeedCount { default: 1, long: 3 };
 /// Planted bugs that only one check can find, with a part of its error.
 const EXPECTED_ERRORS: [(&str, &str); 4] = [
     ("alias-unbound", "a value crosses collections"),
@@ -257,9 +259,9 @@ fn no_value_crosses_collections_when_an_alias_switches() {
 #[ignore = "slow"]
 fn all_planted_bugs_are_found() {
     // One of the first seeds finds most bugs, so a second job would only add work.
-    let (is_success, table) = sim(&["--bugs", "--jobs", "1"]);
+    let (is_success, table) = sim(&["--bugs", &FINDING_SEEDS.get().to_string(), "--jobs", "1"]);
     println!("{table}");
-    assert!(is_success, "no seed has found one of the bugs");
+    assert!(is_success, "too few seeds have found one of the bugs");
     for (bug, error) in EXPECTED_ERRORS {
         assert!(table.lines().any(|row| row.contains(bug) && row.contains(error)), "{bug} has another error");
     }
