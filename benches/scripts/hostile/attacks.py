@@ -425,7 +425,8 @@ def mcp_tools(g):
     rows = {"collection": g.collection(data.rows), "limit": 100}
     rows["filter"] = " and ".join(f'not note phrase "{g.words(1)} {NONCE}"' for _ in range(g.size(500, 5)))
     maps = g.collection(data.maps)
-    payload = {"list": [{"a": 1}] * g.size(20_000, 1000)}
+    # Five of these stay within the limit on decoding.
+    payload = {"list": [{"a": 1}] * g.size(5_000, 1000)}
     for name, arguments in {
         "list_collections": {},
         "describe_collection": {"collection": maps},
