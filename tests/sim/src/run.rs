@@ -205,12 +205,16 @@ impl Storm<'_> {
             let used: BTreeSet<_> = members
                 .flat_map(|(name, disk)| invariants::used_objects(self.registry, name, disk))
                 .collect();
-            // The cluster has healed, so these replicas were the only ones of their partitions. The objects
-            // must stay for a repair.
-            let running = self.registry.running();
-            let damaged: Vec<_> = running.into_iter().flat_map(|(.., node)| node.quarantined()).collect();
             let mut unused = &store.objects() - &used;
-            unused.retain(|id| damaged.iter().all(|(partition, _)| partition.0 != id.partition));
+            // If the only voter of a partition is damaged, nothing can release its objects.
+            for (.., node) in self.registry.running() {
+                let map = node.map();
+                for (id, _) in node.quarantined() {
+                    if map.partition(id).is_some_and(|(_, found)| found.replicas == [node.id()]) {
+                        unused.retain(|object| object.partition != id.0);
+                    }
+                }
+            }
             let Some(leaked) = unused.first() else { return Ok(()) };
             if self.elapsed() - start > DELETION_TIMEOUT {
                 return Err(format!("invariant no-leaks: no replica uses {}", leaked.chunk_name(0)));
