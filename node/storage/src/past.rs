@@ -81,6 +81,7 @@ impl PastSegment {
         retired_ms: u64,
     ) -> Result<PastSegment, Fault> {
         let deletions: Vec<(u32, LogIndex)> = rows.iter().map(|row| (row, segment.mark_of(row))).collect();
+        assert!(deletions.iter().all(|(_, mark)| *mark != 0), "a live row stays in a present segment");
         let path = segment.dir().join(DELETIONS);
         let body =
             postcard::to_allocvec(&deletions).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;

@@ -3,7 +3,7 @@
 //! Each replica has its own start of the history. If it cannot keep dead rows, it raises the start instead of
 //! failing: no write waits for the history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -142,6 +142,8 @@ impl Store {
         for source in sources.iter().filter(|source| source.last_mark() > start) {
             let rows = (0..source.rows()).filter(|row| {
                 let mark = source.mark(*row);
+                // A row that dies after `floor` moves to the new segment. No readable state contains a row
+                // that was dead at the start, or that died in the log entry that wrote it.
                 mark <= floor && mark > start.max(source.origin_index(*row)) && !has_successor(source, *row)
             });
             let rows: Vec<u32> = rows.collect();
@@ -149,6 +151,7 @@ impl Store {
             lost_until = lost_until.max(last_mark);
             match source {
                 _ if !is_kept => change.start = lost_until,
+                // The files can stay as they are only if they contain no erased row and no erased value.
                 Source::Sealed(segment)
                     if segment.kept_at(erased_until) == segment.rows()
                         && source.patches().first_overwrite() > erased_until =>
@@ -306,7 +309,13 @@ impl State {
             |past: &&Arc<PastSegment>| !self.keeps_history() || past.entry.first_mark <= self.erased_until;
         let checked = if self.keeps_history() { &change.past.added } else { &segments };
         start = checked.iter().filter(is_lost).map(|past| past.entry.last_mark).fold(start, u64::max);
+        // A state at the last deletion of a segment already contains none of its rows.
         segments.retain(|past| past.entry.last_mark > start);
+        assert!(self.keeps_history() || segments.is_empty(), "without a history, no dead row stays");
+        assert!(
+            segments.iter().map(|past| past.entry.number).collect::<BTreeSet<_>>().len() == segments.len(),
+            "each row is in one past segment"
+        );
         NextHistory { start, segments }
     }
 
