@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use flotilla_client::Client;
 use flotilla_model::history::{MOMENT_SEPARATOR, format_time, is_label, parse_time_ms, split_moment};
+use flotilla_model::template::is_template;
 use flotilla_proto::v1::ListCollectionsRequest;
 use itertools::Itertools as _;
 
@@ -83,7 +84,11 @@ impl SourceCollection {
             return Ok(());
         }
         let request = ListCollectionsRequest { page_size: SUGGESTIONS_MAX, ..Default::default() };
-        let page = client.find_collections(request).await.context("cannot list the collections")?;
+        let mut page = client.find_collections(request).await.context("cannot list the collections")?;
+        // A template has no records.
+        if page.next_after.is_empty() {
+            page.collections.retain(|collection| !is_template(&collection.spec.name));
+        }
         match page.collections.as_slice() {
             [] => {
                 bail!("there is no collection; `flotilla import --create` and `flotilla ingest` create one")
