@@ -62,7 +62,7 @@ impl Client {
     /// [`Strategy::SERVER_DEFAULT`](crate::Strategy::SERVER_DEFAULT), the configuration of the server selects
     /// the partitioning.
     pub async fn create_collection(&self, spec: &CollectionSpec) -> Result<Collection> {
-        let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
+        let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)), exist_ok: false };
         let response = self.call_once(message, rpc!(services::collections, create)).await?;
         Ok(Collection { warnings: response.warnings, ..Collection::from_wire(response.collection)? })
     }

@@ -33,6 +33,16 @@ pub enum ApiError {
     /// The object already exists: (kind, name).
     #[display("{_0} `{_1}` already exists")]
     AlreadyExists(&'static str, String),
+    /// A collection exists, but with other settings than a creation with `exist_ok` requests.
+    #[display("collection `{collection}` has another schema: {differences}")]
+    OtherSchema {
+        /// Name of the collection.
+        collection: String,
+        /// The path of the first setting that differs.
+        field: String,
+        /// The present and the requested values.
+        differences: String,
+    },
     /// The request is invalid. The caller must fix it.
     #[from]
     Invalid(Violation),
@@ -145,7 +155,9 @@ impl ApiError {
     fn code(&self) -> (Code, &'static str) {
         match self {
             ApiError::NotFound(..) => (Code::NotFound, "NOT_FOUND"),
-            ApiError::AlreadyExists(..) => (Code::AlreadyExists, "ALREADY_EXISTS"),
+            ApiError::AlreadyExists(..) | ApiError::OtherSchema { .. } => {
+                (Code::AlreadyExists, "ALREADY_EXISTS")
+            }
             ApiError::Invalid(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
             ApiError::StaleEpoch { .. } => (Code::FailedPrecondition, "STALE_EPOCH"),
             ApiError::NotLeader { .. } => (Code::FailedPrecondition, "NOT_LEADER"),
@@ -208,6 +220,9 @@ impl ApiError {
         match self {
             ApiError::Invalid(violation) => {
                 details.add_bad_request_violation(violation.field.clone(), violation.description.clone());
+            }
+            ApiError::OtherSchema { field, differences, .. } => {
+                details.add_bad_request_violation(field.clone(), differences.clone());
             }
             ApiError::Exhausted { what, .. } | ApiError::LimitReached(what) => {
                 details.add_quota_failure_violation(DOMAIN, what.clone());

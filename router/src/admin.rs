@@ -5,6 +5,7 @@ pub(crate) mod branches;
 pub(crate) mod cluster;
 pub(crate) mod collections;
 pub(crate) mod compaction;
+mod existing;
 pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod keys;

@@ -98,7 +98,7 @@ impl TestRouter {
     }
 
     async fn create(&mut self) {
-        let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
+        let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))), exist_ok: false };
         self.collections.create(request).await.unwrap();
     }
 

@@ -60,7 +60,7 @@ async fn methods_are_available_only_on_their_own_port() {
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 0, 1)).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = Some(api::collection(COLLECTION, DIMS as u32, vec![("n", v1::FieldType::Integer)]));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     cluster.wait_for_leaders(COLLECTION, &[]).await.unwrap();
     let row = |n: u64| api::record(api::number_key(n), unit_vector(n, DIMS), vec![("n", api::int(n as i64))]);
     client.upsert_records(COLLECTION, (0..30).map(row).collect()).await.unwrap();

@@ -92,7 +92,7 @@ async fn fill(client: &Api) {
     let mut spec = api::collection("c", 4, vec![]);
     spec.partitions = 2;
     spec.replication_factor = SHARDS as u32;
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let records = (0..RECORDS).map(|n| api::record(api::number_key(n), vec![1.0; 4], vec![]));
     client.upsert_records("c", records.collect()).await.unwrap();
     let copied = eventually("all replicas return a digest", TIMEOUT, async || {

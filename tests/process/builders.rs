@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 async fn load(server: &Server, name: &str) -> [f64; 2] {
     let client = server.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(name, DIMS as u32, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let record = |row| api::record(api::number_key(row), unit_vector(row, DIMS), vec![]);
     for start in (0..ROWS).step_by(1_000) {
         client.upsert_records(name, (start..start + 1_000).map(record).collect()).await.unwrap();

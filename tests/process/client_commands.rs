@@ -164,7 +164,8 @@ fn client_commands_share_address_names_and_json_output() {
     assert_eq!(last_json(&run_with("http://127.0.0.1:1", &count))["count"], 2_997);
     assert_eq!(last_json(&run_with("", &count))["count"], 2_997);
 
-    // A read needs a name only if there are several collections.
+    // A read needs a name only if there are several collections. Templates do not count.
+    run_with(&url, &["collections", "create", "tenant-*"]);
     for read in [
         "count",
         "scan",

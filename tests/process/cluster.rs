@@ -97,7 +97,7 @@ impl ClusterTest {
     async fn create(&self, spec: v1::CollectionSpec) {
         let name = spec.name.clone();
         let client = self.cluster.client().await.unwrap();
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         self.cluster.wait_for_leaders(&name, &[]).await.unwrap();
     }
 

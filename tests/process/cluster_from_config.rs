@@ -94,7 +94,8 @@ async fn one_config_file_starts_a_cluster() {
 
     let client = Api::connect(&format!("http://{router_address}")).await.unwrap();
     let spec = v1::CollectionSpec { partitions: 0, replication_factor: 0, ..api::collection("c", 4, vec![]) };
-    let created = client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    let created =
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let spec = created.collection.unwrap().spec.unwrap();
     assert_eq!(
         (spec.partitions, spec.replication_factor),
@@ -160,7 +161,10 @@ async fn first_shard_without_its_folder_waits_for_the_cluster() {
     let has_voters = async || client.placement().await.ok().filter(|map| map.meta.len() == shards.len());
     eventually("all shards vote in the meta group", TIMEOUT, has_voters).await.unwrap();
     // All three voters then know the membership.
-    client.create(v1::CreateCollectionRequest { spec: Some(api::collection("c", 4, vec![])) }).await.unwrap();
+    client
+        .create(v1::CreateCollectionRequest { spec: Some(api::collection("c", 4, vec![])), exist_ok: false })
+        .await
+        .unwrap();
     router.kill9();
     for shard in shards {
         shard.kill9();

@@ -27,7 +27,7 @@ fn vector(n: u64) -> Vec<f32> {
 async fn load(client: &Api) {
     let mut spec = v1::CollectionSpec { partitions: 1, ..api::collection("c", DIMS as u32, vec![]) };
     spec.vectors.values_mut().for_each(|vector| vector.set_distance(v1::Distance::Euclidean));
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     for start in (0..ROWS).step_by(1_000) {
         let record = |n| api::record(api::number_key(n), vector(n), vec![("n", api::int(n as i64))]);
         client.upsert_records("c", (start..start + 1_000).map(record).collect()).await.unwrap();

@@ -48,7 +48,7 @@ fn short_timeouts(connections_max: usize) -> String {
 
 async fn fill(client: &Api) {
     let spec = Some(api::collection("crowd", 4, vec![]));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     let text = "x".repeat(1_000);
     for batch in 0..RECORDS / 500 {
         let record = |n: u64| {

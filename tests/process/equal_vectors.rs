@@ -68,7 +68,7 @@ async fn equal_vectors_do_not_hide_other_records() {
             ..Default::default()
         };
         spec.vectors.insert("default".to_owned(), params);
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         let record = |row| api::record(api::number_key(row), vector(row), vec![]);
         for start in (0..ROWS).step_by(1_000) {
             client.upsert_records(name, (start..start + 1_000).map(record).collect()).await.unwrap();

@@ -170,7 +170,7 @@ async fn api_warns_about_unknown_fields_and_changes_only_matching_records() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = Some(api::collection("c", 2, vec![]));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     let record = |row| api::record(api::number_key(row), vec![1.0, 0.0], vec![("stadt", api::text("Rom"))]);
     client.upsert_records("c", (0..3).map(record).collect()).await.unwrap();
     let unknown = || api::equal("stadtt", api::text("Rom"));

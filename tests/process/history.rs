@@ -26,7 +26,7 @@ async fn history_is_consistent_across_kills() {
     let work = WorkloadOptions { groups: Some(GROUPS.into()), ..WorkloadOptions::on_collection(COLLECTION) };
     let mut server = start();
     for spec in [load::collection(COLLECTION, 4), load::group_collection(GROUPS, 3)] {
-        let spec = v1::CreateCollectionRequest { spec: Some(spec) };
+        let spec = v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false };
         server.client().await.unwrap().create(spec).await.unwrap();
     }
     for _ in 0..KILLS {

@@ -38,7 +38,7 @@ async fn slow_indexing_throttles_import() {
     let line = |n| serde_json::json!({"n": n, "v": unit_vector(n, DIMS)}).to_string() + "\n";
     std::fs::write(&records, (0..ROWS).map(line).collect::<String>()).unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection("flood", DIMS as u32, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
 
     let url = server.url();
     let import_args =

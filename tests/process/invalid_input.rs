@@ -133,7 +133,7 @@ async fn prepare(client: &Api) {
         let sparse = v1::VectorParams { kind: v1::VectorKind::Sparse.into(), ..Default::default() };
         let multi = v1::VectorParams { dims: 2, kind: v1::VectorKind::Multi.into(), ..Default::default() };
         spec.vectors.extend([("sparse".to_owned(), sparse), ("multi".to_owned(), multi)]);
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         let row =
             |n: u64| api::record(api::number_key(n), unit_vector(n, DIMS), vec![("n", api::int(n as i64))]);
         client.upsert_records(name, (0..30).map(row).collect()).await.unwrap();

@@ -145,7 +145,7 @@ async fn create(client: &Api, partitions: u32) {
     use v1::FieldType::{Integer, Keyword};
     let fields = vec![("value", Integer), ("bucket", Integer), ("client", Integer), ("text", Keyword)];
     let spec = v1::CollectionSpec { partitions, ..api::collection(COLLECTION, DIMS as u32, fields) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
 }
 
 /// Returns the sum of a gauge over all partitions.

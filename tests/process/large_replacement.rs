@@ -55,7 +55,7 @@ async fn replacement_can_exceed_the_memory() {
     };
     let (server, api) = start().await;
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(COLLECTION, DIMS as u32, vec![]) };
-    api.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    api.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     assert_eq!(replace(&server, count, 1).await.inserted, count);
     server.kill9();
     let (server, api) = start().await;

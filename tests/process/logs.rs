@@ -52,7 +52,7 @@ fn json_log_has_one_object_per_line() {
 /// Creates a collection whose undeclared text field makes filters slow.
 async fn fill(client: &Api) {
     let spec = Some(api::collection("docs", 4, vec![]));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     let keys: Vec<u64> = (0..RECORDS).collect();
     for keys in keys.chunks(1_000) {
         let record = |n: &u64| {

@@ -24,7 +24,7 @@ const SERVICES: [&str; 4] =
 /// Calls the server in every way, so that every metric has a value.
 async fn call_everything(client: &Api) {
     let spec = api::collection("c", 4, vec![]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let row = |n: u64| api::record(api::number_key(n), unit_vector(n, 4), vec![("n", api::int(n as i64))]);
     client.upsert_records("c", (0..50).map(row).collect()).await.unwrap();
     client.search(api::search("c", unit_vector(1, 4), 5)).await.unwrap();

@@ -44,7 +44,7 @@ async fn collections_without_requests_have_no_files() {
     let client = server.client().await.unwrap();
     for n in 0..30 {
         let spec = Some(api::collection(&format!("c{n}"), 4, vec![]));
-        client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     }
     assert_eq!(partition_folders(&data), 0);
     client.upsert_records("c7", record()).await.unwrap();

@@ -46,7 +46,7 @@ fn succeed(url: &str, args: &[&str]) {
 
 async fn create(client: &Api, name: &str) {
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(name, DIMS as u32, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
 }
 
 fn record(key: u64, text: &str) -> v1::Record {

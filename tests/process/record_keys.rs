@@ -94,7 +94,7 @@ async fn type_of_a_key_depends_only_on_how_it_is_written() {
     let test = KeyTest::start();
     let client = test.server.client().await.unwrap();
     let spec = v1::CollectionSpec { name: "c".to_owned(), partitions: 4, ..Default::default() };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let by_id = ["--key", "id"];
     assert_eq!(test.import("a.csv", "id,n\n1,1\n2,1\n3,1\n", &by_id), (3, 0));
     assert_eq!(test.import("b.csv", "id,n\n1,2\n2,2\nX9,2\n", &by_id), (1, 2));

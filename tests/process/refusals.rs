@@ -43,7 +43,7 @@ async fn long_errors_fit_into_the_trailers() {
     spec.fields =
         (0..250).map(|n| (format!("{}_{n:03}", "ä".repeat(100)), v1::FieldType::Integer.into())).collect();
     spec.fields.insert("Preis €".to_owned(), v1::FieldType::Integer.into());
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let count = async |field: &str| {
         client.count_matching("wide", Some(api::exists(field))).await.expect_err("the field is not declared")
     };
@@ -71,7 +71,7 @@ async fn failures_of_nodes_are_explained() {
     let mut spec = api::collection("c", 4, vec![]);
     spec.partitions = 4;
     spec.replication_factor = 3;
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     cluster.wait_for_leaders("c", &[]).await.unwrap();
     let rows = |n: std::ops::Range<u64>| {
         n.map(|n| api::record(api::number_key(n), unit_vector(n, 4), vec![])).collect::<Vec<_>>()

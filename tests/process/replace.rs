@@ -99,7 +99,7 @@ pub(crate) fn spec() -> v1::CollectionSpec {
 }
 
 async fn create_collection(api: &Api) {
-    api.create(v1::CreateCollectionRequest { spec: Some(spec()) }).await.unwrap();
+    api.create(v1::CreateCollectionRequest { spec: Some(spec()), exist_ok: false }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -299,9 +299,12 @@ async fn large_replacement_is_staged_on_disk() {
     let start = || Server::start(crate::binary(), &data, &[]).unwrap();
     let server = start();
     let api = Api::connect(&server.url()).await.unwrap();
-    api.create(v1::CreateCollectionRequest { spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }) })
-        .await
-        .unwrap();
+    api.create(v1::CreateCollectionRequest {
+        spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }),
+        exist_ok: false,
+    })
+    .await
+    .unwrap();
     replace(&api, messages(id(1), &large_records(0..3, 1))).await.unwrap();
 
     // A change of the schema cancels a replacement that has staged a segment.
@@ -346,9 +349,12 @@ async fn growth_keeps_versions() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let api = Api::connect(&server.url()).await.unwrap();
-    api.create(v1::CreateCollectionRequest { spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }) })
-        .await
-        .unwrap();
+    api.create(v1::CreateCollectionRequest {
+        spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }),
+        exist_ok: false,
+    })
+    .await
+    .unwrap();
     let upsert = async |records: &[v1::Record], mode: v1::WriteMode| {
         let records = records.to_vec();
         let request = v1::UpsertRequest {

@@ -45,7 +45,7 @@ async fn other_write_with_the_same_id_is_rejected() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(COLLECTION, 2, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
 
     let id = v1::RequestId { client: 1, serial: 1 };
     for attempt in 1..=2 {

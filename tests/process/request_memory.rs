@@ -67,7 +67,7 @@ impl MeasuredServer {
         let server = MeasuredServer::start(dir, settings);
         let client = Api::connect(&format!("http://{}", server.address)).await.unwrap();
         let spec = Some(api::collection(COLLECTION, 2, vec![]));
-        client.create(flotilla_proto::v1::CreateCollectionRequest { spec }).await.unwrap();
+        client.create(flotilla_proto::v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
         (server, client)
     }
 

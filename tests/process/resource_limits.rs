@@ -47,7 +47,7 @@ async fn create(client: &Api) {
     for vector in spec.vectors.values_mut() {
         vector.index = v1::IndexKind::Flat.into();
     }
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
 }
 
 fn batch(from: u64) -> Vec<v1::Record> {
@@ -217,7 +217,7 @@ async fn memory_accounting_matches_process_growth() {
     let server = start(dir.path(), &dir.path().join("data"), settings);
     let client = server.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(COLLECTION, width as u32, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let measure =
         || [metric(&server, "flotilla_memory_usage_bytes"), metric(&server, "flotilla_memory_bytes{")];
     let first = measure();

@@ -34,7 +34,7 @@ async fn fill(client: &Api) {
     use v1::FieldType::{Bool, Integer, Keyword};
     let fields = vec![("name", Keyword), ("cpu", Integer), ("power", Bool), ("host.rack", Keyword)];
     let spec = api::collection(COLLECTION, DIMS as u32, fields);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let rows: Vec<u64> = (0..ROWS).collect();
     for batch in rows.chunks(100) {
         client.upsert_records(COLLECTION, batch.iter().map(|row| record(*row)).collect()).await.unwrap();
@@ -212,7 +212,7 @@ async fn drain_completes_running_requests() {
     let server = Server::start(crate::binary(), &data, &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = api::collection(COLLECTION, DIMS as u32, vec![]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let is_stopping = Arc::new(AtomicBool::new(false));
     let mut tasks = Vec::new();
     for writer in 0..4_u64 {

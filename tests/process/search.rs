@@ -42,7 +42,7 @@ async fn fill(client: &Api) {
     for (name, partitions) in COLLECTIONS {
         let mut spec = api::collection(name, DIMS as u32, vec![("shelf", Keyword), ("n", Integer)]);
         spec.partitions = partitions;
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         let rows: Vec<u64> = (0..ROWS).collect();
         for batch in rows.chunks(100) {
             client.upsert_records(name, batch.iter().map(|row| record(*row)).collect()).await.unwrap();

@@ -103,7 +103,7 @@ async fn folder_in_use_is_rejected() {
     let server = Server::start(crate::binary(), &data, &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = api::collection("c", 2, vec![]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let line = startup_error(&["--data", path_str(&data), "--port", "0"]);
     assert_contains(&line, &[path_str(&data), "in use by another process"]);
     let record = api::record(api::key("k"), vec![1.0, 0.0], vec![]);

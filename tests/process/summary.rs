@@ -50,7 +50,10 @@ async fn start(dir: &Path) -> (Server, Api) {
     let client = server.client().await.unwrap();
     for name in ["docs", "notes", "old-Docs"] {
         client
-            .create(v1::CreateCollectionRequest { spec: Some(api::collection(name, 8, vec![])) })
+            .create(v1::CreateCollectionRequest {
+                spec: Some(api::collection(name, 8, vec![])),
+                exist_ok: false,
+            })
             .await
             .unwrap();
     }

@@ -87,7 +87,7 @@ async fn start(dir: &tempfile::TempDir, partitions: u32) -> (Server, Api) {
     let client = server.client().await.unwrap();
     let mut spec = v1::CollectionSpec { partitions, ..api::collection("c", 2, vec![]) };
     spec.vectors.values_mut().for_each(|vector| vector.distance = v1::Distance::Dot.into());
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     (server, client)
 }
 

@@ -97,7 +97,7 @@ async fn hybrid_pages_contain_each_record_once() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = api::collection("notes", 8, vec![("text", v1::FieldType::Text)]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let text = |row: u64| ["disk full", "disk swapped, the disk is fine", "raid rebuild"][(row % 3) as usize];
     let record =
         |row| api::record(api::number_key(row), unit_vector(row, 8), vec![("text", api::text(text(row)))]);
@@ -130,7 +130,7 @@ async fn records_with_the_words_come_first_if_the_text_has_more_weight() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let client = server.client().await.unwrap();
     let spec = api::collection("notes", 8, vec![("text", v1::FieldType::Text)]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     // The longer the text, the lower its score.
     let text = |row: u64| match row % 20 {
         0 => format!("disk {}", "fine ".repeat(row as usize / 20)),
@@ -165,7 +165,7 @@ async fn search_box_in_two_fields_is_independent_of_partitioning() {
         let mut spec =
             api::collection(name, 8, vec![("title", v1::FieldType::Text), ("body", v1::FieldType::Text)]);
         spec.partitions = partitions;
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         let records = (0..25).map(|row| {
             let fields = vec![("title", api::text(TEXTS[row % 5])), ("body", api::text(TEXTS[row / 5]))];
             api::record(api::number_key(row as u64), unit_vector(row as u64, 8), fields)

@@ -119,7 +119,7 @@ def test_dense_vector_is_kept_and_cuts_texts_with_warning(db, create):
 
 def test_existing_collection_must_have_same_embedding(db, notes):
     db.create_collection(notes.name, embedding="m64", exist_ok=True)
-    with pytest.raises(flotilla_db.AlreadyExistsError, match="embedding.model is 'm64', not 'm128'"):
+    with pytest.raises(flotilla_db.AlreadyExistsError, match="embedding.model is m64, not m128"):
         db.create_collection(notes.name, embedding="m128", exist_ok=True)
 
 
@@ -208,6 +208,6 @@ def test_existing_collection_is_accepted_during_and_after_change_of_model(db, no
         warnings.simplefilter("ignore", FlotillaWarning)
         notes.change_model("m128", timeout=60)
     db.create_collection(notes.name, embedding="m128", exist_ok=True).change_model("m128")
-    with pytest.warns(FlotillaWarning, match="from 'm64' to 'm128'"):
+    with pytest.warns(FlotillaWarning, match="from m64 to m128"):
         db.create_collection(notes.name, embedding="m64", exist_ok=True)
     assert notes.search("disk", with_vectors=True).to_numpy("default").shape == (3, 128)

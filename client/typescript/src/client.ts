@@ -3,7 +3,6 @@
 import { Collection } from "./collection.js";
 import { Connection } from "./connection.js";
 import { Dispatcher } from "./dispatcher.js";
-import { hasEmbedding } from "./embeddings.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import { parseHosts } from "./hosts.js";
@@ -21,7 +20,6 @@ import {
   type TlsOptions,
   type MessageOptions,
 } from "./options.js";
-import { checkSchema } from "./schema.js";
 import { expandSpec } from "./short-forms.js";
 import type { Transport } from "./transport.js";
 import type { CreateOptions, DeleteOptions, Payload } from "./types.js";
@@ -112,22 +110,9 @@ export class Client {
   ): Promise<Collection<P>> {
     const [{ existOk, ...schema }, callOptions] = splitOptions(options);
     const spec = expandSpec(schema);
-    const collection = this.collection<P>(name);
-    // A creation first loads the model, which the server may no longer allow after a change.
-    const existing = existOk && hasEmbedding(spec.vectors) ? await this.collections(callOptions) : [];
-    if (!existing.some((each) => each.spec?.name === name)) {
-      try {
-        await this.call("collections/create", { spec: { ...spec, name } }, callOptions);
-        return new Collection(this.#dispatcher, name, spec.vectors ?? {});
-      } catch (error) {
-        if (!(existOk && error instanceof FlotillaError && error.code === "already_exists")) {
-          throw error;
-        }
-      }
-    }
-    const info = await collection.info(callOptions);
-    checkSchema(spec, info.collection!.spec!, (warning) => this.#dispatcher.warn(warning));
-    return collection;
+    const request = { spec: { ...spec, name: this.collection(name).name }, exist_ok: existOk || undefined };
+    const { collection } = await this.call("collections/create", request, callOptions);
+    return new Collection(this.#dispatcher, name, collection?.spec?.vectors);
   }
 
   /** Returns all collections with this prefix that the caller may read, ordered by name. */

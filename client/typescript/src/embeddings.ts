@@ -3,7 +3,7 @@
 import type * as v1 from "./generated/messages.js";
 
 /** During a change of the model, the new vector has the name of the present one with this suffix. */
-export const NEXT_SUFFIX = ".next";
+const NEXT_SUFFIX = ".next";
 
 export function defaultVectorName(names: string[]): string {
   const lasting = names.filter((name) => !names.some((other) => name === other + NEXT_SUFFIX));

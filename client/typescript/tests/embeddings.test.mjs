@@ -54,7 +54,7 @@ test("texts are written in small batches, with a warning if they are cut", async
   const create = (model) =>
     db.createCollection("notes", { vectors: { default: derived(model) }, existOk: true });
   await create("old");
-  await assert.rejects(create("new"), /embedding.model is old instead of new/);
+  await assert.rejects(create("new"), /embedding.model is old, not new/);
   await assert.rejects(open(folder, { models: ["org/other"] }), /already runs without the model `org.other`/);
 });
 
@@ -125,6 +125,6 @@ test("an existing collection is accepted during and after a change of the model"
   await notes.changeModel("new");
   warnings.length = 0;
   await Promise.all([create("old"), create("new")]);
-  assert.deepEqual(warnings, ["the model of collection notes has changed from old to new"]);
+  assert.deepEqual(warnings, ["the model of collection `notes` has changed from old to new"]);
   assert.deepEqual(Object.keys((await notes.info()).collection.spec.vectors), ["default"]);
 });

@@ -208,7 +208,7 @@ test("existOk accepts only a collection with the requested schema", async () => 
   await assert.rejects(db.createCollection("schema"), { code: "already_exists" });
   await assert.rejects(
     db.createCollection("schema", { ...spec, vectors: { a: { dims: 3 } } }),
-    /dims is 2 instead of 3/,
+    /dims is 2, not 3/,
   );
   const extended = { ...spec, fields: { n: "integer" } };
   await assert.rejects(db.createCollection("schema", extended), { field: "fields.n" });

@@ -1111,6 +1111,10 @@ pub struct Collection {
 pub struct CreateCollectionRequest {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<CollectionSpec>,
+    /// Return an existing collection or alias if it has the vectors, the fields, the languages and the strictness that `spec` sets. It can
+    /// have further ones, and any indexes and partitions. A derived vector also matches its next model, and with a warning its former one.
+    #[prost(bool, tag = "2")]
+    pub exist_ok: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCollectionResponse {
@@ -1966,8 +1970,8 @@ pub mod collections_client {
         pub fn max_encoding_message_size(self, limit: usize) -> Self {
             Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
-        ///1,000,000 collections or the tenant has reached max_collections.
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, or with exist_ok if its schema differs, and
+        ///RESOURCE_EXHAUSTED if the cluster has 1,000,000 collections or the tenant has reached max_collections.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateCollectionRequest>,
@@ -2101,8 +2105,8 @@ pub mod collections_server {
     ///Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
     #[crate::async_service]
     pub trait Collections: Send + Sync + 'static {
-        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
-        ///1,000,000 collections or the tenant has reached max_collections.
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, or with exist_ok if its schema differs, and
+        ///RESOURCE_EXHAUSTED if the cluster has 1,000,000 collections or the tenant has reached max_collections.
         async fn create(
             &self,
             request: tonic::Request<super::CreateCollectionRequest>,

@@ -139,15 +139,19 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
     let (new, given) = COLLECTION.parse::<NewCollection>(call.body().await?.parse()?)?;
     let mut spec = new.into_spec(name, given)?;
-    let created =
-        call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await;
+    let created = call
+        .backend
+        .create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()), exist_ok: false })
+        .await;
     match created {
         // Qdrant accepts more replicas than the cluster has nodes.
         Err(failure) if spec.replication_factor > 1 && failure.text.contains("replication_factor") => {
             let key = settings::key(Collection, "params.replication_factor");
             spec.annotations.insert(key, spec.replication_factor.to_string());
             spec.replication_factor = 0;
-            call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await?;
+            call.backend
+                .create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()), exist_ok: false })
+                .await?;
         }
         Err(failure) if failure.code == axum::http::StatusCode::CONFLICT => {
             let is_alias = call

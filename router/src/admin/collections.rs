@@ -2,6 +2,7 @@
 //! for the new placement map before it responds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
@@ -29,7 +30,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::moments::SchemaAuthor;
-use super::{branches, lineage, moments};
+use super::{branches, existing, lineage, moments};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
@@ -43,6 +44,8 @@ use crate::request::scope::check_writable;
 
 /// Number of collections that record a change at the same time.
 const CONCURRENT_RECORDS_MAX: usize = 16;
+/// How long a router waits for its map to contain a collection that exists in the meta group.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
 pub(crate) async fn create(
@@ -57,12 +60,39 @@ pub(crate) async fn create(
         // Only the name of a tenant's collection contains the tenant as a prefix.
         check_name("spec.name", &spec.name).map_err(invalid)?;
     }
+    let wanted = request.exist_ok.then(|| spec.clone());
+    // A creation first loads the models, which the server may no longer allow after a change. Without
+    // models, the meta group decides, because this router may not know of a deletion yet.
+    if request.exist_ok
+        && spec
+            .vectors
+            .values()
+            .flat_map(|vector| &vector.embedding)
+            .any(|embedding| !embedding.model.is_empty())
+        && let Some(found) = router.placement.wait_for_map(deadline).await?.resolve(&spec.name)
+    {
+        return existing::accept(&spec, collection_to_wire(found));
+    }
     record_models(router, "spec.vectors", &mut spec.vectors, deadline).await?;
     let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy, ..Default::default() };
     let spec = spec_from_wire(spec).map_err(invalid)?;
     schedule::prepare(200 * spec.word_list_bytes()).await;
     spec.check().map_err(invalid)?;
-    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
+    let response = loop {
+        let call = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request.clone(), rpc!(create));
+        let (status, wanted) = match (call.await, &wanted) {
+            (Err(status), Some(wanted)) if status.code() == Code::AlreadyExists => (status, wanted),
+            (result, _) => break result?,
+        };
+        // The collection can be deleted before this router learns of it. The next attempt then creates it.
+        let has_arrived = |map: &PlacementMap| map.resolve(&wanted.name).is_some();
+        _ = router.placement.wait_and_refresh(deadline.capped(ARRIVAL_TIMEOUT), has_arrived).await;
+        match router.placement.wait_for_map(deadline).await?.resolve(&wanted.name) {
+            Some(found) => return existing::accept(wanted, collection_to_wire(found)),
+            None if deadline.remaining() < ARRIVAL_TIMEOUT => return Err(status),
+            None => {}
+        }
+    };
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
 }

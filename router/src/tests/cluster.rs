@@ -43,7 +43,8 @@ impl Cluster {
         let channel = server::in_process(router.clone(), server::Options::default());
         let mut collection_spec = spec("vms");
         collection_spec.partitions = partitions;
-        let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)) };
+        let request =
+            v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)), exist_ok: false };
         CollectionsClient::new(channel.clone()).create(request).await.unwrap();
         first.lead(Some(1));
         let mut records = RecordsClient::new(channel.clone());

@@ -32,7 +32,7 @@ fn start_router(nodes: Vec<String>) -> (Arc<Router>, CollectionsClient<Channel>)
 fn create_request() -> v1::CreateCollectionRequest {
     let mut spec = spec("vms");
     spec.partitions = 1;
-    v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) }
+    v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)), exist_ok: false }
 }
 
 #[tokio::test]

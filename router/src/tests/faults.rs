@@ -302,7 +302,7 @@ async fn two_nodes() -> ([FakeNode; 2], RecordsClient<Channel>) {
     let channel = server::in_process(router, server::Options::default());
     let mut collection_spec = spec("vms");
     collection_spec.partitions = 1;
-    let create = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)) };
+    let create = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)), exist_ok: false };
     CollectionsClient::new(channel.clone()).create(create).await.unwrap();
     (fakes, RecordsClient::new(channel))
 }
@@ -352,4 +352,13 @@ async fn map_epoch_never_decreases() {
         (installed.epoch.0, installed.collections.first().unwrap().epoch.0),
         (current.epoch.0 + 1, 50)
     );
+}
+
+#[tokio::test]
+async fn creation_is_repeated_if_the_existing_collection_is_deleted_meanwhile() {
+    let mut harness = TestRouter::new().await;
+    harness.fake.fault("create", Fault::Refuse(ApiError::AlreadyExists("collection", "new".into())));
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("new"))), exist_ok: true };
+    let created = harness.collections.create(request.clone()).await.unwrap().into_inner();
+    assert_eq!(harness.collections.create(request).await.unwrap().into_inner(), created);
 }

@@ -8,7 +8,7 @@ use super::*;
 #[tokio::test]
 async fn collection_lifecycle() {
     let mut harness = TestRouter::with_collection().await;
-    let duplicate = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
+    let duplicate = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))), exist_ok: false };
     assert_eq!(harness.collections.create(duplicate).await.unwrap_err().code(), Code::AlreadyExists);
     let listed = harness.collections.list(v1::ListCollectionsRequest::default()).await.unwrap().into_inner();
     assert_eq!(listed.collections.len(), 1);
@@ -79,7 +79,7 @@ async fn record_lifecycle() {
 async fn records_of_one_partition_keep_the_requested_order() {
     let mut harness = TestRouter::new().await;
     let spec = CollectionSpec { partitions: 1, ..spec("vms") };
-    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     harness.records.upsert(upsert((0..10).map(record))).await.unwrap();
     let keys = vec![key(7), key(500), key(3), key(7)];
@@ -250,7 +250,7 @@ async fn watch_sends_each_newer_map() {
     assert_eq!(response.placement.unwrap().epoch, 1);
     let mut maps = harness.cluster.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert_eq!(maps.message().await.unwrap().unwrap().epoch, 1);
-    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     let newer = maps.message().await.unwrap().unwrap();
     assert_eq!((newer.epoch, newer.collections.len()), (2, 1));

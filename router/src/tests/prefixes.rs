@@ -25,7 +25,7 @@ fn segment(file: usize, segment: usize) -> String {
 async fn new_harness(strategy: Strategy) -> TestRouter {
     let mut harness = TestRouter::new().await;
     let spec = CollectionSpec { strategy, ..spec("vms") };
-    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     let keys = (0..FILES).flat_map(|file| (0..SEGMENTS).map(move |n| segment(file, n)));
     let keys: Vec<Key> = keys.map(Key::Text).chain((0..100).map(Key::Number)).collect();

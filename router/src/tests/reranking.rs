@@ -54,7 +54,11 @@ async fn new_harness() -> (TestRouter, Arc<NumberModel>) {
     let mut spec = spec_to_wire(&spec("vms"));
     spec.vectors.get_mut("default").unwrap().embedding =
         Some(v1::Embedding { model: "numbers".into(), fields: vec!["body".into()], ..Default::default() });
-    harness.collections.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    harness
+        .collections
+        .create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false })
+        .await
+        .unwrap();
     harness
         .records
         .upsert(upsert((0..60).map(|n| Record::new(n).field("body", n.to_string().as_str()))))

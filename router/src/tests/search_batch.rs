@@ -73,7 +73,7 @@ async fn partitions_of_a_node_share_a_call_and_are_called_again_if_their_hits_en
     indexed.vectors.values_mut().for_each(|vector| vector.index = IndexKind::default());
     harness
         .collections
-        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&indexed)) })
+        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&indexed)), exist_ok: false })
         .await
         .unwrap();
     // The index of the fake node misses the other keys.

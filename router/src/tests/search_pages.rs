@@ -11,7 +11,7 @@ async fn new_harness(partitions: u32) -> TestRouter {
     graph_spec.partitions = partitions;
     let graph = VectorSpec::new(2, Distance::Euclidean, IndexKind::Hnsw(Hnsw::default()));
     graph_spec.vectors.insert("default".into(), graph);
-    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&graph_spec)) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&graph_spec)), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     harness.records.upsert(upsert((0..200).map(record))).await.unwrap();
     harness

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn router_builds_the_table_for_older_nodes() {
     let mut harness = TestRouter::new().await;
-    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     harness.records.upsert(upsert((0..100).map(record))).await.unwrap();
     let table = Some(v1::TableOptions::default());

@@ -63,7 +63,7 @@ async fn new_harness(isolation: Isolation) -> TestRouter {
 
 impl TestRouter {
     async fn create_collection(&mut self, user: &str, name: &str) -> Result<v1::Collection, Status> {
-        let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec(name))) };
+        let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec(name))), exist_ok: false };
         Ok(self.collections.create(request_as(user, request)).await?.into_inner().collection.unwrap())
     }
 

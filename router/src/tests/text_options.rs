@@ -26,7 +26,7 @@ async fn with_notes(partitions: u32, notes: &[(&str, &str)]) -> TestRouter {
     }
     harness
         .collections
-        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) })
+        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)), exist_ok: false })
         .await
         .unwrap();
     let records =

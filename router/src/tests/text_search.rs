@@ -30,7 +30,7 @@ pub(super) async fn new_harness(partitions: u32, count: u64) -> TestRouter {
     spec.fields.insert("subject".into(), FieldType::TEXT);
     harness
         .collections
-        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) })
+        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)), exist_ok: false })
         .await
         .unwrap();
     let records = (0..count).map(|n| record(n).field("subject", texts(n)));

@@ -21,7 +21,7 @@ async fn backup_with_several_cuts_contains_all_collections() {
     let client = server.client().await.unwrap();
     for (name, partitions) in [("a", 1), ("b", 256), ("c", 256), ("d", 256), ("e", 1), ("f", 1)] {
         let spec = v1::CollectionSpec { partitions, ..collection(name, 512, vec![]) };
-        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         client.upsert_records(name, vec![record(number_key(1), vec![1.0; 512], vec![])]).await.unwrap();
     }
     let whole = v1::backups_client::BackupsClient::new(client.channel()).cut(v1::CutRequest::default()).await;

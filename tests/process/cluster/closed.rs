@@ -34,7 +34,7 @@ async fn closed_replicas_fail_over_and_catch_up_without_requests() {
     let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: PARTITIONS, ..collection("c", 64, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let records =
         |keys: std::ops::Range<u64>| keys.map(|key| record(number_key(key), vec![1.0; 64], vec![])).collect();
     client.upsert_records("c", records(0..50)).await.unwrap();

@@ -86,7 +86,7 @@ async fn created_collection_survives_node_crash() {
     // anything yet.
     let client = test.cluster.client().await.unwrap();
     let spec = Some(load::collection("later", 24));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
     test.cluster.kill9(victim);
     let dead = test.cluster.node(victim).id();
     let partitions = test.cluster.placement("later").await.unwrap().partitions;

@@ -20,7 +20,13 @@ async fn embedded_folder_becomes_first_cluster_node() {
     let recorder = Arc::default();
     let server = Server::start(crate::binary(), &data, &[]).unwrap();
     let spec = Some(load::collection(COLLECTION, PARTITIONS));
-    server.client().await.unwrap().create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    server
+        .client()
+        .await
+        .unwrap()
+        .create(v1::CreateCollectionRequest { spec, exist_ok: false })
+        .await
+        .unwrap();
     let seed = Seed::for_test("cluster::folder::");
     let mut client =
         Client::new(&recorder, &[server.url()], &seed, &WorkloadOptions::on_collection(COLLECTION))

@@ -145,5 +145,5 @@ async fn cluster_accepts_changes_after_the_removal_of_a_dead_node() {
     let map = client.placement().await.unwrap();
     assert!(map.nodes.len() == 2 && !map.meta.contains(&dead), "{map:?}");
     let spec = Some(api::collection("c", 4, vec![]));
-    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
 }

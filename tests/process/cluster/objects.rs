@@ -59,7 +59,7 @@ async fn running_cluster_turns_object_storage_on_and_off() {
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(NAME, DIMS as u32, vec![]) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let record = |row: u64| {
         api::record(api::number_key(row), unit_vector(row, DIMS), vec![("row", api::int(row as i64))])
     };

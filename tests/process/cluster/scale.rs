@@ -21,7 +21,7 @@ async fn cluster() -> Cluster {
     let mut spec = api::collection("c", 4, vec![]);
     spec.partitions = 6;
     spec.replication_factor = 2;
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     let row = |n: u64| api::record(api::number_key(n), unit_vector(n, 4), vec![("n", api::int(n as i64))]);
     client.upsert_records("c", (0..RECORDS).map(row).collect()).await.unwrap();
     cluster

@@ -72,7 +72,7 @@ async fn large_batches_and_a_snapshot_cross_slow_links() {
     let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
     let client = cluster.client().await.unwrap().with_deadline(Duration::from_secs(60));
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(BULK, LARGE_DIMS, Vec::new()) };
-    client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
     cluster.wait_until_caught_up(BULK).await.unwrap();
     for links in cluster.nodes().iter().filter_map(|node| node.links()) {
         for link in [&links.data, &links.peers] {

@@ -19,7 +19,10 @@ async fn top_cancels_a_request_of_another_router() {
     let cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 0, 2)).await.unwrap();
     let client = Api::connect(&cluster.router(0).url()).await.unwrap();
     client
-        .create(v1::CreateCollectionRequest { spec: Some(api::collection("docs", 4, vec![])) })
+        .create(v1::CreateCollectionRequest {
+            spec: Some(api::collection("docs", 4, vec![])),
+            exist_ok: false,
+        })
         .await
         .unwrap();
     let records: Vec<_> =

@@ -110,7 +110,7 @@ impl Run {
         let mut spec = v1::CollectionSpec { partitions: 2, ..api::collection(TEMPLATE, 0, fields) };
         spec.vectors = ["plain", "extra"].map(|name| (name.to_owned(), vector_params(None))).into();
         spec.vectors.insert(first.name(), vector_params(Some(first)));
-        run.client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        run.client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
         let first_write = v1::UpsertRequest { collection: run.collection.clone(), ..Default::default() };
         run.client.upsert(first_write).await.unwrap();
         run.switch_alias().await;

@@ -7,7 +7,7 @@ use tonic::Code;
 use super::{DIMS, InvalidCase, OPEN, Request, failing_with, invalid};
 
 fn create(spec: v1::CollectionSpec) -> Request {
-    Request::Create(v1::CreateCollectionRequest { spec: Some(spec) })
+    Request::Create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false })
 }
 
 fn spec() -> v1::CollectionSpec {
@@ -139,7 +139,11 @@ fn schemas() -> Vec<InvalidCase> {
             delimited("/", range),
             &["spec.shard_delimiter", "with strategy range"],
         ),
-        invalid("no spec", Request::Create(v1::CreateCollectionRequest { spec: None }), &["spec", "missing"]),
+        invalid(
+            "no spec",
+            Request::Create(v1::CreateCollectionRequest { spec: None, exist_ok: false }),
+            &["spec", "missing"],
+        ),
         failing_with(
             "duplicate",
             create(spec_named(OPEN)),

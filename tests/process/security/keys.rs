@@ -135,7 +135,7 @@ fn request_message(method: &str) -> Vec<u8> {
         }
         "flotilla.v1.Collections/Create" => {
             let spec = Some(api::collection("docs", 4, vec![]));
-            v1::CreateCollectionRequest { spec }.encode_to_vec()
+            v1::CreateCollectionRequest { spec, exist_ok: false }.encode_to_vec()
         }
         // Both requests consist of two names. Equal ones change nothing.
         "flotilla.v1.Collections/Branch" | "flotilla.v1.Collections/Rename" => {
@@ -193,7 +193,8 @@ async fn public_methods_follow_the_access_table() {
     let ops = client(&server.url(), Some(&cluster_admin), None).await.unwrap();
     for name in ["docs", "other"] {
         let api = Api::connect(&server.url()).await.unwrap();
-        let spec = v1::CreateCollectionRequest { spec: Some(api::collection(name, 4, vec![])) };
+        let spec =
+            v1::CreateCollectionRequest { spec: Some(api::collection(name, 4, vec![])), exist_ok: false };
         let channel = api.channel();
         let method = "flotilla.v1.Collections/Create";
         let cluster_admin = Some(cluster_admin.as_str());

@@ -44,8 +44,17 @@ impl Caller {
 
     async fn create(&self, name: &str) -> Result<(), Status> {
         let spec = Some(api::collection(name, DIMS as u32, vec![]));
-        let request = self.request(v1::CreateCollectionRequest { spec });
+        let request = self.request(v1::CreateCollectionRequest { spec, exist_ok: false });
         CollectionsClient::new(self.channel.clone()).create(request).await.map(drop)
+    }
+
+    /// Creates a collection with `exist_ok`, and returns its name and its id.
+    async fn ensure(&self, name: &str, dims: u32) -> Result<(String, String), Status> {
+        let spec = Some(api::collection(name, dims, vec![]));
+        let request = self.request(v1::CreateCollectionRequest { spec, exist_ok: true });
+        let response = CollectionsClient::new(self.channel.clone()).create(request).await?;
+        let collection = response.into_inner().collection.unwrap();
+        Ok((collection.spec.unwrap().name, collection.id))
     }
 
     async fn names(&self) -> Vec<String> {
@@ -149,8 +158,12 @@ async fn tenants_have_separate_names_limits_and_folders() {
     let absent = b.count("none").await.unwrap_err();
     assert_eq!(absent.message(), "collection `none` does not exist");
 
-    a.create("more").await.unwrap();
+    let created = futures::future::try_join_all([(); 8].map(|()| a.ensure("more", 3))).await.unwrap();
+    assert_eq!(BTreeSet::from_iter(created).len(), 1);
     assert_eq!(refused_limit(a.create("third").await), "max_collections");
+    assert_eq!(a.ensure("live", DIMS as u32).await.unwrap().0, "docs");
+    let other = a.ensure("more", 5).await.unwrap_err();
+    assert_eq!(other.message(), "collection `more` has another schema: vectors.default.dims is 3, not 5");
     l.create("more").await.unwrap();
     l.create("third").await.unwrap();
     // Writes single records until every partition refuses them. The total must equal the limit exactly.

@@ -50,7 +50,7 @@ async fn create(router: &Api, name: &str, nodes: usize) -> Result<(), Status> {
         annotations,
         ..api::collection(name, 2, Vec::new())
     };
-    let request = v1::CreateCollectionRequest { spec: Some(spec) };
+    let request = v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false };
     retry(|| router.create(request.clone())).await.map(drop)
 }
 

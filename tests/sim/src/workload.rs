@@ -219,7 +219,7 @@ async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     let specs = [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups).chain(sequence);
     for spec in specs.chain(aliased).chain(plan.has_branches.then(|| branches::collection(plan.seed))) {
         let spec = v1::CollectionSpec { replication_factor: plan.nodes.min(3) as u32, ..spec };
-        match router.create(v1::CreateCollectionRequest { spec: Some(spec) }).await {
+        match router.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await {
             Err(error) if error.code() != tonic::Code::AlreadyExists => return Err(error),
             _ => {}
         }

@@ -11,7 +11,7 @@ import msgspec
 
 from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
 from ._collection import AsyncCollection, Collection
-from ._errors import AlreadyExistsError, FlotillaError, NotFoundError, error_with_code, invalid, warn
+from ._errors import FlotillaError, NotFoundError, error_with_code, invalid, warn
 from ._filters import FilterLike
 from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
@@ -19,7 +19,7 @@ from ._ingest import IngestReport, run_ingest
 from ._local_server import LocalServer
 from ._models import Distance, Embedding, TextSettings, VectorParams
 from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
-from ._schema import check_schema, fields_to_json, has_embedding, spec_from_json, vector_params
+from ._schema import fields_to_json, has_embedding, spec_from_json, vector_params
 from ._transport import Transport
 from ._values import Key, present
 
@@ -93,11 +93,11 @@ class AsyncClient:
                     "vectors", "must not contain 'default' together with dims, distance or embedding"
                 )
             declared["default"] = VectorParams(dims, distance, embedding=embedding)
-        schema = fields_to_json(fields or {}, "fields") | present(strict=strict or None)
-        spec = present(
+        spec = fields_to_json(fields or {}, "fields") | present(
             name=name,
             vectors=declared,
             text_settings=text_settings,
+            strict=strict or None,
             lenient_fields=lenient_fields,
             partitions=partitions,
             replication_factor=replication_factor,
@@ -106,16 +106,7 @@ class AsyncClient:
             shard_delimiter=shard_delimiter,
         )
         caller = self._caller.with_long_timeout() if has_embedding(declared) else self._caller
-        # A creation first loads the model, which the server may no longer allow after a change.
-        if not (exist_ok and has_embedding(declared) and name in await self.collections()):
-            try:
-                response = await caller.call("collections/create", {"spec": spec | schema})
-                return AsyncCollection(self._caller, name, spec_from_json(response["collection"]))
-            except AlreadyExistsError:
-                if not exist_ok:
-                    raise
-        response = await self._caller.call("collections/get", {"name": name})
-        check_schema(schema, declared, response["collection"]["spec"])
+        response = await caller.call("collections/create", present(spec=spec, exist_ok=exist_ok or None))
         return AsyncCollection(self._caller, name, spec_from_json(response["collection"]))
 
     async def ingest(

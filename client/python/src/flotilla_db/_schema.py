@@ -1,13 +1,11 @@
-"""Converts the short declarations of fields and vectors, and compares them with an existing collection."""
+"""Converts the short declarations of fields and vectors."""
 
-from collections.abc import Iterator, Mapping
-from typing import Any, cast
+from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
-from ._errors import AlreadyExistsError, warn
 from ._models import CollectionSpec, Embedding, VectorParams
-from ._values import to_json
 
 NEXT_SUFFIX = ".next"
 """During a change of the model, the new vector has the name of the present one with this suffix."""
@@ -47,12 +45,6 @@ def derived_models(spec: CollectionSpec) -> dict[str, str]:
     return {name: params.embedding.model for name, params in spec.vectors.items() if params.embedding}
 
 
-def vector_shape(params: VectorParams) -> VectorParams:
-    """Returns the parameters that determine the meaning of a vector."""
-    embedding = params.embedding and msgspec.structs.replace(params.embedding, replaces=None, filling=None)
-    return VectorParams(params.dims, params.distance, params.kind, embedding=embedding)
-
-
 def spec_from_json(collection: Mapping[str, Any]) -> CollectionSpec:
     spec = collection["spec"]
     vectors = {
@@ -60,32 +52,3 @@ def spec_from_json(collection: Mapping[str, Any]) -> CollectionSpec:
         for name, params in spec["vectors"].items()
     }
     return msgspec.convert({**spec, "vectors": vectors}, CollectionSpec)
-
-
-def differences(wanted: Mapping[str, Any], actual: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
-    """Describes each entry of `wanted` that `actual` lacks, or has with another value."""
-    for name, value in wanted.items():
-        if isinstance(value, dict) and name in actual:
-            yield from differences(cast(dict[str, Any], value), actual[name], f"{prefix}{name}.")
-        elif actual.get(name) != value:
-            yield f"{prefix}{name} is {actual.get(name)!r}, not {value!r}"
-
-
-def check_schema(
-    fields: Mapping[str, Any], vectors: Mapping[str, VectorParams], spec: Mapping[str, Any]
-) -> None:
-    """Also accepts the next model of a vector, and with a warning its former one."""
-    shapes = {name: to_json(vector_shape(params), "") for name, params in vectors.items()}
-    for name, params in vectors.items():
-        if not params.embedding:
-            continue
-        model = params.embedding.model
-        current = spec["vectors"].get(name, {}).get("embedding", {}).get("model")
-        former = spec.get("annotations", {}).get(f"vector:former_model:{name}")
-        if not any(differences(shapes[name], spec["vectors"].get(name + NEXT_SUFFIX, {}))):
-            del shapes[name]
-        elif model == former and model != current:
-            warn(f"the model of collection {spec['name']!r} has changed from {model!r} to {current!r}")
-            del shapes[name]
-    if problems := "; ".join(differences({**fields, "vectors": shapes}, spec)):
-        raise AlreadyExistsError(f"collection {spec['name']!r} has another schema: {problems}")

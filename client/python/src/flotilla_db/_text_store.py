@@ -15,7 +15,7 @@ from ._filters import F, Filter, FilterLike
 from ._hosts import FilePath
 from ._models import Hit, Passage, Record
 from ._results import is_file
-from ._schema import has_embedding
+from ._schema import derived_models
 from ._values import Vector, normalized_key, to_list
 
 # Contains the metadata with reserved names, and an id that differs from its key, such as an MD5 hash.
@@ -88,16 +88,21 @@ class TextStore:
         self.collection = db[name]
         self._fields = {"text": "text", **fields}
         self._exists = False
-        self.has_model = False
+        models: list[str] = []
         with contextlib.suppress(NotFoundError):
             # Creates a missing collection from its template, unless the key may only read.
             with contextlib.suppress(AccessDeniedError):
                 self.collection.upsert([])
-            self.has_model = has_embedding(self.collection.info().spec.vectors)
+            models += derived_models(self.collection.info().spec).values()
             self._exists = True
+        self.has_model = bool(model or models)
         if model:
-            self._create(embedding=model)
-            self.has_model = True
+            try:
+                self._create(embedding=model)
+            except AccessDeniedError:
+                # A key that may not create collections can still use one with this model.
+                if model not in models:
+                    raise
 
     def _create(self, **vector: Any) -> None:
         fields = None if self._exists else self._fields

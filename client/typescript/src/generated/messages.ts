@@ -995,6 +995,11 @@ export type CreateBackupRequest = {
 };
 
 export type CreateCollectionRequest = {
+  /**
+   * Return an existing collection or alias if it has the vectors, the fields, the languages and the strictness that `spec` sets. It can
+   * have further ones, and any indexes and partitions. A derived vector also matches its next model, and with a warning its former one.
+   */
+  exist_ok?: boolean;
   spec?: CollectionSpecInput;
 };
 

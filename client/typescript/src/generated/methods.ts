@@ -271,8 +271,8 @@ export interface Methods {
     response: v1.CompactCollectionResponse;
     isResponseStream: false;
   };
-  /** Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has
-   * 1,000,000 collections or the tenant has reached max_collections. */
+  /** Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, or with exist_ok if its schema differs, and
+   * RESOURCE_EXHAUSTED if the cluster has 1,000,000 collections or the tenant has reached max_collections. */
   "collections/create": {
     request: v1.CreateCollectionRequest;
     isRequestStream: false;
