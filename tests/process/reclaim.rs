@@ -285,3 +285,30 @@ async fn all_replicas_reclaim_and_compact() {
     cluster.verify_replicas("docs").await.unwrap();
     assert!(cluster.panics().is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permanent_deletion_ends_beside_other_deletions_and_creations() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let client = &server.client().await.unwrap();
+    let spec = v1::CollectionSpec { partitions: 1, ..api::collection("c", DIMS as u32, vec![]) };
+    let delete = async |permanent| {
+        let request = v1::DeleteCollectionRequest { name: "c".into(), permanent, ..Default::default() };
+        if let Err(status) = client.drop_collection(request).await {
+            assert_eq!(status.code(), Code::NotFound, "{status:?}");
+        }
+    };
+    let create = async || {
+        let request = v1::CreateCollectionRequest { spec: Some(spec.clone()), exist_ok: true };
+        client.create(request).await.unwrap();
+    };
+    for _ in 0..20 {
+        create().await;
+        // The permanent deletion first removes the history of the last round, so the others can overtake it.
+        tokio::join!(delete(true), async {
+            delete(false).await;
+            create().await;
+        });
+        delete(false).await;
+    }
+}

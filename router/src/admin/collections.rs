@@ -352,7 +352,15 @@ pub(crate) async fn delete(
         remove(router, other, deadline).await?;
     }
     if present.is_some() || removed.is_empty() {
-        remove(router, name, deadline).await?;
+        let removal = remove(router, name, deadline).await;
+        // A concurrent deletion can have moved the collection to its history, which must not keep it.
+        let id = present.filter(|_| request.permanent).map(|present| present.id);
+        let map =
+            if id.is_some() { super::cluster::current_map(router, deadline).await? } else { map.clone() };
+        match id.and_then(|id| map.collection_by_id(id)).filter(|other| lineage::is_removed(other)) {
+            Some(hidden) => remove(router, &hidden.spec.name, deadline).await?,
+            None => removal?,
+        }
     }
     if request.permanent {
         let pending = super::compaction::erase_removed(router, deadline).await;
@@ -393,7 +401,8 @@ pub(crate) async fn remove(router: &Router, name: &str, deadline: Deadline) -> R
         result => drop(result?),
     }
     let deletion = router.placement.wait_and_refresh(deadline, |map| match deleted_id {
-        Some(id) => map.collection_by_id(id).is_none(),
+        // If another call has renamed the collection first, it stays in the map.
+        Some(id) => map.collection(name).is_none_or(|other| other.id != id),
         None => map.epoch > old_map.epoch || map.collection(name).is_none(),
     });
     deletion.await
