@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import uuid
 
 import flotilla_db
@@ -15,7 +16,7 @@ from llama_index.core.schema import NodeRelationship, RelatedNodeInfo, TextNode
 from llama_index.core.vector_stores.types import MetadataFilter, MetadataFilters, VectorStoreQuery
 from llama_index.core.vector_stores.utils import build_metadata_filter_fn
 
-from conftest import BINARY, ROOT
+from conftest import BINARY, ROOT, running_server
 from model_endpoint import ModelEndpoint
 from stub_models import ARTICLES, TEXTS, dense
 from test_langchain import DenseStub
@@ -104,6 +105,19 @@ def test_collection_never_mixes_models(db, name):
     LangChainStore(db, name, MODEL)
     with pytest.raises(InvalidArgumentError, match="embedding: must be omitted"):
         LangChainStore(db, name, DenseStub())
+
+
+def test_key_that_only_reads_can_name_the_model(name, tmp_path):
+    create_key = [BINARY, "keys", "create", "--file", tmp_path / "keys.json"]
+    keys = [subprocess.check_output([*create_key, "--name", role, "--grant", role], text=True).strip() for role in ("admin", "read")]
+    environment = {"FLOTILLA_SECURITY_API_KEYS_FILE": str(tmp_path / "keys.json")}
+    with ModelEndpoint() as endpoint, running_server(environment | endpoint.environment(MODEL)) as server:
+        admin, reader = (flotilla_db.connect(server.url, api_key=key) for key in keys)
+        with admin, reader:
+            LangChainStore(admin, name, MODEL).add_texts(TEXTS)
+            assert len(LangChainStore(reader, name, MODEL).similarity_search(TEXTS[0], 2)) == 2
+            with pytest.raises(flotilla_db.AccessDeniedError):
+                LangChainStore(reader, name, "other")
 
 
 @pytest.mark.parametrize("mode", ["default", "hybrid"])
