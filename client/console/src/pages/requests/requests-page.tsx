@@ -95,7 +95,9 @@ export function RequestsPage() {
   )?.[0];
   const method = draft.method.trim().replace(/^\/?(v1\/)?/, "");
   const operation = operations.data?.get(method.split("?")[0]!);
-  const [contentType = "application/json"] = Object.keys(operation?.requestBody?.content ?? {});
+  // Some methods also accept tables.
+  const contentTypes = Object.keys(operation?.requestBody?.content ?? {});
+  const contentType = contentTypes.find((type) => type.endsWith("json")) ?? "application/json";
   useUnsavedGuard(!title && draft.body !== sentBody);
   useEffect(() => () => controller.current?.abort(), []);
 
