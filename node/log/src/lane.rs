@@ -67,6 +67,17 @@ pub struct LaneCounters {
     pub synced_seq: AtomicU64,
 }
 
+impl LaneCounters {
+    /// Records that everything before `next_seq` is synced.
+    ///
+    /// A `Durable` record follows without a sync, so a copy of the disk can contain it, and a power failure
+    /// can lose it. It always counts. Otherwise an old copy with such records in its idle lanes would appear
+    /// as recent as a log with further writes in another lane.
+    pub fn set_synced(&self, next_seq: u64, ends_with_durable: bool) {
+        self.synced_seq.store(next_seq + u64::from(!ends_with_durable), Ordering::SeqCst);
+    }
+}
+
 /// A lane without its files.
 #[derive(Default)]
 pub struct Lane {

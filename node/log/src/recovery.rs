@@ -39,6 +39,8 @@ pub struct RecoveredLane {
     /// The newest segment and the offset for the next record; `None` if the segment is unreadable.
     pub active: Option<(Arc<Segment>, u64)>,
     pub next_seq: u64,
+    /// Whether the last record is a `Durable` record.
+    pub ends_with_durable: bool,
     /// Number of the oldest segment that must exist.
     pub oldest: u32,
     pub quarantine: Quarantine,
@@ -215,6 +217,7 @@ impl<'a> LaneReplay<'a> {
                 *end =
                     SegmentEnd { offset: end.offset + HEADER_BYTES, next_seq: end.next_seq + 1, torn: None };
                 self.out.records += 1;
+                self.out.ends_with_durable = true;
             }
             segment.file.set_len(end.offset as u64)?;
             segment.file.preallocate(segment.header.file_len)?;
@@ -225,6 +228,8 @@ impl<'a> LaneReplay<'a> {
     }
 
     fn apply_scanned(&mut self, path: &Path, number: u32, offset: usize, scanned: ScannedRecord<'_>) {
+        self.out.ends_with_durable =
+            matches!(&scanned, ScannedRecord::Record(header, _) if header.kind == RecordKind::Durable);
         match scanned {
             ScannedRecord::Record(header, body) => {
                 self.out.records += 1;

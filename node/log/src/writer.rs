@@ -60,6 +60,8 @@ pub struct RecordBuffer {
     records: u64,
     /// Sequence number of the first record after the last sync.
     run_start: u64,
+    /// Whether the last record is a `Durable` record.
+    ends_with_durable: bool,
     positions: Vec<(GroupId, u64, u64, RecordPosition)>,
 }
 
@@ -186,6 +188,7 @@ impl Writer {
         self.live_index.apply(&header, body, segment);
         self.next_seq += 1;
         self.staged.records += 1;
+        self.staged.ends_with_durable = kind == RecordKind::Durable;
         Ok(RecordPosition { segment, offset: offset as u32, body_len: header.body_len })
     }
 
@@ -213,7 +216,7 @@ impl Writer {
         if sync && self.staged.run_start < self.next_seq {
             self.sync().await?;
             self.staged.run_start = self.next_seq;
-            self.lane.counters.synced_seq.store(self.next_seq, Ordering::SeqCst);
+            self.lane.counters.set_synced(self.next_seq, self.staged.ends_with_durable);
         }
         if !self.staged.positions.is_empty() {
             self.lane.set_positions(&self.staged.positions);

@@ -157,7 +157,7 @@ fn open_lane(
     recovery.groups.extend(healthy.map(|(id, group)| (*id, group.state())));
     let keeps_damaged_segments = replayed.quarantine.unlisted.is_some();
     let lane = Lane::new(number, options, replayed.groups, replayed.quarantine, replayed.segments);
-    lane.counters.synced_seq.store(replayed.next_seq, std::sync::atomic::Ordering::SeqCst);
+    lane.counters.set_synced(replayed.next_seq, replayed.ends_with_durable);
     Ok(Writer {
         lane: Arc::new(lane),
         dir: dir.to_owned(),

@@ -78,12 +78,14 @@ async fn check_power_cut(changes: u64, cut: PowerCut, is_windows: bool) -> bool 
     let changes_max = disk.counts().changes + changes;
     let folder = disk.root().join("log");
     let mut states = BTreeMap::new();
+    let mut synced = 0;
     disk.stop_after(changes);
     if let Ok((lanes, _)) = Lanes::open(&folder, small_options()) {
         // The work ends when the disk stops.
         let _ = write_until_disk_stops(&lanes, &mut states).await;
         disk.stop_after(0);
         lanes.close().await;
+        synced = lanes.synced_records();
     }
     let is_over = disk.counts().changes < changes_max;
     disk.cut_power(cut);
@@ -91,6 +93,7 @@ async fn check_power_cut(changes: u64, cut: PowerCut, is_windows: bool) -> bool 
     let (lanes, recovery) =
         Lanes::open(&folder, small_options()).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert!(recovery.damage.is_empty() && recovery.quarantined.is_empty(), "{context}: {recovery:?}");
+    assert!(lanes.synced_records() >= synced, "{context}: the node would take its folder for an old copy");
     // After an interrupted compaction, entries exist twice. The first repetition can copy both into one
     // segment.
     lanes.compact().await.unwrap();
@@ -141,4 +144,25 @@ async fn power_cut_after_any_step_keeps_durable_data() {
         }
         assert!(changes > 100, "only {changes} changes: the test did not cover the whole history");
     }
+}
+
+#[tokio::test]
+async fn copy_of_a_running_log_is_older_than_its_next_write() {
+    let (dir, copy) = (memory_dir(), memory_dir());
+    let (lanes, _) = open(dir.path(), Options { lanes: 4, sync: true, ..small_options() });
+    let groups: Vec<GroupLog> = (0..4).map(|id| lanes.group(id).unwrap()).collect();
+    for log in &groups {
+        append(log, vec![entry(0, 1, 10)]).await;
+    }
+    // Each idle lane adds a `Durable` record.
+    while lanes.stats().records < 8 {
+        tokio::task::yield_now().await;
+    }
+    copy_folder(dir.path(), copy.path());
+    let (copied, _) = open(copy.path(), Options { lanes: 4, ..small_options() });
+    assert_eq!(copied.synced_records(), lanes.synced_records());
+    append(&groups[0], vec![entry(1, 1, 10)]).await;
+    assert!(copied.synced_records() < lanes.synced_records());
+    copied.close().await;
+    lanes.close().await;
 }
