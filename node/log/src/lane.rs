@@ -63,7 +63,7 @@ pub struct LaneCounters {
     pub syncs: AtomicU64,
     pub sync_micros: AtomicU64,
     pub sync_micros_max: AtomicU64,
-    /// Sequence number after the last synced record. Unlike the other counters, it continues after a restart.
+    /// See [`LaneCounters::set_synced`]. Unlike the other counters, it continues after a restart.
     pub synced_seq: AtomicU64,
 }
 

@@ -104,8 +104,8 @@ impl Lanes {
         }
     }
 
-    /// Returns the number of records that the log has synced since its creation. It decreases only if the log
-    /// loses records.
+    /// Returns the number of records that the log has synced since its creation, including the `Durable`
+    /// record that follows the last sync of each lane. It decreases only if the log loses records.
     pub fn synced_records(&self) -> u64 {
         self.lanes.iter().map(|lane| lane.counters.synced_seq.load(Ordering::SeqCst)).sum()
     }
