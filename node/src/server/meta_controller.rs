@@ -70,6 +70,8 @@ struct LeaderState {
     available_since: clock::Instant,
     /// The silent nodes that are losing their replicas.
     evacuated: BTreeSet<NodeId>,
+    /// The failed replicas of the last survey. The log already contains them.
+    failed_replicas: BTreeSet<(PartitionId, NodeId)>,
 }
 
 fn log_failure(result: Result<(), ApiError>) {
@@ -112,6 +114,7 @@ impl MetaController {
                 available: BTreeSet::new(),
                 available_since: clock::now(),
                 evacuated: BTreeSet::new(),
+                failed_replicas: BTreeSet::new(),
             });
             for result in [
                 self.reconcile_meta_group(state).await,
@@ -418,11 +421,18 @@ impl MetaController {
                 p.replica_nodes().any(|other| other == *node) && !(is_shard_node && p.learners.contains(node))
             })
         });
+        let logged = std::mem::take(&mut state.failed_replicas);
         for (partition, node, reason) in failed {
-            tracing::warn!(partition = partition.0, node = node.0, reason, "rebuilding a failed replica");
+            state.failed_replicas.insert((partition, node));
             // A rebuild that must wait does not block the others.
-            if let Err(error) = self.mover.rebuild(partition, node).await {
-                tracing::warn!(partition = partition.0, node = node.0, %error, "the rebuild must wait: retrying");
+            let result = self.mover.rebuild(partition, node).await;
+            if logged.contains(&(partition, node)) {
+                continue;
+            }
+            let (partition, node) = (partition.0, node.0);
+            match result {
+                Ok(()) => tracing::warn!(partition, node, reason, "rebuilding a failed replica"),
+                Err(error) => tracing::warn!(partition, node, reason, %error, "a failed replica must wait"),
             }
         }
         Ok(())
