@@ -10,12 +10,16 @@ use tonic::Status;
 /// Number of differences in an error.
 const DIFFERENCES_MAX: usize = 5;
 
-/// The path of a setting, its requested value, and the present one. An absent value is empty.
-struct SettingPair(String, String, String);
+/// The requested and the present value of a setting. An absent value is empty.
+struct SettingPair {
+    path: String,
+    wanted: String,
+    found: String,
+}
 
 impl SettingPair {
     fn differs(&self) -> bool {
-        !self.1.is_empty() && self.1 != self.2
+        !self.wanted.is_empty() && self.wanted != self.found
     }
 }
 
@@ -47,11 +51,11 @@ pub(super) fn accept(
     let vectors = vectors.flat_map(|(name, vector)| compare_vector(name, vector, found.vectors.get(name)));
     let comparisons = vectors.chain(compare_fields(wanted, found));
     let differences = comparisons.filter(SettingPair::differs).take(DIFFERENCES_MAX).collect_vec();
-    let Some(SettingPair(field, ..)) = differences.first() else {
+    let Some(SettingPair { path: field, .. }) = differences.first() else {
         return Ok(v1::CreateCollectionResponse { collection: Some(collection), warnings });
     };
     // The request may not be validated yet, so its texts can have any length.
-    let mut texts = differences.iter().map(|SettingPair(path, wanted, found)| {
+    let mut texts = differences.iter().map(|SettingPair { path, wanted, found }| {
         format!("{path:.300} is {:.300}, not {wanted:.300}", if found.is_empty() { "missing" } else { found })
     });
     let (collection, field) = (wanted.name.clone(), format!("{field:.300}"));
@@ -65,8 +69,11 @@ fn compare_vector(
 ) -> impl Iterator<Item = SettingPair> {
     let found = vector_settings(found.unwrap_or(&v1::VectorParams::default()));
     let pairs = vector_settings(wanted).into_iter().zip(found);
-    pairs
-        .map(move |((part, wanted), (_, found))| SettingPair(format!("vectors.{name}.{part}"), wanted, found))
+    pairs.map(move |((part, wanted), (_, found))| SettingPair {
+        path: format!("vectors.{name}.{part}"),
+        wanted,
+        found,
+    })
 }
 
 fn vector_settings(vector: &v1::VectorParams) -> [(&'static str, String); 12] {
@@ -95,18 +102,23 @@ fn compare_fields(
     let types = wanted.fields.keys().map(move |path| {
         let [wanted, found] = [wanted, found].map(|spec| spec.get_fields(path).unwrap_or_default());
         let [wanted, found] = [wanted, found].map(|kind| json_name(kind.as_str_name(), "FIELD_TYPE_"));
-        SettingPair(format!("fields.{path}"), wanted, found)
+        SettingPair { path: format!("fields.{path}"), wanted, found }
     });
     let languages = wanted.languages.keys().map(move |path| {
         let [wanted, found] = [wanted, found].map(|spec| spec.get_languages(path).unwrap_or_default());
         let [wanted, found] = [wanted, found].map(|language| json_name(language.as_str_name(), "LANGUAGE_"));
-        SettingPair(format!("languages.{path}"), wanted, found)
+        SettingPair { path: format!("languages.{path}"), wanted, found }
     });
     let analyzers = wanted.analyzers.iter().map(|(path, wanted)| {
         let found = found.analyzers.get(path).is_some_and(|analyzer| analyzer.code);
-        SettingPair(format!("analyzers.{path}.code"), wanted.code.to_string(), found.to_string())
+        let (wanted, found) = (wanted.code.to_string(), found.to_string());
+        SettingPair { path: format!("analyzers.{path}.code"), wanted, found }
     });
-    let strict = SettingPair("strict".to_owned(), unless_default(wanted.strict), found.strict.to_string());
+    let strict = SettingPair {
+        path: "strict".to_owned(),
+        wanted: unless_default(wanted.strict),
+        found: found.strict.to_string(),
+    };
     types.chain(languages).chain(analyzers).chain([strict])
 }
 
