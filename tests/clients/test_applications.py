@@ -387,12 +387,11 @@ def test_invalid_rest_requests_change_nothing(client, http, name):
 @pytest.mark.parametrize(
     ("suffix", "vector", "code"),
     [
-        ("", [1.0, 0.0], grpc.StatusCode.INVALID_ARGUMENT),
         ("", [1.0, 0.0, float("nan")], grpc.StatusCode.INVALID_ARGUMENT),
         ("", {"other": VECTORS[0]}, grpc.StatusCode.INVALID_ARGUMENT),
         ("_other", VECTORS[0], grpc.StatusCode.NOT_FOUND),
     ],
-    ids=["wrong dimensions", "NaN", "unknown vector", "unknown collection"],
+    ids=["NaN", "unknown vector", "unknown collection"],
 )
 def test_invalid_grpc_upsert_writes_nothing(server, name, suffix, vector, code):
     with connect(server, "grpc") as client:

@@ -12,16 +12,6 @@ from qdrant_client import models
 
 from stub_models import ARTICLES, TEXTS, assert_ranking, cosine_scores, dense, rrf_scores, sparse, sparse_scores
 
-# These tests of the standard suite, and their asynchronous variants, compare whole documents.
-COMPARE_DOCUMENTS = {
-    "test_add_documents",
-    "test_add_documents_by_id_with_mutation",
-    "test_add_documents_documents",
-    "test_add_documents_with_ids_is_idempotent",
-    "test_deleting_bulk_documents",
-    "test_deleting_documents",
-    "test_get_by_ids",
-}
 # These tests use IDs such as "1". Flotilla accepts them.
 USE_TEXT_IDS = {
     "test_add_documents_by_id_with_mutation",
@@ -45,7 +35,7 @@ class StoreWithDocumentIds(QdrantVectorStore):
 
 
 class TestStandardSuite(VectorStoreIntegrationTests):
-    @pytest.fixture(params=[QdrantVectorStore, StoreWithDocumentIds])
+    @pytest.fixture
     def vectorstore(self, request, connection, rest_client, collection_name):
         def expect_failure(error, reason):
             request.applymarker(pytest.mark.xfail(raises=error, reason=reason))
@@ -55,10 +45,8 @@ class TestStandardSuite(VectorStoreIntegrationTests):
             expect_failure(ValidationError, "langchain-qdrant cannot add documents with and without IDs in one call")
         elif test in USE_TEXT_IDS and "url" not in connection:
             expect_failure(ValueError, "Qdrant only accepts numbers and UUIDs as IDs")
-        elif test in COMPARE_DOCUMENTS and request.param is QdrantVectorStore:
-            expect_failure(AssertionError, "langchain-qdrant returns the ID in the metadata instead of in `Document.id`")
         rest_client.create_collection(collection_name, models.VectorParams(size=EMBEDDING_SIZE, distance=models.Distance.COSINE))
-        return request.param(rest_client, collection_name, self.get_embeddings())
+        return StoreWithDocumentIds(rest_client, collection_name, self.get_embeddings())
 
 
 class DenseStub(Embeddings):

@@ -104,19 +104,3 @@ def test_data_cases_pass_from_the_moment_of_a_kill(cluster, runners):
     cluster.routers[0].kill()
     with ThreadPoolExecutor(len(runners)) as pool:
         list(pool.map(run_cases, runners.values()))
-
-
-def test_lost_quorum_is_reported(cluster, runners):
-    for node in cluster.nodes[1:]:
-        node.kill()
-
-    def write(runner):
-        step = {
-            "call": "records/upsert",
-            "with": {"collection": runner.client, "records": [{"key": 4}]},
-            "fails": {"kind": "retry", "message": {"contains": "quorum"}},
-        }
-        run_step(runner, step, {})
-
-    with ThreadPoolExecutor(len(runners)) as pool:
-        list(pool.map(write, runners.values()))

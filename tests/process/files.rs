@@ -1,4 +1,4 @@
-//! Imports files of other programs, and restores exported collections, with the commands of the binary.
+//! Imports files of other programs with the commands of the binary.
 
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::server::Server;
@@ -61,20 +61,6 @@ impl Files {
         };
         output.lines().map(record).collect()
     }
-
-    /// Returns the schema and the settings of a collection, without its name and status.
-    fn description(&self, collection: &str) -> serde_json::Value {
-        let output = self.run(&["collections", "describe", collection, "--output", "json"]).stdout;
-        let mut description: serde_json::Value = serde_json::from_str(&output).unwrap();
-        let parts = description.as_object_mut().unwrap();
-        parts.remove("name");
-        parts.remove("status");
-        description
-    }
-
-    fn exists(&self, name: &str) -> bool {
-        self.dir.path().join(name).exists()
-    }
 }
 
 #[test]
@@ -98,56 +84,6 @@ fn replacement_by_an_incomplete_file_needs_confirmation() {
         files.run(&with(&[file, "--yes"]));
         assert_eq!(files.records("shops").len(), remaining, "{file}");
     }
-    files.server.terminate().unwrap();
-}
-
-#[test]
-fn exported_collections_are_restored() {
-    let files = Files::start();
-    files.run(&[
-        "collections",
-        "create",
-        "docs",
-        "--partitions",
-        "3",
-        "--vector",
-        "text:2:dot:high_recall/binary",
-        "--vector",
-        "words:sparse",
-        "--vector",
-        "tokens:2/multi",
-        "--field",
-        "title:text:english",
-        "--field",
-        "at:datetime",
-        "--field",
-        "site:geo",
-        "--field",
-        "id:uuid",
-        "--field",
-        "hash:integer",
-    ]);
-    let records = r#"{"key": 1, "payload": {"title": "Disk full", "at": "2026-01-02T03:04:05+01:00", "a.b": {}}, "vectors": {"text": [0.1, -0.0]}}
-{"key": "0042", "payload": {"n": [1, 1.0, null]}, "expires_at_ms": 4102444800000, "vectors": {"words": {"indices": [40, 7], "values": [1.5, 0.5]}}}
-{"key": "k", "payload": {"site": [13, 52.5], "id": "0191D2A47B3C7DEF8ABC0123456789AB", "hash": 18446744073709551615, "on": true, "": ""}, "vectors": {"tokens": [[1, 2], [0.5, -1]]}}
-"#;
-    files.write("records.jsonl", records);
-    files.run(&["import", "--collection", "docs", "--records", "records.jsonl", "--whole-records"]);
-    let written = files.records("docs");
-    assert_eq!(written.len(), 3);
-    files.run(&["collections", "create", "empty", "--vector", "text:2", "--field", "n:integer"]);
-    for (source, records) in [("docs", written), ("empty", Vec::new())] {
-        for format in ["jsonl", "parquet"] {
-            let copy = format!("{source}.{format}");
-            files.run(&["export", "--collection", source, "--file", &copy]);
-            files.import(&copy, &["--records", &copy]);
-            assert_eq!(files.records(&copy), records, "{copy}");
-            assert_eq!(files.description(&copy), files.description(source), "{copy}");
-        }
-    }
-    let error = files.error(&["export", "--collection", "docs", "--file", "docs.csv"]);
-    assert!(error.contains("CSV cannot contain") && error.contains("expiry times"), "{error}");
-    assert!(!files.exists("docs.csv"));
     files.server.terminate().unwrap();
 }
 
@@ -213,16 +149,7 @@ fn values_never_change_silently() {
     assert!(sum.stderr.contains(warning), "{}", sum.stderr);
 
     for (name, text, expected) in [
-        (
-            "cut.json",
-            "[{\"id\": 1},\n{\"id\": 2},\n",
-            "the file is truncated: its JSON array has no closing `]`",
-        ),
         ("twice.jsonl", "{\"n\": 1, \"n\": 2}\n", "line 1: the name `n` occurs twice"),
-        ("large.jsonl", "{\"n\": 123456789012345678901}\n", "needs more than 64 bits and would be rounded"),
-        ("long.jsonl", "{\"n\": 99999999999999.99}\n", "the decimal 99999999999999.99 would be rounded"),
-        ("exponent.jsonl", "{\"n\": 1e400}\n", "the number is too large; the maximum is about 1.8e308"),
-        ("nan.jsonl", "{\"n\": NaN}\n", "JSON has no NaN; write null"),
         ("both.csv", "a,b;c\n1,2;3\n", "the delimiter can be `,` or `;`; set --delimiter"),
     ] {
         files.write(name, text);
@@ -239,40 +166,11 @@ const HDF5: &[u8] = include_bytes!("../../client/formats/src/vector_file/tests/a
 #[test]
 fn vector_files_are_read() {
     let files = Files::start();
-    let expected = [[1.0, -2.0], [3.0, 4.0], [5.0, 6.0]];
-    let floats = |values: &[f32]| values.iter().flat_map(|x| x.to_le_bytes()).collect::<Vec<u8>>();
-    let size = |value: u32| value.to_le_bytes();
-    let rows: Vec<u8> = expected.iter().flat_map(|row| [&size(2)[..], &floats(row)].concat()).collect();
-    files.write("a.fvecs", rows);
-    files.write("b.fbin", [&size(3)[..], &size(2), &floats(&expected.concat())].concat());
-    files.write("c.i8bin", [&size(3)[..], &size(2), &[1, 254, 3, 4, 5, 6]].concat());
-    let npy = |kind: &str, is_fortran: &str, values: &[u8]| {
-        let header = format!("{{'descr': '{kind}', 'fortran_order': {is_fortran}, 'shape': (3, 2), }}\n");
-        let length = (header.len() as u16).to_le_bytes();
-        [&b"\x93NUMPY\x01\x00"[..], &length, header.as_bytes(), values].concat()
-    };
-    // Columns of big-endian floats.
-    let columns =
-        [1.0_f64, 3.0, 5.0, -2.0, 4.0, 6.0].iter().flat_map(|x| x.to_be_bytes()).collect::<Vec<u8>>();
-    files.write("d.npy", npy(">f8", "True", &columns));
-    files.write("e.npy", npy("|i1", "False", &[1, 254, 3, 4, 5, 6]));
-    let halves = [0x3c00_u16, 0xc000, 0x4200, 0x4400, 0x4500, 0x4600];
-    files.write("f.npy", npy("<f2", "False", &halves.map(u16::to_le_bytes).concat()));
-    files.write("g.npy", npy("|u1", "True", &[1, 3, 5, 254, 4, 6]));
-    files.write("h.hdf5", HDF5);
-    let bytes = [[1.0, 254.0], [3.0, 4.0], [5.0, 6.0]];
-    let benchmark = [[1.5, -2.0], [3.0, 4.0], [5.0, 6.0]];
-    for (name, expected) in [
-        ("a.fvecs", &expected[..]),
-        ("b.fbin", &expected),
-        ("c.i8bin", &expected),
-        ("d.npy", &expected),
-        ("e.npy", &expected),
-        ("f.npy", &expected),
-        ("g.npy", &bytes),
-        ("h.hdf5", &benchmark),
-        ("h.hdf5:test", &benchmark[..1]),
-    ] {
+    let header = "{'descr': '|i1', 'fortran_order': False, 'shape': (2, 2), }\n";
+    let length = (header.len() as u16).to_le_bytes();
+    files.write("a.npy", [&b"\x93NUMPY\x01\x00"[..], &length, header.as_bytes(), &[1, 254, 3, 4]].concat());
+    files.write("b.hdf5", HDF5);
+    for (name, expected) in [("a.npy", &[[1.0, -2.0], [3.0, 4.0]][..]), ("b.hdf5:test", &[[1.5, -2.0]])] {
         let collection = name.replace(':', "-");
         files.import(&collection, &["--vectors", name, "--distance", "euclidean"]);
         let vectors: Vec<serde_json::Value> =

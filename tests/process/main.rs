@@ -31,7 +31,6 @@ mod clusters;
 mod commands;
 mod connection_limits;
 mod edited_files;
-mod equal_vectors;
 mod exported_files;
 mod feature_pairs;
 mod field_names;

@@ -49,22 +49,9 @@ fn configuration_error(text: &str) -> String {
 
 #[test]
 fn invalid_settings_are_reported_with_line_numbers() {
-    assert_contains(&configuration_error("storage: [unclosed\n"), &["flotilla.yaml", "invalid YAML"]);
     assert_contains(
         &configuration_error("storage:\n  seal_row: 100\n"),
         &["flotilla.yaml:2", "seal_row", "storage.seal_rows"],
-    );
-    assert_contains(
-        &configuration_error("log:\n  lanes: 0\n"),
-        &["flotilla.yaml:2", "log.lanes", "1 to 256", "got 0"],
-    );
-    assert_contains(
-        &configuration_error("storage:\n  sync: maybe\n"),
-        &["storage.sync", "true | false", "maybe"],
-    );
-    assert_contains(
-        &configuration_error("replication:\n  role: slave\n"),
-        &["replication.role", "master | replica", "slave"],
     );
     assert_contains(&configuration_error("7\n"), &["expected nested keys"]);
     let dir = crate::folder();

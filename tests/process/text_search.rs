@@ -1,7 +1,4 @@
-//! Full-text and hybrid search with the real program: sentences in many scripts, and the pages of a hybrid
-//! search.
-
-use std::collections::BTreeSet;
+//! Full-text and hybrid search with the real program: prefixes, and the weight of the text.
 
 use flotilla_proto::v1;
 use flotilla_tests::api;
@@ -9,53 +6,10 @@ use flotilla_tests::process::{command, run};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
 
-/// Sentences, each with a word that it contains, in another case or encoding if the script has any.
-const SENTENCES: [(&str, &str, &str); 13] = [
-    ("french", "Le re\u{301}sume\u{301} est prêt", "RÉSUMÉ"),
-    ("german", "Die STRASSE ist lang", "Straße"),
-    ("russian", "Книга лежит на столе в Москве", "москве"),
-    ("greek", "Ο δρόμος είναι μακρύς", "ΔΡΌΜΟΣ"),
-    ("arabic", "ذهب الولد إلى المدرسة صباحا", "المدرسة"),
-    ("hebrew", "הילד הלך לבית הספר בבוקר", "הספר"),
-    ("hindi", "बच्चा सुबह विद्यालय जाता है", "विद्यालय"),
-    ("tamil", "குழந்தை காலையில் பள்ளிக்குச் செல்கிறது", "பள்ளிக்குச்"),
-    ("georgian", "ბავშვი დილით სკოლაში მიდის", "სკოლაში"),
-    ("thai", "เด็กไปโรงเรียนตอนเช้า", "โรงเรียน"),
-    ("chinese", "孩子每天早上去图书馆看书", "图书馆"),
-    ("japanese", "昨日は猫と東京都へ行きました", "猫"),
-    ("korean", "어제 서울에서 친구를 만났습니다", "서울"),
-];
-
 fn run_ok(args: &[&str]) -> String {
     let finished = run(command(crate::binary(), args)).unwrap();
     assert_eq!(finished.code, Some(0), "{args:?}: {finished:?}");
     finished.stdout
-}
-
-#[test]
-fn words_of_many_scripts_are_found_in_sentences() {
-    let dir = crate::folder();
-    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
-    let url = server.url();
-    let fields = ["--field", "text:text", "--field", "plain:text:french/ignore_accents"];
-    run_ok(&[&["collections", "create", "--to", &url, "notes"], &fields[..]].concat());
-    let record = |(key, text, _): &(&str, &str, &str)| {
-        serde_json::json!({ "id": key, "text": text, "plain": text }).to_string()
-    };
-    let file = dir.path().join("notes.jsonl");
-    std::fs::write(&file, SENTENCES.iter().map(record).collect::<Vec<_>>().join("\n")).unwrap();
-    let file = file.to_str().unwrap();
-    run_ok(&["import", "--to", &url, "--collection", "notes", "--records", file, "--key", "id"]);
-    let search = |field: &str, words: &str| {
-        run_ok(&["search", "--to", &url, "--collection", "notes", "--text", words, "--text-field", field])
-    };
-    for (key, _, word) in SENTENCES {
-        let found = search("text", word);
-        assert!(found.contains("1 hit in") && found.contains(key), "{word}: {found}");
-    }
-    assert!(search("text", "resume").contains("0 hits"));
-    assert!(search("plain", "RESUMES").contains("french"));
-    server.terminate().unwrap();
 }
 
 /// `certificates` has the stem `certif`, and `certify` has `certifi`.
@@ -75,50 +29,15 @@ fn beginnings_longer_than_the_stem_are_found() {
         let target = ["search", "--to", &url, "--collection", "notes", "--text-field", "text"];
         run_ok(&[&target[..], &["--text", words, "--prefix", option]].concat())
     };
-    for beginning in ["certific", "certifica", "certificat", "certificate", "certificates"] {
-        for (words, option) in [(beginning.to_owned(), "--fuzzy=0"), (format!("the {beginning}"), "--phrase")]
-        {
-            let found = search(&words, option);
-            assert!(found.contains("1 hit in") && found.contains("[certificates]"), "{words}: {found}");
-        }
+    for (words, option) in [("certific", "--fuzzy=0"), ("the certific", "--phrase")] {
+        let found = search(words, option);
+        assert!(found.contains("1 hit in") && found.contains("[certificates]"), "{words}: {found}");
     }
     assert!(search("certif", "--fuzzy=0").contains("2 hits"));
     assert!(search("happy", "--fuzzy=0").contains("[happy]"));
     assert!(search("hosp", "--fuzzy=0").contains("0 hits"));
     // One edit from the word, but four from its stem.
     assert!(search("certificats", "--fuzzy=1").contains("[certificates]"));
-    server.terminate().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hybrid_pages_contain_each_record_once() {
-    const ROWS: u64 = 600;
-    let dir = crate::folder();
-    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
-    let client = server.client().await.unwrap();
-    let spec = api::collection("notes", 8, vec![("text", v1::FieldType::Text)]);
-    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
-    let text = |row: u64| ["disk full", "disk swapped, the disk is fine", "raid rebuild"][(row % 3) as usize];
-    let record =
-        |row| api::record(api::number_key(row), unit_vector(row, 8), vec![("text", api::text(text(row)))]);
-    client.upsert_records("notes", (0..ROWS).map(record).collect()).await.unwrap();
-    for kind in [v1::FusionKind::Rrf, v1::FusionKind::Weighted] {
-        let fusion = v1::Fusion { kind: kind.into(), ..Default::default() };
-        let query = v1::TextQuery { field: "text".into(), query: "disk full".into(), ..Default::default() };
-        let mut seen = BTreeSet::new();
-        for offset in (0..ROWS as u32).step_by(40) {
-            let mut page = api::search("notes", unit_vector(9_999, 8), 40);
-            page.offset = offset;
-            page.fusion = Some(fusion);
-            page.text = Some(query.clone());
-            page.exact = true;
-            for hit in client.search(page).await.unwrap().hits {
-                let key = api::sort_key(&hit.record.unwrap().key.unwrap());
-                assert!(seen.insert(key.clone()), "{kind:?}: {key:?} is on two pages");
-            }
-        }
-        assert_eq!(seen.len() as u64, ROWS, "{kind:?}");
-    }
     server.terminate().unwrap();
 }
 

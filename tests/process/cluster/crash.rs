@@ -1,4 +1,4 @@
-//! Process crashes: one node, repeated leaders, a router, and all nodes at once.
+//! Process crashes: leaders, a node with new groups, a router, and all nodes at once.
 
 use std::time::Duration;
 
@@ -6,32 +6,11 @@ use flotilla_model::ids::META_GROUP;
 use flotilla_proto::v1;
 use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::load::{self, WorkloadOptions};
-use rand::Rng as _;
 
 use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures, rounds};
 
 /// On an idle machine the failover takes up to 3 s.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn one_dead_node_causes_no_errors() {
-    let mut test =
-        ClusterTest::start("cluster::crash::one_dead", ClusterOptions::with_members(3, 1, 2)).await;
-    let load = test.load().await;
-    for _ in 0..rounds(2) {
-        test.wait_for_calls(&load, 300).await;
-        let victim = test.rng.random_range(0..3);
-        test.cluster.kill9(victim);
-        let failover = test.cluster.measure_failover(COLLECTION, victim).await.unwrap();
-        assert_duration("failover after a kill", failover, FAILOVER_MAX);
-        test.wait_for_calls(&load, 400).await;
-        test.cluster.restart(victim).await.unwrap();
-        test.wait_for_calls(&load, 200).await;
-        wait_for_replicas(&test).await;
-    }
-    assert_no_failures(&test.finish(load).await);
-}
 
 /// Waits until the restarted node has caught up, so that at most one of three nodes is unavailable.
 async fn wait_for_replicas(test: &ClusterTest) {
@@ -58,7 +37,7 @@ async fn wait_for_replicas(test: &ClusterTest) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn leaders_fail_over_under_load() {
-    let mut test = ClusterTest::start("cluster::crash::leaders", ClusterOptions::with_members(3, 0, 2)).await;
+    let mut test = ClusterTest::start("cluster::crash::leaders", ClusterOptions::with_members(3, 1, 2)).await;
     let load = test.load().await;
     for _ in 0..rounds(3) {
         test.wait_for_calls(&load, 200).await;

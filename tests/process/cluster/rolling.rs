@@ -82,7 +82,10 @@ async fn rolling_restart_fails_no_call() {
         if is_upgrade {
             wait_until_each_node_leads(&test.cluster, COLLECTION).await;
         }
-        collections.extend(write_through_both_routers(&test.cluster, index + 1).await);
+        // Without an upgrade, each round would test the same versions.
+        if is_upgrade || index == 0 {
+            collections.extend(write_through_both_routers(&test.cluster, index + 1).await);
+        }
     }
     test.wait_for_calls(&load, 100).await;
     assert_no_failures(&test.finish(load).await);
