@@ -32,6 +32,8 @@ enum AliasesCommand {
     List,
     /// Creates an alias, or switches it to another collection atomically
     #[command(after_help = "Examples:\n  flotilla aliases set docs docs-v2")]
+    // Clap would list the group of NAME first.
+    #[command(override_usage = "flotilla aliases set [OPTIONS] <ALIAS> <NAME|--collection <NAME>>")]
     Set {
         /// Name of the alias
         alias: String,

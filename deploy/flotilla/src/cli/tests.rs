@@ -186,6 +186,21 @@ fn collection_is_an_argument_or_an_option() {
 }
 
 #[test]
+fn usage_lists_the_arguments_in_their_order() {
+    let mut root = Cli::command();
+    root.build();
+    let mut found = Vec::new();
+    root.get_subcommands().for_each(|command| leaves(command, "", &mut found));
+    for (path, command) in found {
+        let usage = command.clone().render_usage().to_string();
+        let mut arguments: Vec<&clap::Arg> = command.get_positionals().collect();
+        arguments.sort_by_key(|argument| argument.get_index());
+        let names = arguments.iter().filter_map(|argument| argument.get_value_names()?.first());
+        assert!(names.filter_map(|name| usage.rfind(name.as_str())).is_sorted(), "{path}: {usage}");
+    }
+}
+
+#[test]
 fn all_commands_with_a_collection_are_listed() {
     // The order of their two collections matters, so these commands have no option.
     let pairs = ["branch", "diff", "collections rename"];
