@@ -110,3 +110,19 @@ fn output_to_a_pipe_is_complete() {
     }
     files.server.terminate().unwrap();
 }
+
+#[test]
+fn closed_pipe_for_messages_changes_no_result() {
+    let files = Files::start();
+    // The import reports the delimiter and the new collection before it writes.
+    files.write("c.csv", "n;x\n1;a\n2;b\n");
+    for (line, code) in [("import c --create --records c.csv --key n", 0), ("count missing", 1)] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut process = command(crate::binary(), &words(&format!("{line} --to {}", files.server.url())));
+        let output = process.current_dir(files.dir.path()).stderr(writer).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}");
+    }
+    assert_eq!(files.records("c").len(), 2);
+    files.server.terminate().unwrap();
+}

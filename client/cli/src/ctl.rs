@@ -177,7 +177,7 @@ impl CtlArgs {
             CtlCommand::Remove { node } => {
                 client.apply(v1::PlanRequest { goal: Some(Goal::Remove(node)) }, 0).await?;
                 eprintln!("removed node {node} from the cluster");
-                self.confirm(json!({"removed": node}));
+                self.confirm(&json!({"removed": node}))?;
             }
             CtlCommand::Replace { node, by, options } => {
                 let replace = v1::Replace { node, new_node: by.unwrap_or(0) };
@@ -192,29 +192,27 @@ impl CtlArgs {
             CtlCommand::Scale(args) => args.run(client, self.output).await?,
             CtlCommand::Pause => {
                 client.control(control(v1::MoveControl::Pause, 0, None)).await?;
-                self.confirm(json!({"paused": true}));
+                self.confirm(&json!({"paused": true}))?;
             }
             CtlCommand::Resume => {
                 client.control(control(v1::MoveControl::Resume, 0, None)).await?;
-                self.confirm(json!({"paused": false}));
+                self.confirm(&json!({"paused": false}))?;
             }
             CtlCommand::Abort { id } => {
                 client.control(control(v1::MoveControl::Abort, id.unwrap_or(0), None)).await?;
-                self.confirm(json!({"aborted": id}));
+                self.confirm(&json!({"aborted": id}))?;
             }
             CtlCommand::Rate { bytes } => {
                 client.control(control(v1::MoveControl::Unspecified, 0, Some(bytes))).await?;
-                self.confirm(json!({"bytes_per_second": bytes}));
+                self.confirm(&json!({"bytes_per_second": bytes}))?;
             }
         }
         Ok(())
     }
 
     /// With `--output json`, prints the result of a command that shows nothing otherwise.
-    fn confirm(&self, document: serde_json::Value) {
-        if self.output == OutputFormat::Json {
-            println!("{document}");
-        }
+    fn confirm(&self, document: &serde_json::Value) -> anyhow::Result<()> {
+        output::print_lines(self.output, "", document)
     }
 
     fn print_moves(&self, moves: &[v1::Move]) -> anyhow::Result<()> {

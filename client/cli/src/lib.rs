@@ -4,6 +4,10 @@
 //! [`record_selector`], [`field_arg`], [`filter_arg`], [`output`], [`progress`], [`read_args`], [`table`],
 //! [`target`]. `flotilla_formats` contains the file formats.
 
+// Unlike those of the standard library, these macros do not panic if the reader has closed the pipe.
+#[macro_use(eprint, eprintln)]
+extern crate anstream;
+
 pub mod aggregate;
 pub mod aliases;
 pub mod analyze;

@@ -4,6 +4,10 @@
 //! vectors. The other modules contain the notations of single values and rows, which the commands also use
 //! for their output.
 
+// Unlike that of the standard library, this macro does not panic if the reader has closed the pipe.
+#[macro_use(eprintln)]
+extern crate anstream;
+
 pub mod cells;
 pub mod csv;
 pub mod datetime;

@@ -37,6 +37,10 @@
 //! other modules contain the commands that run a server process, and their common parts. `flotilla_cli`
 //! contains the user commands.
 
+// Unlike that of the standard library, this macro does not panic if the reader has closed the pipe.
+#[macro_use(eprintln)]
+extern crate anstream;
+
 mod backup;
 mod builder;
 pub mod cli;
