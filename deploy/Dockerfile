@@ -5,7 +5,7 @@
 #
 # A GPU needs drivers, so `--target gpu` builds a larger image with the same program on Debian.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The final image does not contain this stage. The caches speed up the next build.

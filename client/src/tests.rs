@@ -39,12 +39,12 @@ struct FakeServer {
 
 impl FakeServer {
     fn fail_if_scheduled(&self) -> Result<(), Status> {
-        let refusal = self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let refusal = self.refusals.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         refusal.map_or(Ok(()), |_| Err(ApiError::Unavailable("not now".into()).into()))
     }
 
     fn fail_if_overloaded(&self) -> Result<(), Status> {
-        let overload = self.overloads.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let overload = self.overloads.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         let error = ApiError::Exhausted { what: "memory".into(), retry_after: Duration::from_millis(1) };
         overload.map_or(Ok(()), |_| Err(error.into()))
     }

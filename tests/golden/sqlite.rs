@@ -16,7 +16,7 @@ use flotilla_model::filter::generator::{self, Vocabulary};
 use flotilla_model::filter::{Bounds, CompiledFilter, Scalar};
 use flotilla_tests::seed;
 use futures::TryStreamExt as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rusqlite::types::Value as Sql;

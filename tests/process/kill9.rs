@@ -21,7 +21,7 @@ use flotilla_tests::api::{self, Api};
 use flotilla_tests::http;
 use flotilla_tests::seed::Seed;
 use flotilla_tests::server::Server;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use self::oracle::{Oracle, check};

@@ -83,7 +83,7 @@ fn parse_sample(line: &str) -> Option<(String, f64)> {
         })
     };
     let is_valid = is_name(name) && (labels.is_empty() || labels.split(',').all(is_label));
-    Some((name.to_owned(), value.parse().ok()?)).filter(|_| is_valid)
+    is_valid.then_some((name.to_owned(), value.parse().ok()?))
 }
 
 /// The reference of all metrics. The meaning and the type of a metric come from the server.

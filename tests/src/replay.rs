@@ -11,7 +11,7 @@
 
 use std::path::PathBuf;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::seed;

@@ -54,7 +54,7 @@ pub fn generator(seed: u64) -> SmallRng {
 
 /// Returns a random vector of length 1 that depends only on `seed`.
 pub fn unit_vector(seed: u64, dims: usize) -> Vec<f32> {
-    use rand::Rng as _;
+    use rand::RngExt as _;
     let mut rng = generator(seed);
     let mut values: Vec<f32> = (0..dims).map(|_| rng.random_range(-1.0..1.0)).collect();
     let length = values.iter().map(|v| v * v).sum::<f32>().sqrt().max(f32::MIN_POSITIVE);

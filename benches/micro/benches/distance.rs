@@ -5,7 +5,7 @@ use std::hint::black_box;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use flotilla_node::index::{Distance, Rows, VectorQuery};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const DISTANCES: [Distance; 2] = [Distance::Cosine, Distance::Euclidean];
 

@@ -7,7 +7,7 @@ use flotilla_model::record::Key;
 use flotilla_router::nodes::merge;
 use flotilla_router::nodes::merge::{CandidateHit, FetchedRecords, PageCapacity};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 fn lists(partitions: usize, length: usize) -> Vec<Vec<CandidateHit>> {
     let mut rng = SmallRng::seed_from_u64(7);

@@ -91,7 +91,7 @@ impl Address {
     }
 
     pub fn tls_config(&self) -> anyhow::Result<Arc<ClientConfig>> {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = flotilla_security::tls::crypto_provider();
         let mode = self.get("sslmode");
         let authorities = match self.get("sslrootcert") {
             "" if mode == "verify-ca" => bail!("source: sslmode=verify-ca requires sslrootcert"),

@@ -43,7 +43,7 @@ impl EncryptionKey {
         let name = path.display();
         let text = Zeroizing::new(std::fs::read(path).with_context(|| format!("cannot read {name}"))?);
         let keys = text.trim_ascii().split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).map(|digits| {
-            let key: Option<Vec<u8>> = digits.chunks_exact(2).map(parse_hex_byte).collect();
+            let key: Option<Vec<u8>> = digits.as_chunks::<2>().0.iter().map(parse_hex_byte).collect();
             key.filter(|_| digits.len() == KEY_BYTES * 2).map(Zeroizing::new).map(EncryptionKey)
         });
         keys.collect::<Option<_>>().with_context(|| {
@@ -72,7 +72,7 @@ impl EncryptionKey {
     }
 }
 
-fn parse_hex_byte(pair: &[u8]) -> Option<u8> {
+fn parse_hex_byte(pair: &[u8; 2]) -> Option<u8> {
     Some((char::from(pair[0]).to_digit(16)? * 16 + char::from(pair[1]).to_digit(16)?) as u8)
 }
 

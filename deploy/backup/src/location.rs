@@ -90,7 +90,7 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
         Location::Bucket { scheme, bucket, prefix } => (scheme, bucket, prefix),
     };
     // An error means that the process has a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = flotilla_security::tls::crypto_provider().install_default();
     let prefixes: &[&str] = match scheme {
         "s3" => &["AWS_"],
         "gs" => &["GOOGLE_"],

@@ -225,5 +225,5 @@ fn shortened(mut text: String) -> String {
 /// Selects the cryptography for TLS. `kube` and `reqwest` require a default for the process.
 fn install_crypto_provider() {
     // Fails only if one is installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = flotilla_security::tls::crypto_provider().install_default();
 }

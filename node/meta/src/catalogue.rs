@@ -28,6 +28,7 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use flotilla_model::EncodeError;
 use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
@@ -357,7 +358,7 @@ pub struct Catalogue {
 
 impl Change {
     /// Encodes the change for the log: a version byte, then postcard.
-    pub fn encode(&self) -> Result<Bytes, postcard::Error> {
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
         encoding::encode(self, vec![VERSION]).map(Bytes::from)
     }
 
@@ -387,7 +388,7 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, ApiError>, ApiErro
 
 impl Catalogue {
     /// Applies an encoded change and returns the encoded outcome.
-    pub fn apply(&mut self, command: &[u8]) -> Result<Vec<u8>, postcard::Error> {
+    pub fn apply(&mut self, command: &[u8]) -> Result<Vec<u8>, EncodeError> {
         let outcome = match Change::decode(command) {
             Ok(change) => self.apply_change(change),
             Err(reason) => Err(ChangeError::Invalid("change".to_owned(), reason)),

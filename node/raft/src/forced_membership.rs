@@ -87,7 +87,7 @@ impl StoppedLog {
         }
         let members = Members {
             configurations: membership.get_joint_config().iter().map(crate::members::node_ids).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             ..Members::default()
         };
         let is_joining = last < store.stored_join_floor()?;
@@ -272,7 +272,7 @@ mod tests {
         let log = log_with(&lanes, 1, 2).await;
         let membership = unanimous_membership(&nodes(&[1, 4])).unwrap();
         let membership = StoredMembership::new(Some(log_id(1, 7)), membership);
-        let mark = postcard::to_stdvec(&Mark { applied: Some(log_id(1, 9)), membership }).unwrap();
+        let mark = postcard::to_vec(&Mark { applied: Some(log_id(1, 9)), membership }).unwrap();
         let before = read(&log, &mark).await;
         assert_eq!((before.nodes(), before.last_index()), (nodes(&[1, 4]), Some(9)));
         before.force_members(&nodes(&[1])).await.unwrap();

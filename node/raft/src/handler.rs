@@ -9,15 +9,13 @@ use flotilla_env::clock;
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::api_error::ApiError;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, TokioInstant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Group;
-use super::network::AppendHead;
+use super::network::{AppendHead, AppendResponse};
 use super::snapshot_sender::OfferHead;
 use super::types::{Entry, LogId, Types, Vote, decode_entry, encode};
 
@@ -55,6 +53,16 @@ pub enum OfferDecision {
 
 fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, ApiError> {
     postcard::from_bytes(bytes).map_err(|e| ApiError::Internal(format!("cannot decode a raft message: {e}")))
+}
+
+/// Version 0.2.0 marks a transfer without the vote of its leader. It then counts as one of `own_vote`.
+pub(super) fn decode_vote_request(bytes: &Bytes, own_vote: Vote) -> Result<VoteRequest<Types>, ApiError> {
+    match postcard::from_bytes_exact(bytes) {
+        Ok((vote, last_log_id, true)) => {
+            Ok(VoteRequest { vote, last_log_id, leadership_transfer_from: Some(own_vote) })
+        }
+        _ => decode(bytes),
+    }
 }
 
 fn encode_response<T: Serialize>(value: &T) -> Result<Bytes, ApiError> {
@@ -107,7 +115,7 @@ impl RaftHandler for Group {
     async fn append(&self, head: Bytes, entries: Vec<Bytes>) -> Result<Bytes, ApiError> {
         let (vote, prev_log_id, leader_commit): AppendHead = decode(&head)?;
         if let Some(higher) = self.peers.guard().floor(self.id)?.higher_vote(&vote) {
-            return encode_response(&AppendEntriesResponse::<Types>::HigherVote(higher));
+            return encode_response(&AppendResponse::HigherVote(higher));
         }
         let entries: Vec<Entry> = entries
             .iter()
@@ -121,29 +129,30 @@ impl RaftHandler for Group {
         assert!(!self.join_floor.is_pending(), "the floor must be stored with the vote of the first append");
         let response = tokio::select! {
             biased;
-            response = self.raft.append_entries(request) => response,
-            () = self.confirm_heartbeat(vote, prev_log_id), if is_heartbeat => Ok(AppendEntriesResponse::Success),
+            response = self.raft.append_entries(request) => response.map(AppendResponse::from),
+            () = self.confirm_heartbeat(vote, prev_log_id), if is_heartbeat => Ok(AppendResponse::Success),
         };
         self.follow_guard();
-        self.end_hibernation(!matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)));
+        self.end_hibernation(!matches!(response, Ok(AppendResponse::HigherVote(_)) | Err(_)));
         encode_response(&response.map_err(|error| self.raft_error(&error))?)
     }
 
     async fn vote(&self, request: Bytes, pre: bool) -> Result<Bytes, ApiError> {
-        let request: VoteRequest<Types> = decode(&request)?;
+        let own_vote = self.raft.metrics().borrow_watched().vote;
+        let request = decode_vote_request(&request, own_vote)?;
         let mut floor = self.peers.guard().floor(self.id)?;
         floor.last = floor.last.max(self.join_floor.get());
         let higher = floor.higher_vote(&request.vote);
         if higher.is_some() || request.last_log_id < floor.last {
-            let own_vote = self.raft.metrics().borrow_watched().vote;
             return encode_response(&VoteResponse::<Types>::new(
                 higher.unwrap_or(own_vote),
                 floor.last,
                 false,
             ));
         }
-        // The old leader itself requests a transfer, so its lease does not matter.
-        if !request.leadership_transfer {
+        // If the present leader has requested a transfer, its lease does not matter. A delayed transfer of an
+        // earlier leader must respect it.
+        if request.leadership_transfer_from != Some(own_vote) {
             let reject =
                 |reason: &str| Err(ApiError::Unavailable(format!("partition {}: {reason}", self.id)));
             if clock::now() < *self.gate.votes_from.lock() {

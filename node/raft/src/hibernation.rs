@@ -40,8 +40,8 @@ use openraft::{ReadPolicy, ServerState};
 use super::Group;
 use super::rollback::FolderState;
 
-/// Number of heartbeat intervals without an accepted announcement after which a member starts its timer. With
-/// the next tick, it starts an election, at about the same time as a member that is awake.
+/// Number of heartbeat intervals without an accepted announcement after which a member starts its timer. It
+/// then starts an election, at about the same time as a member that is awake.
 const ANNOUNCEMENT_INTERVALS_MAX: u32 = 4;
 /// The same for the leader. It is higher, because the heartbeats of all groups would add to the load that
 /// delays the answers.
@@ -218,21 +218,29 @@ impl Group {
         if std::mem::take(&mut timer.is_stopped) {
             assert!(timer.accepted_at.is_some(), "a timer stops only after an agreement to hibernate");
             self.count_wakeup();
-            self.raft.runtime_config().tick(!timer.is_deferred);
+            self.configure_timer(timer);
         }
     }
 
     fn stop_timer(&self, timer: &mut TimerState) {
         timer.accepted_at = Some(clock::now());
         if !std::mem::replace(&mut timer.is_stopped, true) {
-            self.raft.runtime_config().tick(false);
+            self.configure_timer(timer);
         }
     }
 
     fn set_deferred(&self, timer: &mut TimerState, is_deferred: bool) {
         if std::mem::replace(&mut timer.is_deferred, is_deferred) != is_deferred {
-            self.raft.runtime_config().tick(!is_deferred && !timer.is_stopped);
+            self.configure_timer(timer);
         }
+    }
+
+    /// Passes the state of the timer to openraft, which has one switch for heartbeats and one for elections.
+    pub(crate) fn configure_timer(&self, timer: &TimerState) {
+        let is_running = !timer.is_stopped && !timer.is_deferred;
+        let config = self.raft.runtime_config();
+        config.tick(is_running);
+        config.elect(is_running && self.may_campaign.load(Ordering::Relaxed));
     }
 
     /// Delays the election of this replica, or ends the delay. The replica still votes. A message from a

@@ -210,7 +210,7 @@ fn decode_mark<T: serde::de::DeserializeOwned>(bytes: Option<Bytes>) -> io::Resu
 }
 
 fn encode_mark<T: serde::Serialize>(value: &T) -> io::Result<Bytes> {
-    postcard::to_stdvec(value).map(Bytes::from).map_err(io::Error::other)
+    postcard::to_vec(value).map(Bytes::from).map_err(io::Error::other)
 }
 
 impl RaftLogReader<Types> for LogStore {

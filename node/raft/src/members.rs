@@ -76,7 +76,7 @@ impl Group {
         let membership = stored.membership();
         Members {
             configurations: membership.get_joint_config().iter().map(node_ids).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             is_committed: stored.log_id() == current.committed_membership_config.log_id(),
             log_id: *stored.log_id(),
         }

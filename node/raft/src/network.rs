@@ -18,11 +18,11 @@ use flotilla_proto::peer;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
 use super::snapshot_sender::{self, DurableState};
@@ -40,6 +40,29 @@ const SLOW_APPEND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Header of an append: vote, previous log id, commit index.
 pub(super) type AppendHead = (Vote, Option<LogId>, Option<LogId>);
+
+/// The answer to an append. Its encoding must not change, because nodes of two versions exchange it.
+#[derive(Serialize, Deserialize)]
+pub(super) enum AppendResponse {
+    /// The log contains all entries of the append.
+    Success,
+    /// No version sends this.
+    Reserved,
+    /// The log lacks the entry before them.
+    Conflict,
+    /// The sender is no longer the leader.
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<Types>> for AppendResponse {
+    fn from(result: AppendResult<Types>) -> AppendResponse {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+}
 
 /// Creates the connections of one group to other nodes.
 #[derive(Clone)]
@@ -67,8 +90,10 @@ pub struct Connection {
     acknowledged_index: LogIndex,
     /// Time of the last append.
     sent_at: Option<clock::Instant>,
-    /// Whether the connection has carried entries. openraft has separate ones for its heartbeats.
+    /// Whether the connection has carried entries.
     sends_entries: bool,
+    /// Whether openraft uses the connection only for its heartbeats.
+    sends_heartbeats: bool,
     /// Whether the connection transfers a Raft snapshot. Each transfer has its own connection.
     sends_snapshot: bool,
 }
@@ -84,8 +109,13 @@ impl RaftNetworkFactory<Types> for Network {
             acknowledged_index: 0,
             sent_at: None,
             sends_entries: false,
+            sends_heartbeats: false,
             sends_snapshot: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &openraft::BasicNode) -> Connection {
+        Connection { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -115,34 +145,36 @@ impl Connection {
         Some(self.network.peers.recipient(self.target, self.network.group))
     }
 
-    /// Updates the acknowledged index of the target, and reports if the target has lost entries.
+    /// Converts the response for openraft. Updates the acknowledged index of the target, and reports if the
+    /// target has lost entries.
     fn track_response(
         &mut self,
         request: &AppendEntriesRequest<Types>,
-        response: &AppendEntriesResponse<Types>,
-    ) {
-        let previous_index = request.prev_log_id.map_or(0, |id| id.index);
-        match response {
-            AppendEntriesResponse::Success => {
-                let end = request.entries.last().map_or(previous_index, |entry| entry.log_id.index);
-                self.acknowledged_index = self.acknowledged_index.max(end);
-            }
-            AppendEntriesResponse::PartialSuccess(end) => {
+        response: AppendResponse,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        match (response, request.prev_log_id) {
+            (AppendResponse::Success, previous) => {
+                let end = request.entries.last().map(|entry| entry.log_id).or(previous);
                 self.acknowledged_index = self.acknowledged_index.max(end.map_or(0, |id| id.index));
+                Ok(Ok(end))
             }
-            AppendEntriesResponse::Conflict
-                if previous_index <= self.acknowledged_index && self.acknowledged_index > 0 =>
-            {
-                tracing::error!(
-                    group = self.network.group.0,
-                    node = self.target.0,
-                    acknowledged_index = self.acknowledged_index,
-                    previous_index,
-                    "a replica has lost entries that it had acknowledged; the leader sends them again"
-                );
-                self.acknowledged_index = 0;
+            (AppendResponse::Conflict, Some(previous)) => {
+                if previous.index <= self.acknowledged_index && self.acknowledged_index > 0 {
+                    tracing::error!(
+                        group = self.network.group.0,
+                        node = self.target.0,
+                        acknowledged_index = self.acknowledged_index,
+                        previous_index = previous.index,
+                        "a replica has lost entries that it had acknowledged; the leader sends them again"
+                    );
+                    self.acknowledged_index = 0;
+                }
+                Ok(Err(AppendError::Conflict { log_id: previous, hint: None }))
             }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+            (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (AppendResponse::Conflict | AppendResponse::Reserved, _) => {
+                Err(unreachable("the answer does not match the append"))
+            }
         }
     }
 
@@ -174,6 +206,10 @@ impl Connection {
     /// Completes when an append counts as lost. A slow node or link still carries it, and a second copy would
     /// only queue up behind the first one.
     async fn wait_until_lost(&self, check_interval: Duration) {
+        if self.sends_heartbeats {
+            // openraft sends the next heartbeat only after this one has ended.
+            return clock::sleep(self.network.heartbeat).await;
+        }
         let started = clock::now();
         loop {
             clock::sleep(check_interval).await;
@@ -225,7 +261,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let head: AppendHead = (request.vote, request.prev_log_id, request.leader_commit);
         let entries = request.entries.iter().map(encode_entry).collect::<Result<Vec<Bytes>, _>>();
         let entries = entries.map_err(|e| RPCError::Network(NetworkError::new(&io::Error::other(e))))?;
@@ -253,9 +289,7 @@ impl RaftNetworkV2<Types> for Connection {
             () = self.wait_until_lost(option.soft_ttl()) => return Err(unreachable("no answer to an append")),
         };
         self.received_commit = request.leader_commit;
-        let response = decode_body(&response)?;
-        self.track_response(&request, &response);
-        Ok(response)
+        self.track_response(&request, decode_body(&response)?)
     }
 
     async fn vote(

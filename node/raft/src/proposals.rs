@@ -25,6 +25,7 @@ use flotilla_proto::api_error::ApiError;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::error::{ClientWriteError, Fatal};
+use openraft::raft::WriteOption;
 use openraft::raft::WriteResult;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tracing::Span;
@@ -124,7 +125,7 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
                 (Proposal(proposal.command), (proposal.reply, span, proposal.share))
             });
             let (commands, replies): (Vec<Proposal>, Vec<_>) = started.unzip();
-            match raft.client_write_many(commands).await {
+            match raft.client_write_many(commands, WriteOption::default()).await {
                 Ok(mut results) => {
                     let log = &log;
                     let raft = &raft;

@@ -21,6 +21,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use flotilla_log::{GroupLog, Lanes};
+use flotilla_model::DecodeError;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, FolderMark};
@@ -159,7 +160,7 @@ impl RollbackGuard {
     ///
     /// # Errors
     /// If an answer cannot be decoded. The state then remains.
-    pub fn set_floors(&self, ends: &[peer::LogEnd]) -> Result<(), postcard::Error> {
+    pub fn set_floors(&self, ends: &[peer::LogEnd]) -> Result<(), DecodeError> {
         let mut state = self.state.lock();
         for end in ends {
             state.floors.entry(PartitionId(end.group)).or_default().raise(postcard::from_bytes(&end.body)?);
@@ -220,7 +221,7 @@ impl super::Group {
         if !self.may_campaign.load(Ordering::Relaxed) && self.has_reached_floor() {
             assert!(!self.join_floor.is_pending(), "an empty replica never starts an election");
             self.may_campaign.store(true, Ordering::Relaxed);
-            self.raft.runtime_config().elect(true);
+            self.configure_timer(&self.timer.lock());
         }
     }
 }

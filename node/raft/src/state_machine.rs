@@ -208,8 +208,11 @@ impl StateMachine {
     fn publish(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Reply)>) -> io::Result<()> {
         assert!(replies.len() <= BATCH_MAX, "a reply waits for at most one batch");
         let Some(applied) = self.mark.applied else { return Ok(()) };
-        let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
-            .map_err(io::Error::other)?;
+        let mark = postcard::serialize_with_flavor(
+            &(&self.mark, &*self.history.lock()),
+            Vec::with_capacity(MARK_BYTES),
+        )
+        .map_err(io::Error::other)?;
         self.machine.lock().publish(applied.index, mark).map_err(io::Error::other)?;
         let previous = self.published.swap(applied.index, Ordering::SeqCst);
         assert!(

@@ -240,8 +240,7 @@ async fn group_without_other_members_hibernates_until_another_node_calls() {
     group.read_fence().await.expect("a hibernating leader serves reads");
     assert!(group.is_hibernating());
     let vote = group.raft.metrics().borrow_watched().vote;
-    let request =
-        openraft::raft::VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer: false };
+    let request = openraft::raft::VoteRequest::<Types>::new(vote, None);
     let request = super::types::encode(&request).expect("encodes");
     let _ = group.vote(request, true).await;
     group.update_timer();
@@ -256,6 +255,25 @@ impl Group {
         self.wait_ready(Duration::from_secs(20)).await.expect("ready");
         self.read_fence().await.expect("the read fence must succeed");
     }
+}
+
+#[test]
+fn messages_keep_the_encoding_of_version_0_2() {
+    use network::AppendResponse;
+    use types::{Vote, encode};
+    let (candidate, leader) = (Vote::new(4, 2), Vote::new_committed(3, 1));
+    assert_eq!(encode(&AppendResponse::Success).unwrap(), [0][..]);
+    assert_eq!(encode(&AppendResponse::Conflict).unwrap(), [2][..]);
+    assert_eq!(encode(&AppendResponse::HigherVote(candidate)).unwrap(), [3, 4, 2, 0][..]);
+
+    let authority = |bytes: &'static [u8]| {
+        let request = handler::decode_vote_request(&Bytes::from_static(bytes), leader).unwrap();
+        assert_eq!((request.vote, request.last_log_id), (candidate, None));
+        request.leadership_transfer_from
+    };
+    assert_eq!(authority(&[4, 2, 0, 0, 0]), None);
+    assert_eq!(authority(&[4, 2, 0, 0, 1]), Some(leader));
+    assert_eq!(authority(&[4, 2, 0, 0, 1, 2, 3, 1]), Some(Vote::new_committed(2, 3)));
 }
 
 #[test]

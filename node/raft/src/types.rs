@@ -1,6 +1,7 @@
 //! The openraft type configuration of all groups, and the encoding of log entries.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_model::EncodeError;
 use openraft::alias::{LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
@@ -53,13 +54,13 @@ pub struct Mark {
 
 /// Returns the encoded mark of a restored state at `index`, with these voters. The state looks
 /// like the result of a log that the first one wrote in term 0, and that all have purged since.
-pub fn restored_mark(voters: &[flotilla_model::ids::NodeId], index: u64) -> Result<Vec<u8>, postcard::Error> {
+pub fn restored_mark(voters: &[flotilla_model::ids::NodeId], index: u64) -> Result<Vec<u8>, EncodeError> {
     use openraft::vote::RaftLeaderId as _;
     let leader =
         openraft::alias::LeaderIdOf::<Types>::new(0, voters.first().map_or(0, |node| node.0)).to_committed();
     let members = Membership::new_with_defaults(vec![voters.iter().map(|node| node.0).collect()], []);
     let membership = StoredMembership::new(Some(LogId::new(leader, 0)), members);
-    postcard::to_stdvec(&Mark { applied: Some(LogId::new(leader, index)), membership })
+    postcard::to_vec(&Mark { applied: Some(LogId::new(leader, index)), membership })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,13 +72,13 @@ enum EntryHeader {
 
 /// Encodes an entry for the log: length of the header (u32, little endian), header (log id and type, as
 /// postcard), command. Decoding does not copy the command.
-pub fn encode_entry(entry: &Entry) -> Result<Bytes, postcard::Error> {
+pub fn encode_entry(entry: &Entry) -> Result<Bytes, EncodeError> {
     let (head, command) = match &entry.payload {
         EntryPayload::Blank => (EntryHeader::Blank, &[][..]),
         EntryPayload::Normal(proposal) => (EntryHeader::Normal, &proposal.0[..]),
         EntryPayload::Membership(membership) => (EntryHeader::Membership(membership.clone()), &[][..]),
     };
-    let head = postcard::to_stdvec(&(&entry.log_id, head))?;
+    let head = postcard::to_vec(&(&entry.log_id, head))?;
     let mut body = BytesMut::with_capacity(4 + head.len() + command.len());
     body.put_u32_le(u32::try_from(head.len()).unwrap_or(u32::MAX));
     body.put_slice(&head);
@@ -99,6 +100,6 @@ pub fn decode_entry(body: &Bytes) -> Option<Entry> {
 }
 
 /// Encodes a message between replicas.
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(value).map(Bytes::from)
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, EncodeError> {
+    postcard::to_vec(value).map(Bytes::from)
 }

@@ -178,7 +178,7 @@ impl RemoteBuilder {
             memory_bytes: job.memory_bytes,
         };
         let description =
-            postcard::to_stdvec(&description).map_err(|error| Status::internal(error.to_string()))?;
+            postcard::to_vec(&description).map_err(|error| Status::internal(error.to_string()))?;
         let (requests, stream) = mpsc::channel(QUEUED_PIECES_MAX);
         let _ = requests.send(piece_of(description)).await;
         let accepted = tokio::time::timeout(ACCEPT_TIMEOUT, client.build(ReceiverStream::new(stream))).await;

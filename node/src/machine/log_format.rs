@@ -25,6 +25,7 @@ use flotilla_model::ids::CollectionId;
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
+use flotilla_model::{DecodeError, EncodeError};
 use flotilla_raft::machine::Rejection;
 use flotilla_storage::row::StoredRow;
 use serde::{Deserialize, Serialize};
@@ -134,7 +135,7 @@ fn upsert_if(
 
 impl Command {
     /// Encodes the command in the newest layout.
-    pub fn encode(&self) -> Result<Bytes, postcard::Error> {
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let derived = if let Operation::Patch(_, rules) = &self.body { Some(&rules.derived) } else { None };
         let updates = if let Operation::Patch(_, rules) = &self.body { Some(&rules.updates) } else { None };
         if self.in_place.is_some() || updates.is_some_and(|updates| !updates.is_empty()) {
@@ -164,19 +165,18 @@ impl Command {
     }
 }
 
-fn encode_entry(entry: &impl Serialize, derived: Option<&DerivedVectors>) -> Result<Bytes, postcard::Error> {
-    // A buffer that grows would copy the records of a large command again, and `to_extend` copies each
-    // byte separately.
-    let mut bytes = postcard::to_io(entry, Vec::with_capacity(encoded_size(entry)))?;
+fn encode_entry(entry: &impl Serialize, derived: Option<&DerivedVectors>) -> Result<Bytes, EncodeError> {
+    // A buffer that grows would copy the records of a large command again.
+    let mut bytes = postcard::serialize_with_flavor(entry, Vec::with_capacity(encoded_size(entry)))?;
     if let Some(derived) = derived.filter(|derived| **derived != DerivedVectors::default()) {
-        bytes = postcard::to_extend(derived, bytes)?;
+        bytes = postcard::serialize_with_flavor(derived, bytes)?;
     }
     Ok(bytes.into())
 }
 
 /// Returns the size of a value in a log entry, in bytes.
 pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+    postcard::serialized_size(value).unwrap_or(0)
 }
 
 /// Whether an entry has an older layout of an operation that [needs an
@@ -203,7 +203,7 @@ pub(super) fn linear_work(entry: &[u8]) -> usize {
     entry.len() * if matches!(entry, [COMMAND_VERSION | PATCHES_VERSION, 0, ..]) { 1 } else { 16 }
 }
 
-fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
+fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, DecodeError> {
     if version == PATCHES_VERSION {
         let (mut command, parts, stamp, in_place): (Command, Option<_>, _, _) = postcard::from_bytes(entry)?;
         if let (Operation::Patch(_, rules), Some(parts)) = (&mut command.body, parts) {

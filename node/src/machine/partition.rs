@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use flotilla_env::objects;
 use flotilla_meter::{self as meter, MILLISECOND, Usage};
+use flotilla_model::EncodeError;
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
@@ -335,7 +336,7 @@ impl PartitionMachine {
     }
 
     /// Encodes the machine's state for the manifest.
-    fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
+    fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::WindowDropped) {
             return self.encode_with(&Dedup::default());
@@ -344,7 +345,7 @@ impl PartitionMachine {
     }
 
     /// Encodes the machine's state with these deduplication windows.
-    fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, postcard::Error> {
+    fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, EncodeError> {
         let touched = self.published_state.touched.lock();
         let shared = SharedFiles {
             segments: self.signals.sharing.segments.lock().as_deref().cloned(),

@@ -2,6 +2,7 @@
 //! up to its mark. The format version of the manifest covers it.
 
 use flotilla_model::ids::{LogIndex, NodeId};
+use flotilla_model::{DecodeError, EncodeError};
 use flotilla_storage::{Digest, Fault};
 use serde::{Deserialize, Serialize};
 
@@ -56,11 +57,14 @@ pub fn encode(
     touched: &TouchedKeys,
     replaces: &PartitionReplacements,
     SharedFiles { segments, objects, timeline }: &SharedFiles,
-) -> Result<Vec<u8>, postcard::Error> {
+) -> Result<Vec<u8>, EncodeError> {
     let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
     let additions = Additions { version_offset: moves.version_offset, counts };
-    let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
-    timeline.encode(postcard::to_extend(&(additions, segments.clone().unwrap_or_default(), objects), bytes)?)
+    let bytes = postcard::to_vec(&(mark, dedup, digest, moves, touched, replaces))?;
+    timeline.encode(postcard::serialize_with_flavor(
+        &(additions, segments.clone().unwrap_or_default(), objects),
+        bytes,
+    )?)
 }
 
 /// Encodes the state of a restored partition at `index`, with these voters.
@@ -78,7 +82,7 @@ pub fn restored_state(
 
 impl PersistedState {
     /// The state of an older version can end before each part that follows its own fields.
-    pub fn decode(bytes: &[u8]) -> Result<PersistedState, postcard::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<PersistedState, DecodeError> {
         let (mut state, rest) = postcard::take_from_bytes::<PersistedState>(bytes)?;
         if !rest.is_empty() {
             let (Additions { version_offset, counts }, rest) = postcard::take_from_bytes(rest)?;
@@ -124,7 +128,7 @@ mod tests {
         let bytes =
             encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &Default::default()).unwrap();
         let first_layout =
-            postcard::to_stdvec(&(&b"mark"[..], &dedup, digest, &moves, &touched, &replaces)).unwrap();
+            postcard::to_vec(&(&b"mark"[..], &dedup, digest, &moves, &touched, &replaces)).unwrap();
         assert!(bytes.starts_with(&first_layout));
         assert_eq!(PersistedState::decode(&first_layout).unwrap().dedup, dedup);
         let decoded = PersistedState::decode(&bytes).unwrap();

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::key_set::KeySet;
+use flotilla_model::{DecodeError, EncodeError};
 use flotilla_storage::PastState;
 use serde::{Deserialize, Serialize};
 
@@ -183,14 +184,17 @@ pub struct Timeline {
 
 impl Timeline {
     /// Appends the timeline. The fields that older versions lack follow the others.
-    pub fn encode(&self, bytes: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
+    pub fn encode(&self, bytes: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
         let durations: Vec<u64> =
             self.events.iter().map(|event| event.last_ms.saturating_sub(event.time_ms)).collect();
-        postcard::to_extend(&(self, self.last_server_work, &self.inserts, &self.new_keys, durations), bytes)
+        postcard::serialize_with_flavor(
+            &(self, self.last_server_work, &self.inserts, &self.new_keys, durations),
+            bytes,
+        )
     }
 
     /// Decodes the timeline of this or an older version.
-    pub fn decode(bytes: &[u8]) -> Result<Timeline, postcard::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Timeline, DecodeError> {
         let (mut timeline, rest) = postcard::take_from_bytes::<Timeline>(bytes)?;
         let mut durations = vec![0; timeline.events.len()];
         if !rest.is_empty() {

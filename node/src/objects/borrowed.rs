@@ -51,7 +51,7 @@ impl ObjectTier {
         if remaining.len() == listed.len() {
             return Ok(());
         }
-        let value = postcard::to_stdvec(&remaining).map_err(|error| ApiError::Internal(error.to_string()))?;
+        let value = postcard::to_vec(&remaining).map_err(|error| ApiError::Internal(error.to_string()))?;
         self.swap_entry(&name, &map, value).await
     }
 }

@@ -187,7 +187,7 @@ impl ObjectTier {
         next: &Claim,
         former: &[ListedClaim],
     ) -> Result<(), String> {
-        let value = postcard::to_stdvec(next).map_err(|error| error.to_string())?;
+        let value = postcard::to_vec(next).map_err(|error| error.to_string())?;
         self.swap_entry(CLAIM_ENTRY, map, value).await.map_err(|error| error.to_string())?;
         let map = self.meta.read_map(CHANGE_TIMEOUT).await.map_err(|error| error.to_string())?;
         if Claim::of(&map).as_ref() != Some(next) {

@@ -86,7 +86,7 @@ fn member_nodes(collection: &CollectionPlacement, id: PartitionId) -> BTreeSet<N
 fn encode_spec(spec: &CollectionSpec) -> Vec<u8> {
     let mut bytes = spec_to_wire(spec).encode_to_vec();
     // A vector that was dropped and added again has the same description.
-    bytes.extend(postcard::to_stdvec(&spec.vector_slots).unwrap_or_default());
+    bytes.extend(postcard::to_vec(&spec.vector_slots).unwrap_or_default());
     bytes
 }
 
@@ -217,7 +217,7 @@ impl Replica {
         if let Some(reason) = self.quarantine_reason() {
             return Err(std::io::Error::other(reason));
         }
-        let encoded = postcard::to_stdvec(&note).map_err(std::io::Error::other)?;
+        let encoded = postcard::to_vec(&note).map_err(std::io::Error::other)?;
         Ok(self.group.leave_note(note.position, &encoded).await?.then_some(note))
     }
 }

@@ -368,7 +368,7 @@ impl PinnedPartition {
 
 /// Encodes hidden keys for a router, which only returns them.
 pub fn encode_keys(keys: &KeySet) -> Vec<u8> {
-    if keys.is_empty() { Vec::new() } else { postcard::to_stdvec(keys).unwrap_or_default() }
+    if keys.is_empty() { Vec::new() } else { postcard::to_vec(keys).unwrap_or_default() }
 }
 
 fn missing_cut() -> ApiError {

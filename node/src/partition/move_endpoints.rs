@@ -76,7 +76,7 @@ impl Replica {
             Err(StepError::Rejected(rejection)) => Err(rejection),
             Err(StepError::Failed(error)) => return Err(error),
         };
-        postcard::to_stdvec(&reply).map_err(|e| ApiError::Internal(e.to_string()))
+        postcard::to_vec(&reply).map_err(|e| ApiError::Internal(e.to_string()))
     }
 }
 

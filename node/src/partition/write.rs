@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock;
 use flotilla_meta::PATCHES_COMMAND_SET;
+use flotilla_model::EncodeError;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
@@ -256,7 +257,7 @@ impl Replica {
     /// Proposes an encoded command with this number of rows. `pause` is that of the caller, if it has one.
     pub(super) async fn propose_entry(
         &self,
-        entry: Result<Bytes, postcard::Error>,
+        entry: Result<Bytes, EncodeError>,
         rows: usize,
         pause: Option<&ProposalPause>,
     ) -> Result<Reply, ApiError> {

@@ -63,7 +63,7 @@ async fn share_jumps(meta: &MetaGroup) {
         expected.as_ref().and_then(|entry| postcard::from_bytes(entry).ok()).unwrap_or_default();
     let jumps = clock::steady().merge_jumps(&stored);
     if jumps != stored
-        && let Ok(value) = postcard::to_stdvec(&jumps)
+        && let Ok(value) = postcard::to_vec(&jumps)
     {
         let change = Change::SwapEntry { name: JUMPS_ENTRY.to_owned(), expected, value: value.into() };
         // The next pass repeats it.

@@ -80,7 +80,7 @@ impl MembershipReconciler {
         let mut settled = HashSet::<PartitionId>::new();
         let mut settled_for = (self.node.meta.map(), Vec::new());
         let mut pause = ScanPause::default();
-        for tick in 0_u64.. {
+        for tick in 0..u64::MAX {
             ticks.tick().await;
             let map = self.node.meta.map();
             let unfit = self.node.peers.contacts().unfit();

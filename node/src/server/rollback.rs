@@ -85,7 +85,7 @@ impl StoredMarks {
     fn write(&self, folder: &Path) -> std::io::Result<()> {
         fs::write_atomic_with(&folder.join(MARKS_FILE), |file| {
             let FileIdentity { inode, created } = file.identity()?;
-            let body = postcard::to_stdvec(&(self, inode, created)).map_err(std::io::Error::other)?;
+            let body = postcard::to_vec(&(self, inode, created)).map_err(std::io::Error::other)?;
             file.write_at(&[&crc32fast::hash(&body).to_le_bytes()[..], &body].concat(), 0)
         })
     }

@@ -172,7 +172,7 @@ pub(super) async fn run(registry: Arc<Registry>, peers: Arc<Peers>, meta: Arc<Me
     let mut state = SlowState::default();
     let mut last = SpeedSample::take(&lanes);
     let mut limit = memory::cpu_limit();
-    for tick in 1_u64.. {
+    for tick in 1..u64::MAX {
         clock::sleep(TICK).await;
         let sample = SpeedSample::take(&lanes);
         let seconds = (sample.at - last.at).max(TICK).as_secs_f64();

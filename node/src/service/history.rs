@@ -219,7 +219,7 @@ pub(super) fn branch_from_wire(request: shard::CommitBranchRequest) -> Result<Ch
     for (ordinal, start) in
         request.partitions.iter().enumerate().filter(|(_, start)| !start.objects.is_empty())
     {
-        let objects = postcard::to_stdvec(&Vec::from_iter(objects_from_wire(&start.objects)));
+        let objects = postcard::to_vec(&Vec::from_iter(objects_from_wire(&start.objects)));
         entries.push((objects_entry(id, ordinal), objects.unwrap_or_default().into()));
     }
     let nodes = replicas.iter().map(|voters| voters[0]).collect();

@@ -51,6 +51,6 @@ pub async fn held_objects(
     let replica = registry.replica(id, Epoch(0), timeout).await?;
     let replica = replica.ok_or_else(|| ApiError::NotFound("replica of partition", id.to_string()))?;
     replica.group().wait_applied(query.applied_min).await?;
-    let held = postcard::to_stdvec(&replica.worker.held_objects(query.objects));
+    let held = postcard::to_vec(&replica.worker.held_objects(query.objects));
     Ok(peer::Envelope { to: None, body: held.map_err(|error| ApiError::Internal(error.to_string()))?.into() })
 }

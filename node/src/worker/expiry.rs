@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock;
 use flotilla_meta::STEPS_COMMAND_SET;
+use flotilla_model::EncodeError;
 use flotilla_storage::Fault;
 use flotilla_storage::store::Store;
 
@@ -71,7 +72,7 @@ impl WorkerState {
         let _ = tokio::time::timeout(CHECK_INTERVAL, self.expiry_wake.notified()).await;
     }
 
-    fn encode_expiry(&self, body: Operation) -> Result<Bytes, postcard::Error> {
+    fn encode_expiry(&self, body: Operation) -> Result<Bytes, EncodeError> {
         let command = Command::new(self.collection, None, body);
         if !self.group.peers().version().is_active(STEPS_COMMAND_SET) {
             return command.encode();

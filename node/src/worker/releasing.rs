@@ -148,7 +148,7 @@ impl WorkerState {
     async fn ask(&self, node: NodeId, query: &HeldObjectsQuery) -> Option<BTreeSet<ObjectId>> {
         let peers = self.group.peers();
         let to = Some(peers.recipient(node, self.group.id()));
-        let request = peer::Envelope { to, body: postcard::to_stdvec(query).ok()?.into() };
+        let request = peer::Envelope { to, body: postcard::to_vec(query).ok()?.into() };
         let response = peers.peer(node).ok()?.held_objects(request).await;
         let response =
             response.inspect_err(|error| tracing::debug!(%node, %error, "cannot ask for held objects"));

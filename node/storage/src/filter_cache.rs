@@ -194,7 +194,7 @@ struct Budgeted<T> {
 
 impl<T> Budgeted<T> {
     fn of(bytes: usize, value: T, budget: &Arc<CodeBudget>) -> Option<Budgeted<T>> {
-        budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
+        budget.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
         Some(Budgeted { value, bytes, budget: Arc::clone(budget) })
     }
 }

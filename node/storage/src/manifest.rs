@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use flotilla_model::DecodeError;
 use flotilla_model::ids::LogIndex;
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
@@ -94,19 +95,19 @@ impl Manifest {
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
         let mut format = FORMAT_WITHOUT_PATCHES;
-        let mut body = postcard::to_allocvec(&(self, origins, &self.rows));
+        let mut body = postcard::to_vec(&(self, origins, &self.rows));
         if !self.patches.is_empty() {
             format = FORMAT;
-            body = body.and_then(|body| postcard::to_extend(&self.patches, body));
+            body = body.and_then(|body| postcard::serialize_with_flavor(&self.patches, body));
         }
         if let Some(history) = &self.history {
-            body = body.and_then(|body| postcard::to_io(history, body));
+            body = body.and_then(|body| postcard::serialize_with_flavor(history, body));
         }
         let body = body.map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
         format.encode(Path::new(MANIFEST), &body)
     }
 
-    fn decode(version: u32, body: &[u8]) -> Result<Manifest, postcard::Error> {
+    fn decode(version: u32, body: &[u8]) -> Result<Manifest, DecodeError> {
         let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(body)?;
         if !rest.is_empty() {
             let (origins, rest) = postcard::take_from_bytes::<Vec<SegmentOrigin>>(rest)?;

@@ -84,7 +84,7 @@ impl PastSegment {
         assert!(deletions.iter().all(|(_, mark)| *mark != 0), "a live row stays in a present segment");
         let path = segment.dir().join(DELETIONS);
         let body =
-            postcard::to_allocvec(&deletions).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+            postcard::to_vec(&deletions).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         fs::write_atomic(&path, &FORMAT.encode(&path, &body)?).at_path(&path)?;
         let first_overwrite = segment.patches().first_overwrite();
         let entry = PastEntry {

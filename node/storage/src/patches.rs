@@ -79,5 +79,5 @@ pub(crate) type PatchCallback<'a> = dyn FnMut(Patch<'_>, Option<u64>) -> Result<
 
 /// Encodes a patch or a state. Their serialization cannot fail.
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::with_capacity(64)).unwrap_or_default()
+    postcard::serialize_with_flavor(value, Vec::with_capacity(64)).unwrap_or_default()
 }

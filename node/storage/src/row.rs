@@ -18,6 +18,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record, Vector};
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
+use flotilla_model::{DecodeError, EncodeError};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
@@ -176,12 +177,12 @@ impl StoredRow {
     }
 
     /// Returns the decoded payload, without the expiry time.
-    pub fn decode(&self) -> Result<Payload, postcard::Error> {
+    pub fn decode(&self) -> Result<Payload, DecodeError> {
         decode_payload(&self.payload)
     }
 
     /// Replaces the payload and keeps the expiry time.
-    pub fn replace_payload(&mut self, payload: &Payload) -> Result<(), postcard::Error> {
+    pub fn replace_payload(&mut self, payload: &Payload) -> Result<(), EncodeError> {
         self.payload = encode_expiring(payload, self.expires_at_ms())?;
         Ok(())
     }
@@ -263,29 +264,28 @@ pub fn push_expiry(expires_at_ms: u64, output: &mut Vec<u8>) {
 }
 
 /// Encodes a payload with the expiry time `expires_at_ms`, if there is one.
-pub fn encode_expiring(payload: &Payload, expires_at_ms: Option<u64>) -> Result<Bytes, postcard::Error> {
+pub fn encode_expiring(payload: &Payload, expires_at_ms: Option<u64>) -> Result<Bytes, EncodeError> {
     // A buffer of the exact size never grows, and becomes `Bytes` without another allocation.
-    let payload_bytes: usize =
-        postcard::serialize_with_flavor(payload, postcard::ser_flavors::Size::default())?;
+    let payload_bytes: usize = postcard::serialized_size(payload)?;
     let expiry_bytes = expires_at_ms.map_or(0, |time| EXPIRY_PREFIX.len() + size_of_val(&time));
     let mut buffer = Vec::with_capacity(expiry_bytes + payload_bytes);
     if let Some(expires_at_ms) = expires_at_ms {
         push_expiry(expires_at_ms, &mut buffer);
     }
-    postcard::to_extend(payload, buffer).map(Bytes::from)
+    postcard::serialize_with_flavor(payload, buffer).map(Bytes::from)
 }
 
 /// Encodes a payload without an expiry time.
-pub fn encode_payload(payload: &Payload) -> Result<Bytes, postcard::Error> {
-    postcard::to_allocvec(payload).map(Bytes::from)
+pub fn encode_payload(payload: &Payload) -> Result<Bytes, EncodeError> {
+    postcard::to_vec(payload).map(Bytes::from)
 }
 
 /// Decodes a stored payload. Trailing bytes are an error.
-pub fn decode_payload(bytes: &[u8]) -> Result<Payload, postcard::Error> {
+pub fn decode_payload(bytes: &[u8]) -> Result<Payload, DecodeError> {
     let (expires_at_ms, payload) = split_expiry(bytes);
     let is_truncated = expires_at_ms.is_none() && payload.starts_with(&EXPIRY_PREFIX);
     let (payload, rest) = postcard::take_from_bytes(payload)?;
-    if rest.is_empty() && !is_truncated { Ok(payload) } else { Err(postcard::Error::SerdeDeCustom) }
+    if rest.is_empty() && !is_truncated { Ok(payload) } else { Err(DecodeError::TrailingBytes) }
 }
 
 /// Waits until no other thread decodes a payload with very many maps, if this is one. Keep the result as long
@@ -368,11 +368,11 @@ mod tests {
         let row = StoredRow::from_domain(&record, &spec).unwrap();
         assert_eq!(row.vectors[0].values, [0.6, 0.0, 0.8, 0.0], "cosine: normalized");
         assert_eq!((row.vectors[0].norm, row.vectors[1].norm), (5.0, 1.0));
-        let bytes = postcard::to_allocvec(&row).unwrap();
+        let bytes = postcard::to_vec(&row).unwrap();
         let decoded: StoredRow = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(decoded, row);
         let kept = StoredRow { version: 1 << 50, ..row };
-        assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&kept).unwrap()), Ok(kept));
+        assert_eq!(postcard::from_bytes(&postcard::to_vec(&kept).unwrap()), Ok(kept));
         let restored = decoded.to_domain(&spec, 9).unwrap();
         assert_eq!(restored, Record { version: 9, ..record });
     }

@@ -41,7 +41,7 @@ impl RowDifference {
             changes: [before, after],
         };
         // A payload has no values for bytes.
-        let text = postcard::to_allocvec(&difference).ok()?.into_iter().map(char::from).collect();
+        let text = postcard::to_vec(&difference).ok()?.into_iter().map(char::from).collect();
         let payload = encode_payload(&Payload::from([(String::new(), Value::Text(text))])).ok()?;
         Some(StoredRow { payload, ..StoredRow::of_key(new.key.clone(), stored.version) })
     }

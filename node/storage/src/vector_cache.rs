@@ -170,7 +170,7 @@ impl VectorFile {
     /// Counts a read that has waited for the disk.
     pub fn record_miss(&self) {
         let cancel = |scans: u64| Some(scans.saturating_sub(SCANS_PER_MISS));
-        let _ = self.filtered_scans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, cancel);
+        let _ = self.filtered_scans.try_update(Ordering::Relaxed, Ordering::Relaxed, cancel);
     }
 
     /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and

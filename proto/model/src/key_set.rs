@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn stored_format_is_unchanged() {
-        let encoded = |set: &KeySet| postcard::to_allocvec(set).unwrap();
+        let encoded = |set: &KeySet| postcard::to_vec(set).unwrap();
         assert_eq!(encoded(&KeySet::Empty), [0]);
         assert_eq!(encoded(&hash(&[0]))[..2], [1, 1]);
         assert_eq!(encoded(&range(&[1], &[0]))[..2], [2, 1]);

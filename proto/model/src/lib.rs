@@ -46,7 +46,14 @@ pub mod template;
 pub mod tenant;
 mod violation;
 
+use std::convert::Infallible;
+
 pub use violation::Violation;
+
+/// The error of `postcard` when it writes to memory.
+pub type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+/// The error of `postcard` when it reads from memory.
+pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
 #[cfg(test)]
 mod tests;

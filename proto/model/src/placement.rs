@@ -518,11 +518,11 @@ mod tests {
     fn only_large_tables_omit_their_slots() {
         let small = collection("a".into(), 1);
         let table = CollectionTable::from([small.clone()]);
-        assert_eq!(postcard::to_stdvec(&table), postcard::to_stdvec(&vec![small]));
+        assert_eq!(postcard::to_vec(&table), postcard::to_vec(&vec![small]));
         let ids = 0..=crate::limits::SMALL_MAP_COLLECTIONS_MAX as u64;
         let mut table: CollectionTable = ids.map(|id| collection(id.to_string(), id)).collect();
         table.get_mut("7").unwrap().slots[5] = 1;
-        let bytes = postcard::to_stdvec(&table).unwrap();
+        let bytes = postcard::to_vec(&table).unwrap();
         assert!(bytes.len() < 100 * table.len());
         assert!(postcard::from_bytes(&bytes) == Ok(table));
     }

@@ -1,5 +1,6 @@
 //! Converts the schema of a collection in a backup.
 
+use flotilla_model::EncodeError;
 use flotilla_model::Violation;
 use flotilla_model::backup::{BaseState, Blob, BlobFile, BlobObject, PartitionContent};
 use flotilla_model::placement::ring_slots;
@@ -72,9 +73,9 @@ pub fn base_state_from_wire(state: &v1::BaseState) -> Result<BaseState, Violatio
 }
 
 /// Converts the base of an incremental backup.
-pub fn base_state_to_wire(state: &BaseState) -> Result<v1::BaseState, postcard::Error> {
+pub fn base_state_to_wire(state: &BaseState) -> Result<v1::BaseState, EncodeError> {
     let history = v1::HistoryPosition { id: state.history_id, log_index: state.log_index };
-    let owned_keys = postcard::to_stdvec(&state.owned)?;
+    let owned_keys = postcard::to_vec(&state.owned)?;
     Ok(v1::BaseState { history: Some(history), records: state.records, owned_keys })
 }
 

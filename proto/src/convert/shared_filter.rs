@@ -37,7 +37,7 @@ impl SharedFilter {
     /// Returns about the size of its message, in bytes.
     pub fn message_bytes(&self) -> usize {
         // In contrast to Protobuf, this format has no tags and lengths for small values.
-        2 * postcard::serialize_with_flavor(&*self.0, postcard::ser_flavors::Size::default()).unwrap_or(0)
+        2 * postcard::serialized_size(&*self.0).unwrap_or(0)
     }
 
     /// Converts the filter to a message.

@@ -92,7 +92,7 @@ impl PageBuilder {
 
     /// Adds a whole row. Has the errors of [`PageBuilder::finish_row`].
     pub fn add_record(&mut self, mut record: Record, spec: &CollectionSpec) -> Result<(), Violation> {
-        let payload = postcard::to_allocvec(&record.payload).map_err(ipc::failure)?;
+        let payload = postcard::to_vec(&record.payload).map_err(ipc::failure)?;
         meter::charge(5 * payload.len());
         for_each_field(&payload, |_| true, &mut |name, input| self.add_field(name, input))
             .map_err(ipc::failure)?;
@@ -107,7 +107,7 @@ impl PageBuilder {
     /// Returns the encoded shape, or the IPC message of the record batch.
     pub fn finish(self) -> Result<Vec<u8>, Violation> {
         match self.0 {
-            Page::Shape(shape) => postcard::to_allocvec(&shape).map_err(ipc::failure),
+            Page::Shape(shape) => postcard::to_vec(&shape).map_err(ipc::failure),
             Page::Batch(batch) => {
                 meter::charge(batch.progress.bytes);
                 ipc::encode_batch(&batch.finish().map_err(ipc::failure)?)

@@ -17,7 +17,7 @@ use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::FieldType;
 use flotilla_tests::seed::Seed;
 use half::bf16;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ fn with_values(values: serde_json::Value) -> Vec<Record> {
 }
 
 /// A low `variety` yields values of few types, which typed columns can contain.
-fn random_value(rng: &mut impl Rng, depth: u32, variety: u32) -> Value {
+fn random_value(rng: &mut impl RngExt, depth: u32, variety: u32) -> Value {
     let kind = if rng.random_ratio(1, 8) {
         0
     } else {
@@ -90,7 +90,7 @@ fn random_value(rng: &mut impl Rng, depth: u32, variety: u32) -> Value {
     }
 }
 
-fn random_fields<R: Rng>(rng: &mut R, names: &[&str], value: impl Fn(&mut R, usize) -> Value) -> Payload {
+fn random_fields<R: RngExt>(rng: &mut R, names: &[&str], value: impl Fn(&mut R, usize) -> Value) -> Payload {
     let mut fields = Payload::new();
     for (position, name) in names.iter().enumerate() {
         if rng.random_ratio(4, 5) {
@@ -100,7 +100,7 @@ fn random_fields<R: Rng>(rng: &mut R, names: &[&str], value: impl Fn(&mut R, usi
     fields
 }
 
-fn random_records(rng: &mut impl Rng) -> Vec<Record> {
+fn random_records(rng: &mut impl RngExt) -> Vec<Record> {
     const NAMES: [&str; 10] =
         ["a", "a.b", "", "key", "vector", "default", "multi", "text", "$original.a", "$fields"];
     let varieties = NAMES.map(|_| rng.random_range(0..4_096));
@@ -195,8 +195,7 @@ fn values_determine_the_type_of_their_column() {
     ] {
         let schema = schema_of([&with_values(values.clone())[..]]).unwrap();
         let column = schema.field_with_name("a").unwrap();
-        let found =
-            Some(column.data_type().clone()).filter(|_| !column.metadata().contains_key(JSON_METADATA));
+        let found = (!column.metadata().contains_key(JSON_METADATA)).then(|| column.data_type().clone());
         assert_eq!((found, schema.index_of("$original.a").is_ok()), (data_type, has_originals), "{values}");
     }
 }

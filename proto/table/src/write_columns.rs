@@ -54,7 +54,7 @@ impl WriteColumns {
             return Ok(());
         }
         let texts = values.iter().map(|value| {
-            let stored = postcard::to_allocvec(value).map_err(ipc::failure)?;
+            let stored = postcard::to_vec(value).map_err(ipc::failure)?;
             let mut text = Vec::new();
             json::write_stored(&mut &stored[..], DEPTH_MAX, &mut text).map_err(ipc::failure)?;
             String::from_utf8(text).map(Some).map_err(ipc::failure)

@@ -125,9 +125,8 @@ impl Model for LazyModel {
     }
 
     fn word_tokens(&self, word: &str) -> usize {
-        let encoding =
-            self.loaded().and_then(|encoder| catch_panic(|| encoder.tokenizer.encode_all(word)).ok());
-        encoding.map_or(word.len(), |encoding| encoding.len())
+        let count = self.loaded().and_then(|encoder| catch_panic(|| encoder.tokenizer.count(word)).ok());
+        count.unwrap_or(word.len())
     }
 
     fn embed(

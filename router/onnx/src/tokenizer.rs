@@ -1,7 +1,9 @@
 //! Converts texts into the tokens of a model, with bounded work for texts of any length.
 
+use std::borrow::Cow;
+
 use flotilla_models::Error;
-use tokenizers::{Encoding, PostProcessor, TruncationParams, truncate_encodings};
+use tokenizers::{EncodeOptions, Inputs, TruncationParams};
 
 use crate::failure::OrFaulty;
 use crate::settings::Settings;
@@ -21,6 +23,13 @@ pub(crate) struct Sequence {
     pub is_truncated: bool,
 }
 
+/// Enough of a text to reach the limit of tokens.
+struct Beginning {
+    text: String,
+    tokens: usize,
+    is_cut: bool,
+}
+
 pub(crate) struct Tokenizer {
     inner: tokenizers::Tokenizer,
     tokens_max: usize,
@@ -29,59 +38,69 @@ pub(crate) struct Tokenizer {
 
 impl Tokenizer {
     pub fn new(json: &[u8], settings: &Settings) -> Result<Tokenizer, Error> {
-        let mut inner = tokenizers::Tokenizer::from_bytes(json).or_faulty("cannot read `tokenizer.json`")?;
-        // The file contains the options of the last call before it was saved, not those of the model.
-        inner.with_padding(None).with_truncation(None).or_faulty(FAILURE)?;
+        let inner = tokenizers::from_bytes(json).or_faulty("cannot read `tokenizer.json`")?;
         Ok(Tokenizer { inner, tokens_max: settings.tokens_max, is_lowercased: settings.is_lowercased })
     }
 
     /// Encodes a text, after the query if there is one. The longer of the two is cut first.
     pub fn encode(&self, query: Option<&str>, text: &str) -> Result<Sequence, Error> {
-        let (first, mut is_truncated) = self.encode_beginning(query.unwrap_or(text))?;
-        let mut second = None;
-        if query.is_some() {
-            let (mut encoding, is_cut) = self.encode_beginning(text)?;
-            encoding.set_type_ids(vec![1; encoding.len()]);
-            is_truncated |= is_cut;
-            second = Some(encoding);
-        }
+        let templates = self.inner.get_post_processor();
+        let text = self.beginning(text)?;
+        let (input, tokens, is_cut) = match query.map(|query| self.beginning(query)).transpose()? {
+            None => (Inputs::from(text.text), templates.single().n_special() + text.tokens, text.is_cut),
+            Some(query) => {
+                let tokens = templates.pair().n_special() + query.tokens + text.tokens;
+                (Inputs::from((query.text, text.text)), tokens, query.is_cut || text.is_cut)
+            }
+        };
 
-        let processor = self.inner.get_post_processor();
-        let special_tokens = processor.map_or(0, |processor| processor.added_tokens(second.is_some()));
-        let max_length = self.tokens_max.saturating_sub(special_tokens);
-        let limit = TruncationParams { max_length, ..TruncationParams::default() };
-        let (mut first, mut second) = truncate_encodings(first, second, &limit).or_faulty(FAILURE)?;
-        for encoding in std::iter::once(&mut first).chain(&mut second) {
-            is_truncated |= !encoding.take_overflowing().is_empty();
-        }
-
-        let encoding = self.inner.post_process(first, second, true).or_faulty(FAILURE)?;
-        if encoding.is_empty() {
+        // The file contains the options of the last call before it was saved, not those of the model.
+        let options = EncodeOptions::default().without_padding();
+        let options = options.with_truncation(TruncationParams::new(self.tokens_max));
+        let encoding = self.inner.encode(input, &options).wait().or_faulty(FAILURE)?.pop();
+        let Some(encoding) = encoding.filter(|encoding| !encoding.is_empty()) else {
             return Err(Error::Rejected("a text has no tokens".to_owned()));
-        }
-        let ids = encoding.get_ids().to_vec();
-        Ok(Sequence { ids, type_ids: encoding.get_type_ids().to_vec(), is_truncated })
+        };
+        let type_ids = match encoding.type_ids() {
+            Some(type_ids) => type_ids.iter().map(|&id| id.into()).collect(),
+            None => vec![0; encoding.len()],
+        };
+        let is_truncated = is_cut || tokens > self.tokens_max;
+        Ok(Sequence { ids: encoding.ids().to_vec(), type_ids, is_truncated })
     }
 
-    /// Encodes enough of a text to reach the limit. Also returns whether a part of the text remains.
-    fn encode_beginning(&self, text: &str) -> Result<(Encoding, bool), Error> {
+    fn beginning(&self, text: &str) -> Result<Beginning, Error> {
         let text = text.trim();
+        let until = |end: usize| {
+            let part = self.in_case_of_model(&text[..end]);
+            Ok(Beginning {
+                tokens: self.count(&text[..end])?,
+                text: part.into_owned(),
+                is_cut: end < text.len(),
+            })
+        };
         let usual_end = text.floor_char_boundary(self.tokens_max * TOKEN_BYTES_USUAL);
         // A cut inside of a word could change its tokens.
         if usual_end < text.len()
-            && let Some((words, _)) = text[..usual_end].rsplit_once(' ')
+            && let Some(end) = text[..usual_end].rfind(' ')
         {
-            let encoding = self.encode_all(words)?;
-            if encoding.len() > self.tokens_max {
-                return Ok((encoding, true));
+            let words = until(end)?;
+            if words.tokens > self.tokens_max {
+                return Ok(words);
             }
         }
-        let end = text.floor_char_boundary(self.tokens_max * TOKEN_BYTES_MAX);
-        Ok((self.encode_all(&text[..end])?, end < text.len()))
+        until(text.floor_char_boundary(self.tokens_max * TOKEN_BYTES_MAX))
     }
 
-    pub fn encode_all(&self, text: &str) -> Result<Encoding, Error> {
-        let lowercased = self.is_lowercased.then(|| text.to_lowercase());
-        self.inner.encode_fast(lowercased.as_deref().unwrap_or(text), false).or_faulty(FAILURE)
+    /// Counts the tokens of a text, without special tokens.
+    pub fn count(&self, text: &str) -> Result<usize, Error> {
+        let options = EncodeOptions::no_specials().without_padding().without_truncation();
+        let mut tokens = Vec::new();
+        self.inner.encode_into(&self.in_case_of_model(text), &options, &mut tokens).or_faulty(FAILURE)?;
+        Ok(tokens.len())
+    }
+
+    fn in_case_of_model<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if self.is_lowercased { text.to_lowercase().into() } else { text.into() }
     }
 }

@@ -24,7 +24,7 @@ use flotilla_env::hooks::{FIND_DISK, OpenMode, VirtualDisk, VirtualFile};
 use flotilla_platform::FileInfo;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::content::FileContent;
 use self::tree::Tree;

@@ -84,7 +84,7 @@ fn check(op: FileOp, path: &Path) -> io::Result<()> {
     }
     let path = with_slashes(&path.to_string_lossy());
     for fault in active_faults.iter().filter(|fault| fault.op == op && path.contains(&fault.path)) {
-        if fault.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if fault.left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             fault.failed.fetch_add(1, Ordering::SeqCst);
             return Err(fault.failure.error());
         }

@@ -9,7 +9,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::load::{self, Workload};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use super::{COLLECTION, ClusterTest};

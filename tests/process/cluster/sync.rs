@@ -9,7 +9,7 @@ use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::cluster::disk::Disk;
 use flotilla_tests::cluster::tracer::{SYNCS, Tracer};
 use flotilla_tests::wait::eventually;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{COLLECTION, ClusterTest, assert_no_failures};
 

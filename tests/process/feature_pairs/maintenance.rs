@@ -10,7 +10,7 @@ use flotilla_proto::v1::collections_client::CollectionsClient;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::process::Service;
 use flotilla_tests::wait::eventually;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -29,7 +29,7 @@ const TRANSFER_BYTES_PER_SECOND: u64 = 100_000;
 /// Returns some keys of records that do not expire.
 fn lasting_keys(run: &mut Run, count: usize) -> Vec<u64> {
     let lasting = run.model.rows.iter().filter(|(_, row)| !row.content.is_due(DISTANT_MS - 1));
-    lasting.map(|(key, _)| *key).choose_multiple(&mut run.rng, count)
+    lasting.map(|(key, _)| *key).sample(&mut run.rng, count)
 }
 
 /// Waits until a fill has reached the gate. The fill continues at the end of the activity.

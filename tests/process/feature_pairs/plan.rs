@@ -3,7 +3,7 @@
 //! The features of a planned round end in the order in which they began. So if A precedes B, B begins during
 //! A, and A ends during B. With both orders, each step of a feature occurs during each other feature.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 

@@ -8,7 +8,7 @@ use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::seed;
 use flotilla_tests::wait::eventually;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use tonic::Status;

@@ -12,7 +12,7 @@ use flotilla_proto::v1::{self, WriteMode};
 use flotilla_tests::wait::eventually;
 use futures::channel::mpsc;
 use futures::stream;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _, SliceRandom as _};
 use serde_json::json;
 use tokio::task::JoinHandle;

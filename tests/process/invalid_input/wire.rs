@@ -9,7 +9,7 @@ use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::seed::Seed;
 use flotilla_tests::server::Server;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tonic::Code;
 
 use super::OPEN;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api, int_of, sort_key, vector_of};
 use flotilla_tests::seed::unit_vector;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 
@@ -146,7 +146,7 @@ async fn check_searches(
     let existing: Vec<(u64, u64)> = scanned.iter().map(|(key, value)| (*key, *value)).collect();
     let vectors: Vec<(u64, Vec<f32>)> =
         existing.iter().map(|(key, value)| (*key, unit_vector(*value, DIMS))).collect();
-    for (key, value) in existing.choose_multiple(rng, SEARCHES) {
+    for (key, value) in existing.sample(rng, SEARCHES) {
         let chosen_bucket = rng.random_bool(0.5).then(|| bucket(*key));
         let hits = exact(client, *value, chosen_bucket).await?;
         compare_hits(&hits, &vectors, *value, chosen_bucket)?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::seed::unit_vector;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::{COLLECTION, DIMS};

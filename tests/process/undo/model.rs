@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 
@@ -71,7 +71,7 @@ impl ModelRun {
 
     fn upsert(&mut self, name: &str, undo_step: usize) {
         let count = self.rng.random_range(1..KEYS) as usize;
-        let keys = (0..KEYS).map(|n| n * KEY_GAP).choose_multiple(&mut self.rng, count);
+        let keys = (0..KEYS).map(|n| n * KEY_GAP).sample(&mut self.rng, count);
         let records = self.new_records(keys);
         let list =
             Value::from_iter(records.iter().map(|(key, payload)| json!({"key": key, "payload": payload})));

@@ -16,7 +16,7 @@ use flotilla_tests::api::{self, Api};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 use tonic::{Code, Status};
 

@@ -8,7 +8,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_test_env::{Disk, DiskImage, FaultRates, PowerCut};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use turmoil::Sim;
 
 use crate::conditions::HostConditions;

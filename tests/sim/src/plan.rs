@@ -11,7 +11,7 @@ use flotilla_node::server::Options;
 use flotilla_node::worker::slot_moves::MoveLimits;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::focus::Focus;
 use crate::self_running::plan::{

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
 use anyhow::bail;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::seed::generator;
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use flotilla_proto::v1;
 use flotilla_proto::v1::aggregation::{Kind, Metric, Terms};
 use flotilla_proto::v1::aggregation_result::Kind as ResultKind;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tonic::Status;
 
 use super::{CallAnswer, Client, KeyEffect, coverage_indexes, filter_by_keys, positions, wire_key, word};

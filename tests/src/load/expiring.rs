@@ -10,7 +10,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flotilla_proto::v1;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{Client, wire_key};
 use crate::history::{Key, NEVER, Operation, OperationKind, Outcome};

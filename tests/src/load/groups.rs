@@ -13,7 +13,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::aggregation::{Kind, Terms};
 use flotilla_proto::v1::aggregation_result::Kind as ResultKind;
 use futures::{StreamExt as _, stream};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tonic::Status;
 
 use super::{CallAnswer, Client, KeyEffect, outcome};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::patch_request::Target;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tonic::Status;
 
 use super::{

@@ -7,9 +7,8 @@ use flotilla_client::{Distance, FieldType, IndexKind, Value, VectorSpec};
 use flotilla_model::fulltext::Language;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::{Datatype, Hnsw, Lsh, Quantization, Strategy, VectorForm};
-use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::import::tests::import;

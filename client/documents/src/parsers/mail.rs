@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use mail_parser::mailbox::mbox::MessageIterator;
-use mail_parser::{Address, Message, MessageParser, MimeHeaders as _, PartType};
+use mail_parser::{AddressList, MessageParser, MessageRef, PartKind};
 
 use super::Format;
 use super::html::{self, StyleSheet};
@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 8;
 
 pub fn parse(bytes: &[u8], depth: usize) -> anyhow::Result<Document> {
     let message = MessageParser::new().parse(bytes).context("it has no headers")?;
-    Ok(convert(&message, depth))
+    Ok(convert(message.root(), depth))
 }
 
 pub fn parse_mailbox(bytes: &[u8], depth: usize) -> anyhow::Result<Document> {
@@ -29,10 +29,10 @@ pub fn parse_mailbox(bytes: &[u8], depth: usize) -> anyhow::Result<Document> {
     Ok(Document { text: writer.into_text(), ..mailbox })
 }
 
-fn convert(message: &Message, depth: usize) -> Document {
+fn convert(message: MessageRef, depth: usize) -> Document {
     let mut writer = MarkdownWriter::default();
     let mut warnings = Vec::new();
-    let subject = message.subject().unwrap_or("(no subject)");
+    let subject = message.subject().filter(|subject| !subject.is_empty()).unwrap_or("(no subject)");
     let sender = addresses(message.from());
     let date =
         message.date().filter(|date| date.is_valid()).map(|date| date.to_rfc3339()).unwrap_or_default();
@@ -48,11 +48,11 @@ fn convert(message: &Message, depth: usize) -> Document {
         writer.end(Gap::Line);
     }
     // Of two alternatives, a reader sees the HTML.
-    for part in message.html_bodies() {
+    for part in message.html_body() {
         writer.gap(Gap::Paragraph);
-        match &part.body {
-            PartType::Html(page) => writer.block(&html::parse(page, StyleSheet::default()).text),
-            PartType::Text(text) => text.lines().for_each(|line| {
+        match (part.kind(), part.text()) {
+            (PartKind::Html, Some(page)) => writer.block(&html::parse(&page, StyleSheet::default()).text),
+            (_, Some(text)) => text.lines().for_each(|line| {
                 writer.words(line);
                 writer.gap(if line.trim().is_empty() { Gap::Paragraph } else { Gap::Line });
             }),
@@ -65,15 +65,18 @@ fn convert(message: &Message, depth: usize) -> Document {
         let is_inline =
             part.content_id().is_some() && part.content_disposition().is_none_or(|kind| kind.is_inline());
         let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or_default();
-        let attachment = match (&part.body, Format::of(name).or_else(|| Format::of(&format!(".{subtype}")))) {
+        let format = Format::of(name).or_else(|| Format::of(&format!(".{subtype}")));
+        let attachment = match (part.kind(), part.text(), format) {
             // These are mostly the logos of signatures.
-            (_, Some(Format::Image) | None) if is_inline && !part.is_message() => continue,
+            (_, _, Some(Format::Image) | None) if is_inline && !part.is_message() => continue,
             _ if depth >= DEPTH_MAX => Err(anyhow::anyhow!("it is within more than {DEPTH_MAX} mails")),
-            (PartType::Message(inner), _) => Ok(convert(inner, depth + 1)),
-            (PartType::Html(page), _) => Ok(html::parse(page, StyleSheet::default())),
-            (PartType::Text(text), None) => Format::Text.parse_nested(text.as_bytes().to_vec(), depth + 1),
-            (_, Some(format)) => format.parse_nested(part.contents().to_vec(), depth + 1),
-            (_, None) => Err(anyhow::anyhow!("its type is not supported")),
+            (PartKind::Message(inner), ..) => Ok(convert(inner, depth + 1)),
+            (PartKind::Html, Some(page), _) => Ok(html::parse(&page, StyleSheet::default())),
+            (_, Some(text), _) => {
+                format.unwrap_or(Format::Text).parse_nested(text.into_owned().into(), depth + 1)
+            }
+            (_, None, Some(format)) => format.parse_nested(part.decoded().into_owned(), depth + 1),
+            (_, None, None) => Err(anyhow::anyhow!("its type is not supported")),
         };
         writer.heading(2, &format!("Attachment {name}"));
         include(attachment, &format!("attachment {name}"), &mut writer, &mut warnings);
@@ -96,10 +99,12 @@ fn include(
     warnings.extend(part.warnings.iter().map(|warning| format!("{name}: {warning}")));
 }
 
-fn addresses(list: Option<&Address>) -> String {
-    let texts = list.into_iter().flat_map(Address::iter).map(|entry| match (entry.name(), entry.address()) {
-        (Some(name), Some(address)) => format!("{name} <{address}>"),
-        (name, address) => name.or(address).unwrap_or_default().to_owned(),
+fn addresses(list: Option<AddressList>) -> String {
+    let texts = list.into_iter().flat_map(|list| list.mailboxes()).map(|entry| {
+        match (entry.name(), entry.address()) {
+            (Some(name), Some(address)) => format!("{name} <{address}>"),
+            (name, address) => name.or(address).unwrap_or_default().to_owned(),
+        }
     });
     texts.collect::<Vec<_>>().join(", ")
 }

@@ -57,13 +57,13 @@ fn dataset_layout(dataset: &Dataset) -> Result<MatrixLayout> {
 fn number_type(datatype: Datatype) -> Option<(NumberType, DatatypeByteOrder)> {
     use NumberType::{F16, F32, F64, I8, I16, I32, I64, U8, U16, U32, U64};
     let (candidates, size, byte_order) = match datatype {
-        Datatype::FixedPoint { size, byte_order, layout } if layout.signed => {
-            (&[I8, I16, I32, I64][..], size, byte_order)
+        Datatype::FixedPoint(integer) if integer.layout().signed() => {
+            (&[I8, I16, I32, I64][..], integer.size(), integer.byte_order())
         }
-        Datatype::FixedPoint { size, byte_order, .. } => (&[U8, U16, U32, U64][..], size, byte_order),
-        Datatype::FloatingPoint { size, byte_order, .. } => (&[F16, F32, F64][..], size, byte_order),
+        Datatype::FixedPoint(integer) => (&[U8, U16, U32, U64][..], integer.size(), integer.byte_order()),
+        Datatype::FloatingPoint(float) => (&[F16, F32, F64][..], float.size(), float.byte_order()),
         _ => return None,
     };
-    let number_type = candidates.iter().find(|candidate| candidate.bytes() == size as usize)?;
+    let number_type = candidates.iter().find(|candidate| candidate.bytes() == size.get() as usize)?;
     Some((*number_type, byte_order))
 }

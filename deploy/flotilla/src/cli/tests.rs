@@ -1,7 +1,6 @@
 //! Tests of the documentation: all commands in the README, in the book and in help texts must parse, and the
 //! documented limits must be correct.
 
-use clap::CommandFactory as _;
 use flotilla_model::limits::*;
 
 use super::*;
@@ -259,10 +258,11 @@ fn documented_messages_contain_only_fields_of_the_api() {
     for block in section.split("```").skip(1).step_by(2) {
         let parts: Vec<&str> = block.split('"').collect();
         // Every other part is in quotes. A colon follows the name of a field.
-        for pair in parts[1..].chunks_exact(2).filter(|pair| pair[1].trim_start().starts_with(':')) {
-            let is_payload = pair[0] == "cpu";
-            let declaration = format!(" {} = ", snake_case(pair[0]));
-            assert!(is_payload || api.contains(&declaration), "the API has no field `{}`", pair[0]);
+        let (pairs, _) = parts[1..].as_chunks();
+        for [name, _] in pairs.iter().filter(|[_, rest]| rest.trim_start().starts_with(':')) {
+            let is_payload = *name == "cpu";
+            let declaration = format!(" {} = ", snake_case(name));
+            assert!(is_payload || api.contains(&declaration), "the API has no field `{name}`");
             count += 1;
         }
     }

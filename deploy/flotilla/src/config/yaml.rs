@@ -29,7 +29,7 @@ pub(super) fn parse(text: &str) -> Result<Spanned<Yaml>, Box<serde_saphyr::Error
         budget: serde_saphyr::budget! { max_nodes: NODES_MAX },
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
+        allow_numeric_underscores: false,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         reject_unsupported_tags: true,
         with_snippet: false,

@@ -110,7 +110,7 @@ impl CachedObject {
             return false;
         }
         let claim = |bits: u32| (bits < PIN && bits & PRESENT != 0).then_some(CLAIMED);
-        state.fetch_update(Ordering::AcqRel, Ordering::Acquire, claim).is_ok()
+        state.try_update(Ordering::AcqRel, Ordering::Acquire, claim).is_ok()
     }
 
     /// Frees the space of blocks after [`CachedObject::claim_present`], and ends their claims.
@@ -194,7 +194,7 @@ impl BlockClaim {
     pub fn of_absent(object: &Arc<CachedObject>, blocks: Range<u32>) -> Option<BlockClaim> {
         let claim = |bits: u32| (bits & (PRESENT | CLAIMED) == 0).then_some(bits | CLAIMED);
         let is_claimed = |block: &u32| {
-            object.states[*block as usize].fetch_update(Ordering::AcqRel, Ordering::Acquire, claim).is_ok()
+            object.states[*block as usize].try_update(Ordering::AcqRel, Ordering::Acquire, claim).is_ok()
         };
         let blocks: Vec<u32> = blocks.filter(is_claimed).collect();
         (!blocks.is_empty()).then(|| BlockClaim { object: object.clone(), blocks })
@@ -222,8 +222,7 @@ impl BlockClaim {
         let bits = PRESENT | if is_fetched { UNREAD } else { 0 };
         for block in &self.blocks {
             let state = &self.object.states[*block as usize];
-            let _ =
-                state.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| Some(old & !CLAIMED | bits));
+            let _ = state.try_update(Ordering::AcqRel, Ordering::Acquire, |old| Some(old & !CLAIMED | bits));
         }
         std::mem::take(&mut self.blocks)
     }

@@ -235,7 +235,7 @@ impl ObjectFile {
     pub fn write_stub(&self, path: &Path, remote: &[Range<u64>]) -> Result<(), Fault> {
         let header = StubHeader { location: self.location.clone(), local: self.local_blocks(remote) };
         let encoded =
-            postcard::to_stdvec(&header).map_err(|error| Fault::damaged(path, 0, error.to_string()))?;
+            postcard::to_vec(&header).map_err(|error| Fault::damaged(path, 0, error.to_string()))?;
         assert!(encoded.len() <= HEADER_BYTES_MAX, "a file has few remote ranges, and a key a short name");
         let lengths = (encoded.len() as u32).to_le_bytes();
         let start = [&MAGIC[..], &lengths, &xxh3_64(&encoded).to_le_bytes(), &encoded].concat();

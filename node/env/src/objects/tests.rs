@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_meter as meter;
 use futures::FutureExt as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::{Fault, SegmentFile, fs};

@@ -176,7 +176,7 @@ impl ListWriter {
         self.body[links.start..links.start + link_bytes.len()].copy_from_slice(link_bytes);
         self.body[centre].copy_from_slice(bytemuck::cast_slice(&space.centre));
         self.body[centroid_range].copy_from_slice(bytemuck::cast_slice(centroids));
-        for (to, list) in self.body[lists].chunks_exact_mut(List::LEN).zip(&table) {
+        for (to, list) in self.body[lists].as_chunks_mut::<{ List::LEN }>().0.iter_mut().zip(&table) {
             to.copy_from_slice(bytemuck::cast_slice(&list.encode()));
         }
         self.body.truncate(blocks.start + self.block_lists.len() * block_len);

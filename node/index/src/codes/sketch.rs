@@ -70,7 +70,7 @@ pub fn write(row: &[f32], length: f32, add: f32, to: &mut [u8]) {
         (0.0, 0.0)
     };
     let words = [add.to_bits(), scale.to_bits(), error.to_bits(), ones];
-    rest.chunks_exact_mut(4).zip(words).for_each(|(to, word)| to.copy_from_slice(&word.to_le_bytes()));
+    rest.as_chunks_mut().0.iter_mut().zip(words).for_each(|(to, word)| *to = word.to_le_bytes());
 }
 
 /// Writes the signs of the values. Returns the number of set bits and the sum of the magnitudes.

@@ -4,8 +4,8 @@
 use std::fmt::Write as _;
 
 use proptest::prelude::*;
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 

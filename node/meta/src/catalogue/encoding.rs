@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::ids::CollectionId;
 use flotilla_model::placement::MapEntries;
 use flotilla_model::schema::{Annotations, CollectionSpec, Embedding, TargetRecall, TextSettings};
+use flotilla_model::{DecodeError, EncodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,14 +31,18 @@ pub trait Extended: Serialize + DeserializeOwned {
 }
 
 /// Appends `value` and its extension to `bytes`.
-pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
-    let bytes = postcard::to_extend(value, bytes)?;
+pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
+    let bytes = postcard::serialize_with_flavor(value, bytes)?;
     let extension = value.extension();
-    if extension == T::Extension::default() { Ok(bytes) } else { postcard::to_extend(&extension, bytes) }
+    if extension == T::Extension::default() {
+        Ok(bytes)
+    } else {
+        postcard::serialize_with_flavor(&extension, bytes)
+    }
 }
 
 /// Decodes a value with or without an extension.
-pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
+pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, DecodeError> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
         // Older extensions have fewer parts. Each byte 0 is an empty further part, and is ignored otherwise.
@@ -212,7 +217,7 @@ mod tests {
     #[test]
     fn extension_without_text_settings_is_readable() {
         let change = create([("v".to_owned(), "0.5".parse().unwrap())].into());
-        let older = [postcard::to_stdvec(&change).unwrap(), vec![1, 1, b'v', 1, 0, 0, 0, 63]].concat();
+        let older = [postcard::to_vec(&change).unwrap(), vec![1, 1, b'v', 1, 0, 0, 0, 63]].concat();
         assert!(encode(&change, Vec::new()).unwrap().starts_with(&older));
         assert_eq!(decode(&older), Ok(change));
     }

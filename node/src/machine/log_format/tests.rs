@@ -178,7 +178,7 @@ fn long_words_count_only_in_commands_of_the_newer_version() {
     };
     let delete = |query| command(delete_matching(words(query)));
     let long = || format!("commit {}", "a".repeat(40));
-    let filter = postcard::to_stdvec(&words(long())).unwrap();
+    let filter = postcard::to_vec(&words(long())).unwrap();
     let decode = |version| Command::decode(&entry(version, &[&[3], &filter, &[0, 8]])).unwrap();
     assert_eq!(decode(4), delete(format!("commit {}", " ".repeat(40))));
     assert_eq!(decode(5), delete(long()));

@@ -13,7 +13,7 @@ use flotilla_storage::row::StoredVector;
 use flotilla_storage::{Fault, InPlace, RowDifference};
 use flotilla_test_env::{Disk, PowerCut};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng as _};
+use rand::{RngExt, SeedableRng as _};
 
 use super::*;
 use crate::machine::command::{PatchRow, PayloadRules};

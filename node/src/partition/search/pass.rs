@@ -105,7 +105,7 @@ impl SearchQueue {
     fn record_cold_pass(&self, time: Duration) {
         if time <= COLD_READ_TIME {
             let decrease = |passes: u32| passes.checked_sub(1);
-            let _ = self.cold_passes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrease);
+            let _ = self.cold_passes.try_update(Ordering::Relaxed, Ordering::Relaxed, decrease);
         }
     }
 

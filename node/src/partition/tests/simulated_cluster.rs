@@ -21,7 +21,7 @@ use flotilla_storage::store::{Options, Store};
 use flotilla_storage::{SegmentView, View};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::Ownership;
 use super::super::ownership::OwnershipState;

@@ -75,9 +75,9 @@ impl ChangePage {
     /// Encodes the page for a backup.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let encoded = if self.patched.is_empty() {
-            postcard::to_extend(self, vec![VERSION])
+            postcard::serialize_with_flavor(self, vec![VERSION])
         } else {
-            postcard::to_extend(&(self, &self.patched), vec![PATCHES_VERSION])
+            postcard::serialize_with_flavor(&(self, &self.patched), vec![PATCHES_VERSION])
         };
         encoded.map_err(|error| damaged(error.to_string()))
     }
@@ -106,7 +106,7 @@ pub struct KeptKeys {
 impl KeptKeys {
     /// Encodes the page for a backup.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        let plain = postcard::to_stdvec(self).map_err(|error| damaged(error.to_string()))?;
+        let plain = postcard::to_vec(self).map_err(|error| damaged(error.to_string()))?;
         let compressed = zstd::bulk::compress(&plain, 1).map_err(|error| damaged(error.to_string()))?;
         Ok([&[VERSION][..], &compressed].concat())
     }

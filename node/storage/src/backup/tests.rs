@@ -10,7 +10,7 @@ use flotilla_model::limits::SLOTS;
 use flotilla_model::record::{Key, Record, Vector};
 use flotilla_model::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::row::StoredVector;

@@ -49,7 +49,7 @@ impl BlockChecksums {
             let blocks = bytes.chunks(BLOCK).map(crc32fast::hash).collect();
             checksums.files.insert(name, FileChecksums { len: bytes.len() as u64, blocks });
         }
-        let body = postcard::to_stdvec(&checksums)
+        let body = postcard::to_vec(&checksums)
             .map_err(|error| damaged(dir, format!("its checksums do not encode: {error}")))?;
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSION.to_le_bytes());

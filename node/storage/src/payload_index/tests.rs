@@ -199,7 +199,7 @@ fn payload() -> impl Strategy<Value = Payload> {
 }
 
 fn encoded(payloads: &[Payload]) -> impl Iterator<Item = Result<Bytes, Fault>> {
-    payloads.iter().map(|payload| Ok(Bytes::from(postcard::to_stdvec(payload).unwrap())))
+    payloads.iter().map(|payload| Ok(Bytes::from(postcard::to_vec(payload).unwrap())))
 }
 
 fn row_of(key: &Key) -> Result<Option<u32>, Fault> {

@@ -102,13 +102,13 @@ impl SegmentHeader {
     /// Hashes everything except the number.
     pub fn name(&self) -> SegmentName {
         let SegmentHeader { number: _, rows, shapes, columns, fields, files } = self;
-        let bytes = postcard::to_allocvec(&(rows, shapes, columns, fields, files)).unwrap_or_default();
+        let bytes = postcard::to_vec(&(rows, shapes, columns, fields, files)).unwrap_or_default();
         SegmentName(xxh3_128(&bytes).to_le_bytes())
     }
 
     /// Returns the body of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        postcard::to_allocvec(self).map_err(|error| Fault::damaged(HEADER, 0, error.to_string()))
+        postcard::to_vec(self).map_err(|error| Fault::damaged(HEADER, 0, error.to_string()))
     }
 
     /// Writes the header durably.

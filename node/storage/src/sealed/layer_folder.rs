@@ -49,7 +49,7 @@ impl LayerFolder {
         draft.write(&DraftOptions { fields: &Default::default(), ..*options })?;
         let segment = SealedSegment::open(dir, options.shapes, &[], VerifyMode::OnFirstRead)?;
         let graphs = build.map_or(Ok(Vec::new()), |build| segment.build_graphs(build))?;
-        let body = postcard::to_allocvec(&(ordinal, graphs));
+        let body = postcard::to_vec(&(ordinal, graphs));
         FORMAT.write(&dir.join(LAYER), &body.map_err(|error| Fault::damaged(dir, 0, error.to_string()))?)?;
         LayerFolder::open(dir, &segment.files.header, rows)
     }

@@ -9,6 +9,7 @@ use super::{
     Aggregation, AggregationKind, DistinctCounter, DistinctMode, GroupName, Moments, NamedAggregation, Order,
     Quantiles,
 };
+use crate::EncodeError;
 use crate::charged_sort;
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
@@ -328,8 +329,8 @@ impl PartialResult {
     ///
     /// # Errors
     /// The encoding fails, which does not happen in practice.
-    pub fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_extend(self, vec![VERSION])
+    pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
+        postcard::serialize_with_flavor(self, vec![VERSION])
     }
 
     /// Decodes the result of a node for these aggregations.

@@ -344,7 +344,7 @@ fn stored_format_is_unchanged() {
         Filter::WithinBox { field: text(), top: 1.0, left: 2.0, bottom: 0.0, right: 3.0 },
     ];
     for (index, filter) in (0_u8..).zip(kinds) {
-        let stored = postcard::to_stdvec(&filter).expect("a filter is stored");
+        let stored = postcard::to_vec(&filter).expect("a filter is stored");
         assert_eq!(stored.first(), Some(&index), "{filter:?}");
         assert_eq!(postcard::from_bytes(&stored), Ok(filter));
     }

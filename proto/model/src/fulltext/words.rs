@@ -132,8 +132,8 @@ pub fn hides_parts(text: &str, analyzer: &Analyzer) -> bool {
         return true;
     }
     // A word that is too long covers a whole block.
-    let mut blocks = text.as_bytes().chunks_exact(TEXT_WORD_BYTES_MAX / 2);
-    if text.is_ascii() && blocks.all(|block| block.contains(&b' ')) {
+    let (blocks, _) = text.as_bytes().as_chunks::<{ TEXT_WORD_BYTES_MAX / 2 }>();
+    if text.is_ascii() && blocks.iter().all(|block| block.contains(&b' ')) {
         return false;
     }
     let mut form = String::new();

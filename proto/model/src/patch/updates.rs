@@ -136,7 +136,7 @@ fn identity(element: &Value) -> Vec<u8> {
         Value::Float(float) if float.fract() == 0.0 => Value::from_integer(*float as i128),
         _ => None,
     };
-    let bytes = postcard::to_allocvec(integer.as_ref().unwrap_or(element)).unwrap_or_default();
+    let bytes = postcard::to_vec(integer.as_ref().unwrap_or(element)).unwrap_or_default();
     meter::charge(200 + bytes.len());
     bytes
 }

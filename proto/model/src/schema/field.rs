@@ -275,7 +275,7 @@ mod tests {
         let legacy = FieldType::all().map(|kind| kind.with_legacy_rules(true));
         let stored: Vec<Vec<u8>> = legacy
             .filter(|kind| kind.analyzer().is_legacy())
-            .map(|kind| postcard::to_stdvec(&kind).unwrap())
+            .map(|kind| postcard::to_vec(&kind).unwrap())
             .collect();
         let plain: Vec<Vec<u8>> = (0..8).map(|index| vec![index]).collect();
         let texts: Vec<Vec<u8>> = (0..Language::ALL.len() as u8).map(|index| vec![8, index]).collect();
@@ -288,10 +288,10 @@ mod tests {
         }
         assert_eq!(FieldType::from_name("text:english"), Some(FieldType::text(Language::English)));
         let code = FieldType::from_name("text:english/ignore_accents/code").unwrap();
-        assert_eq!(postcard::to_stdvec(&code).unwrap(), [10, 1, 3, 1, 1]);
+        assert_eq!(postcard::to_vec(&code).unwrap(), [10, 1, 3, 1, 1]);
         for kind in Analyzer::all().chain([QdrantRules::default().into()]).map(FieldType::Text) {
             assert_eq!(serde_json::from_value::<FieldType>(serde_json::json!(kind)).unwrap(), kind);
-            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&kind).unwrap()), Ok(kind));
+            assert_eq!(postcard::from_bytes(&postcard::to_vec(&kind).unwrap()), Ok(kind));
         }
         assert_eq!(FieldType::from_name("english"), None);
     }

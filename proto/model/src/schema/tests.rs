@@ -249,7 +249,7 @@ fn shard_key_prefixes_select_slots() {
 
 #[test]
 fn stored_strategies_are_unchanged() {
-    let encoded = |strategy: &Strategy| postcard::to_allocvec(strategy).unwrap();
+    let encoded = |strategy: &Strategy| postcard::to_vec(strategy).unwrap();
     assert_eq!(encoded(&Strategy::ConsistentHash), [0]);
     assert_eq!(encoded(&Strategy::Range { splits: vec![] }), [1, 0]);
     assert_eq!(encoded(&Strategy::ShardKey { delimiter: b'/' }), [2, b'/']);

@@ -216,7 +216,8 @@ fn parse_keys(algorithm: Algorithm, bytes: &[u8]) -> Result<Vec<DecodingKey>, St
                 secret.expose().len()
             ));
         }
-        return Ok(vec![DecodingKey::from_secret(secret.expose().as_bytes())]);
+        let key = DecodingKey::from_secret(secret.expose().as_bytes()).map_err(|error| error.to_string())?;
+        return Ok(vec![key]);
     }
     let blocks = SubjectPublicKeyInfoDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
     let blocks = blocks.map_err(|_| "has a damaged PEM block")?;

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
@@ -35,6 +36,12 @@ use crate::{FileError, Reloaded, SecurityMetrics, der};
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// First byte of a TLS handshake: the content type of its record.
 const TLS_HANDSHAKE: u8 = 22;
+
+/// Returns the cryptography of all TLS connections. It has no post-quantum key exchange.
+#[expect(deprecated, reason = "the alternative, aws-lc-rs, adds a large C library to the first build")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// The role of a cluster member, as stated in its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

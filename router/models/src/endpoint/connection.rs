@@ -31,7 +31,7 @@ const KEY_PART_BYTES: usize = 6;
 /// Returns the builder of an HTTP client that trusts the root certificates of the system.
 pub fn client_builder() -> ClientBuilder {
     // Fails only if another part of the program has already installed it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = flotilla_security::tls::crypto_provider().install_default();
     Client::builder().user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
 }
 

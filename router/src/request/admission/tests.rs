@@ -6,7 +6,7 @@ use flotilla_proto::access::{Caller, Rights};
 use flotilla_tests::seed::Seed;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tonic::Code;
 

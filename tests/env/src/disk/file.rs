@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_env::hooks::{OpenMode, VirtualFile};
 use flotilla_platform::file::FileExt;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::content::FileContent;
 use super::{Disk, DiskState, Failure, random_event};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_operator::{ClaimPolicy, ClusterSize, Spec};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 

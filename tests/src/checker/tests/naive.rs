@@ -1,7 +1,7 @@
 //! Compares the search with the definition: every subset of the operations of unknown outcome, in every
 //! order.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::{Register, done, unknown};

@@ -1,7 +1,7 @@
 //! Tests of the checker `sets`: unusual but valid answers, each kind of violation, and a correct store under
 //! concurrency.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use super::{Register, delete, done, read, unknown, upsert};

@@ -9,7 +9,7 @@ use crate::csv::CsvReader;
 
 /// Number of rows that determine the delimiter.
 const ROWS_MAX: usize = 100;
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// A delimiter that divides the header into columns. The greatest one fits best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -86,7 +86,8 @@ fn add_squares(sum: uint32x4_t, x: uint8x16_t) -> uint32x4_t {
     vpadalq_u16(vpadalq_u16(sum, vmull_u8(vget_low_u8(x), vget_low_u8(x))), vmull_high_u8(x, x))
 }
 
-/// Adds the products of four signed bytes to each lane. The intrinsic is not stable in Rust 1.95.
+/// Adds the products of four signed bytes to each lane. `tests/platforms/cargo` can use Rust 1.96, where the
+/// intrinsic is not stable.
 #[inline]
 #[target_feature(enable = "dotprod")]
 pub fn sdot(mut sum: uint32x4_t, x: uint8x16_t, y: uint8x16_t) -> uint32x4_t {

@@ -24,7 +24,7 @@ impl Replica {
     }
 
     fn freeze(&self, index: LogIndex) {
-        let digest = postcard::to_stdvec(&self.store().digest()).unwrap();
+        let digest = postcard::to_vec(&self.store().digest()).unwrap();
         self.store().freeze(index, digest);
     }
 

@@ -505,10 +505,8 @@ fn generator_covers_every_variant() {
     let mut arguments = OddArguments(TestRunner::deterministic());
     let filters = (0..2_000).map(|_| generator::filter(&mut arguments, 1));
     let generated: std::collections::BTreeSet<u8> =
-        filters.map(|filter| postcard::to_stdvec(&filter).unwrap()[0]).collect();
-    let exists = |index: &u8| {
-        postcard::from_bytes::<Filter>(&[*index]) == Err(postcard::Error::DeserializeUnexpectedEnd)
-    };
+        filters.map(|filter| postcard::to_vec(&filter).unwrap()[0]).collect();
+    let exists = |index: &u8| postcard::from_bytes::<Filter>(&[*index]) == postcard::from_bytes(&[]);
     assert_eq!(generated, (0..128).filter(exists).collect());
 }
 

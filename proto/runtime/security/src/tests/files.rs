@@ -190,7 +190,7 @@ fn audit_log_rotates() {
     for n in 0..30 {
         let collection = if n == 29 { long.as_str() } else { "do\"cs\n" };
         let record = AuditRecord {
-            caller: Some(&caller).filter(|_| n % 2 == 0),
+            caller: (n % 2 == 0).then_some(&caller),
             method: "flotilla.v1.Collections/Delete",
             collection: Some(collection),
             outcome: Code::PermissionDenied,

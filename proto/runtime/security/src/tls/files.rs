@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -42,7 +41,7 @@ fn pair_error(error: rustls::Error) -> String {
 /// if any.
 pub(super) fn server(files: &[Bytes], is_required: bool) -> Result<ServerConfig, String> {
     let [own, secret, rest @ ..] = files else { return Err("files are missing".to_owned()) };
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(super::crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = match rest.first() {
@@ -61,7 +60,7 @@ pub(super) fn server(files: &[Bytes], is_required: bool) -> Result<ServerConfig,
 /// Builds the client configuration from the authorities of servers, and a certificate with its key, if any.
 pub(super) fn client(files: &[Bytes]) -> Result<ClientConfig, String> {
     let [trusted, own @ ..] = files else { return Err("files are missing".to_owned()) };
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(super::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.with_root_certificates(authorities(trusted)?);
     let mut config = match own {

@@ -7,7 +7,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{ServerName, UnixTime};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -57,7 +56,7 @@ impl MemberCertificate<'_> {
         let authorities = authorities.map_err(|reason| FileError::new(self.ca_file, reason))?;
         let Some((own, intermediates)) = chain.split_first() else { return Ok(CertificateReport::default()) };
         let certificate = EndEntityCert::try_from(own).map_err(|error| self.invalid(error.to_string()))?;
-        let algorithms = default_provider().signature_verification_algorithms.all;
+        let algorithms = super::crypto_provider().signature_verification_algorithms.all;
         let verify = |usage: KeyUsage, time: UnixTime| {
             let anchors = &authorities.roots;
             let verified =
