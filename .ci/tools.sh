@@ -67,7 +67,7 @@ provide_conda() {
 # provide_python NAME REQUIREMENTS_FILE
 # Creates the virtual environment $tools/NAME.
 provide_python() {
-    local uv=uv==0.13.15 python=python3
+    local uv=uv==0.14.1 python=python3
     provide "$tools/uv" "$uv" python3 -m pip install --no-cache-dir --target "$tools/uv" "$uv"
     # Distributions compile Python with profile-guided optimization, unlike pyenv.
     if /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null; then
@@ -84,8 +84,8 @@ create_environment() {
 # provide_npm FOLDER [ARGUMENTS]
 # Installs the packages of FOLDER/package-lock.json, and Node.js if it is missing.
 provide_npm() {
-    if ! { hash npm && node --eval 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)'; } 2> /dev/null; then
-        provide_conda node nodejs=22
+    if ! { hash npm && node --eval 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)'; } 2> /dev/null; then
+        provide_conda node nodejs=26
         PATH=$tools/node/bin:$PATH
     fi
     provide "$1/node_modules" "$(cksum < "$1/package-lock.json")" \

@@ -99,7 +99,7 @@ jobs:
           python-version: "3.12"
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/download-artifact@v4
         with:
           name: packages
@@ -148,7 +148,7 @@ jobs:
       - if: matrix.registry == 'npm'
         uses: actions/setup-node@v4
         with:
-          node-version: 24
+          node-version: 26
       - uses: actions/download-artifact@v4
         with:
           pattern: ${{ matrix.registry == 'ghcr' && 'image-*' || 'packages' }}

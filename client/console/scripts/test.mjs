@@ -31,7 +31,7 @@ const files = positionals.length
   ? positionals.map((name) => (name.endsWith(".ts") ? name : `${name}.test.ts`))
   : readdirSync(join(root, "tests")).filter((name) => name.endsWith(".test.ts"));
 
-// Node.js 20 cannot run TypeScript. In this folder, the bundle finds the external packages.
+// Node.js cannot import JSX and CSS. In this folder, the bundle finds the external packages.
 const bundle = join(root, `node_modules/.cache/tests-${process.pid}.mjs`);
 await build({
   stdin: { contents: files.map((name) => `import "./tests/${name}";`).join("\n"), resolveDir: root },

@@ -9,11 +9,17 @@ rmSync("dist", { recursive: true, force: true });
 execFileSync(process.execPath, ["node_modules/typescript/bin/tsc"], { stdio: "inherit" });
 
 const license = readFileSync("node_modules/lossless-json/LICENSE.md", "utf8");
-const common = { bundle: true, target: "es2022" };
-const bundle = { ...common, footer: { js: `/*! Contains lossless-json.\n\n${license}*/` } };
-await build({ ...bundle, entryPoints: ["src/browser.ts"], format: "esm", outfile: "dist/browser.mjs" });
-await build({ ...bundle, entryPoints: ["src/index.ts"], platform: "node", outdir: "dist" });
-await build({ ...common, entryPoints: ["src/node/command.ts"], platform: "node", outdir: "dist/node" });
+const common = { bundle: true, footer: { js: `/*! Contains lossless-json.\n\n${license}*/` } };
+const node = { bundle: true, platform: "node", target: "node26" };
+await build({
+  ...common,
+  entryPoints: ["src/browser.ts"],
+  target: "es2022",
+  format: "esm",
+  outfile: "dist/browser.mjs",
+});
+await build({ ...common, ...node, entryPoints: ["src/index.ts"], outdir: "dist" });
+await build({ ...node, entryPoints: ["src/node/command.ts"], outdir: "dist/node" });
 
 // With one copy of each class, `instanceof` works in programs that use both `import` and `require`.
 for (const file of ["dist/index.mjs", "dist/index.d.mts"]) {

@@ -63,17 +63,16 @@ test("the examples of the guide use only the syntax of the oldest supported Node
   }
 });
 
-test("`await using` closes a client, if TypeScript compiles it", async () => {
-  const program = `import { type Client, open } from "flotilla-db";
-    let closed: Client;
+test("`await using` closes a client", async () => {
+  const program = `import { open } from "flotilla-db";
+    let closed;
     {
       await using db = await open("./data");
       await db.createCollection("notes");
       closed = db;
     }
     await closed.collection("notes").count().catch((error) => console.log(error.message));`;
-  writeFileSync("using.ts", program);
-  await compile("--module", "node16", "--lib", "es2022,dom,esnext.disposable", "using.ts");
+  writeFileSync("using.js", program);
   assert.match(await run(process.execPath, [resolve("using.js")], { cwd: freshFolder() }), /closed/);
 });
 
