@@ -105,7 +105,7 @@ impl From<Status> for Error {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => ErrorKind::Retry,
             _ => ErrorKind::Internal,
         };
-        let violations = status.get_details_bad_request().map_or_else(Vec::new, |bad_request| {
+        let violations = status.get_details_bad_request().map_or_default(|bad_request| {
             bad_request.field_violations.into_iter().map(|v| Violation::new(v.field, v.description)).collect()
         });
         let is_cancelled = status.code() == Code::Cancelled && is_from_server(&status);

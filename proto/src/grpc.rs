@@ -6,7 +6,6 @@
 
 pub(crate) mod codec;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,7 +21,7 @@ use tower::service_fn;
 use self::codec::{BoxedMessage, SizedCodec, boxed, decode};
 
 pub(crate) type CallResult<R> = Result<Response<R>, Status>;
-pub(crate) type HttpFuture = BoxFuture<http::Response<Body>, Infallible>;
+pub(crate) type HttpFuture = BoxFuture<http::Response<Body>, !>;
 /// A method of the service `T`.
 type Method<T, M, R> = fn(&T, Request<M>) -> Pin<Box<dyn Future<Output = CallResult<R>> + Send + '_>>;
 type Handler<R> = Box<dyn Fn(Request<Bytes>) -> BoxFuture<Response<R>, Status> + Send>;

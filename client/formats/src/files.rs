@@ -109,7 +109,7 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Renames a file, replaces an existing target and syncs the folder.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     system::rename(from, to).map_err(|error| with_path(from, error))?;
-    let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = to.parent().filter(|folder| !folder.is_empty()).unwrap_or(Path::new("."));
     system::sync_dir(folder).map_err(|error| with_path(folder, error))
 }
 

@@ -179,5 +179,5 @@ fn parse_floats(text: &str) -> Option<Vec<f32>> {
 }
 
 fn without_brackets(text: &str) -> Option<&str> {
-    text.strip_prefix(['[', '{'])?.strip_suffix([']', '}'])
+    text.strip_circumfix(['[', '{'], [']', '}'])
 }

@@ -10,7 +10,6 @@
 mod lag;
 mod metrics;
 
-use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -131,7 +130,7 @@ impl Schedule {
         }
     }
 
-    async fn lead(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) -> anyhow::Result<Infallible> {
+    async fn lead(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) -> anyhow::Result<!> {
         let server = host.connect()?;
         let repository = Repository::open(&self.to, self.repository_options()?).await?;
         let leader = Leader { schedule: self, host, server, repository, metrics };

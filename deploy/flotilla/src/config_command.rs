@@ -164,7 +164,7 @@ fn check_files(config: &Config, role: MemberRole, host: Option<&str>) -> anyhow:
     let mut problems = ProblemList::default();
     problems.record(config.models.check_files());
     let audit_folder = config.security.audit_file.as_deref().and_then(|file| file.parent());
-    let audit_folder = audit_folder.filter(|folder| !folder.as_os_str().is_empty());
+    let audit_folder = audit_folder.filter(|folder| !folder.is_empty());
     if let Some(folder) = audit_folder.filter(|folder| !folder.is_dir()) {
         problems.add(format!("security.audit_file: the folder {} does not exist", folder.display()));
     }

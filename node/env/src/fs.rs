@@ -322,7 +322,7 @@ pub fn as_permanent_error(error: io::Error) -> io::Error {
 
 fn parent(path: &Path) -> &Path {
     match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        Some(dir) if !dir.is_empty() => dir,
         _ => Path::new("."),
     }
 }
@@ -350,10 +350,8 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
 
 /// Creates a folder and its missing parents, and makes their names durable.
 pub fn make_dir(path: &Path) -> io::Result<()> {
-    let created: Vec<&Path> = path
-        .ancestors()
-        .take_while(|path| !path.as_os_str().is_empty() && !exists(path).unwrap_or(false))
-        .collect();
+    let created: Vec<&Path> =
+        path.ancestors().take_while(|path| !path.is_empty() && !exists(path).unwrap_or(false)).collect();
     create_dir_all(path)?;
     created.into_iter().try_for_each(|created| sync_dir(parent(created)))
 }

@@ -277,7 +277,6 @@ impl std::fmt::Debug for InvertedIndex {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use proptest::prelude::*;
 
@@ -288,7 +287,7 @@ mod tests {
     struct Multiples<'a>(u32, &'a mut TopK);
 
     impl Collector for Multiples<'_> {
-        type Error = Infallible;
+        type Error = !;
 
         fn threshold(&self) -> f64 {
             (-f64::from(self.1.bound())).max(f64::NEG_INFINITY)
@@ -298,7 +297,7 @@ mod tests {
             row.is_multiple_of(self.0)
         }
 
-        fn collect(&mut self, rows: &[u32], scores: &[f64]) -> Result<(), Infallible> {
+        fn collect(&mut self, rows: &[u32], scores: &[f64]) -> Result<(), !> {
             for (&row, score) in rows.iter().zip(scores) {
                 self.1.push(Neighbor { row, distance: -*score as f32 });
             }
@@ -327,7 +326,7 @@ mod tests {
 
     fn bytes(lists: RowLists<'_>, postings_max: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut sink = |part: &[u8]| -> Result<(), Infallible> {
+        let mut sink = |part: &[u8]| -> Result<(), !> {
             bytes.extend_from_slice(part);
             Ok(())
         };

@@ -46,14 +46,12 @@ pub mod template;
 pub mod tenant;
 mod violation;
 
-use std::convert::Infallible;
-
 pub use violation::Violation;
 
 /// The error of `postcard` when it writes to memory.
-pub type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+pub type EncodeError = postcard::SerializerError<!, !>;
 /// The error of `postcard` when it reads from memory.
-pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
 #[cfg(test)]
 mod tests;

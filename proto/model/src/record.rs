@@ -155,7 +155,7 @@ pub fn parse_uuid(text: &str) -> Option<Uuid> {
     let digits = if text.get(..URN.len()).is_some_and(|start| start.eq_ignore_ascii_case(URN)) {
         text.get(URN.len()..)?
     } else {
-        text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text)
+        text.strip_circumfix('{', '}').unwrap_or(text)
     };
     // Reject nested braces, and braces after `urn:uuid:`.
     matches!(digits.len(), 32 | 36).then(|| Uuid::try_parse(digits).ok())?

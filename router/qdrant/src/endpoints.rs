@@ -280,7 +280,7 @@ pub(crate) fn endpoint_named(name: &str) -> Option<&'static Endpoint> {
 
 /// Returns the endpoint for a request, and the variable parts of the path.
 fn find(method: &Method, path: &str) -> Result<(&'static Endpoint, Vec<String>), Failure> {
-    let path = path.strip_suffix('/').unwrap_or(path);
+    let path = path.trim_suffix('/');
     if let Some(endpoint) = ENDPOINTS.iter().find(|endpoint| is_requested(endpoint.name, method, path)) {
         return Ok((endpoint, variable_parts(endpoint.name, path)));
     }

@@ -161,7 +161,7 @@ fn convert_all(
     scope: ConditionScope<'_>,
     conditions: Option<OneOrMany<Condition>>,
 ) -> Result<Vec<Filter>, Failure> {
-    let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
+    let conditions = conditions.map_or_default(|conditions| conditions.0);
     let mut filters = Vec::with_capacity(conditions.len());
     let mut parts = 0;
     for condition in conditions {

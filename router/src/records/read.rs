@@ -117,7 +117,7 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
     for (partition, result) in partitions.into_iter().zip(results) {
         let response =
             coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index);
-        found.push(response.map_or_else(Vec::new, |response| response.records));
+        found.push(response.map_or_default(|response| response.records));
     }
     let mut records = match <[Vec<Bytes>; 1]>::try_from(found) {
         // A node returns the records in the requested order.

@@ -198,7 +198,7 @@ impl Client {
         let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-4;
         let seed = int_of(found, SECOND);
         written.payload.extend(seed.map(|seed| (SECOND.to_owned(), api::int(seed))));
-        let second = seed.map_or_else(Vec::new, |seed| unit_vector(seed as u64, DIMS));
+        let second = seed.map_or_default(|seed| unit_vector(seed as u64, DIMS));
         let found_second = found.vectors.get(SECOND).map_or(&[][..], |vector| &vector.values);
         let is_same_vector = [(vector_of(found), vector_of(&written)), (found_second, &second)]
             .into_iter()

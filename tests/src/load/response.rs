@@ -20,7 +20,7 @@ pub fn outcome(status: &Status) -> Outcome {
 }
 
 pub fn coverage_indexes(coverage: Option<v1::Coverage>) -> Vec<v1::PartitionIndex> {
-    coverage.map_or_else(Vec::new, |coverage| coverage.indexes)
+    coverage.map_or_default(|coverage| coverage.indexes)
 }
 
 pub fn positions(coverage: &[v1::PartitionIndex]) -> Vec<Position> {

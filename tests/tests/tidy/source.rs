@@ -111,7 +111,7 @@ fn test_modules(file: &File) -> Vec<String> {
     let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
     let declared = lines.windows(2).filter(|pair| TEST_ATTRIBUTES.contains(&pair[0])).filter_map(|pair| {
         let declaration = pair[1].trim_start_matches("pub(crate) ").trim_start_matches("pub ");
-        declaration.strip_prefix("mod ")?.strip_suffix(';')
+        declaration.strip_circumfix("mod ", ';')
     });
     declared.map(|module| format!("{module_path}/{module}")).collect()
 }

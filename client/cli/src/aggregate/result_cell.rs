@@ -83,7 +83,7 @@ pub(super) fn metric_cells(results: &BTreeMap<String, AggregationResult>) -> Vec
 pub(super) fn format_group(value: &Value) -> String {
     let Value::Float(_) = value else { return format_value(value) };
     let text = json::value_to(value).to_string();
-    text.strip_suffix(".0").unwrap_or(&text).to_owned()
+    text.trim_suffix(".0").to_owned()
 }
 
 /// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A

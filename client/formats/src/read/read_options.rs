@@ -1,7 +1,5 @@
 //! The options of `flotilla import` that determine how an input becomes rows.
 
-use std::convert::Infallible;
-
 use anyhow::ensure;
 use clap::Args;
 
@@ -117,6 +115,6 @@ impl ReadOptions {
 }
 
 /// Parses the name of a field. As in the file, dots at its end are removed.
-pub fn field(name: &str) -> Result<String, Infallible> {
+pub fn field(name: &str) -> Result<String, !> {
     Ok(field_name(name).to_owned())
 }

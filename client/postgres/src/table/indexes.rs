@@ -160,8 +160,8 @@ fn tokens(sql: &str) -> Vec<&str> {
 }
 
 fn unquote(token: &str) -> String {
-    let unquoted = ["'", "\""].into_iter().find_map(|quote| {
-        Some(token.strip_prefix(quote)?.strip_suffix(quote)?.replace(&quote.repeat(2), quote))
-    });
+    let unquoted = ["'", "\""]
+        .into_iter()
+        .find_map(|quote| Some(token.strip_circumfix(quote, quote)?.replace(&quote.repeat(2), quote)));
     unquoted.unwrap_or_else(|| token.to_owned())
 }

@@ -34,7 +34,7 @@ fn words(line: &str) -> Vec<String> {
 fn parse(line: &str) {
     // Text after three spaces explains the example.
     let example = line.trim().split("   ").next().unwrap();
-    let mut words = words(example.strip_prefix("$ ").unwrap_or(example));
+    let mut words = words(example.trim_prefix("$ "));
     for word in &mut words {
         if word.starts_with("$(") {
             *word = "1".to_owned();

@@ -60,7 +60,7 @@ fn is_origin(text: &str) -> bool {
 }
 
 fn is_host_pattern(text: &str) -> bool {
-    let mut labels = text.strip_prefix("*.").unwrap_or(text).split('.');
+    let mut labels = text.trim_prefix("*.").split('.');
     text == "*" || labels.all(|label| is_word(label, "-_"))
 }
 

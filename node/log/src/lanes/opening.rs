@@ -129,7 +129,7 @@ fn create_log(dir: &Path, options: &Options) -> io::Result<usize> {
     }
     fs::sync_dir(dir)?;
     fs::write_atomic(&format_path(dir), format_text(options.lanes).as_bytes())?;
-    if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+    if let Some(parent) = dir.parent().filter(|parent| !parent.is_empty()) {
         fs::sync_dir(parent)?;
     }
     Ok(options.lanes)

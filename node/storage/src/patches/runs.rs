@@ -88,7 +88,7 @@ impl<K: PartialEq, T: Clone> RunCache<K, T> {
             None => names.iter().flat_map(|name| metered::each(10, log.rows_of_field(name))).collect(),
         };
         rows.retain(|row| range.contains(row));
-        let mut runs = earlier.map_or_else(Vec::new, |earlier| earlier.runs.clone());
+        let mut runs = earlier.map_or_default(|earlier| earlier.runs.clone());
         while let Some(run) = runs.pop_if(|run| run.rows.len() <= INCLUDED_ROWS_FACTOR * rows.len()) {
             rows.extend_from_slice(&run.rows);
         }

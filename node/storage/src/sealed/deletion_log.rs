@@ -85,7 +85,7 @@ impl DeletionLog {
         let is_prefix = at >= deletions.ordered_from && count <= deletions.rows.len();
         let cached = deletions.sums.get(&key).copied().filter(|_| is_prefix);
         let mut between =
-            cached.map_or_else(Vec::new, |(len, _)| deletions.rows[len.min(count)..len.max(count)].to_vec());
+            cached.map_or_default(|(len, _)| deletions.rows[len.min(count)..len.max(count)].to_vec());
         // The writer must not wait for a read of postings.
         drop(deletions);
         metered::sort(&mut between);

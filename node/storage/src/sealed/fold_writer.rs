@@ -43,11 +43,11 @@ impl SealedSegment {
         let groups = earlier.as_ref().map_or(&[][..], |old| &old.groups);
         let writer = FoldWriter { segment: self, groups, log, view: &*view, options, take_number };
 
-        let mut layers = earlier.as_ref().map_or_else(Vec::new, |old| old.layers.clone());
+        let mut layers = earlier.as_ref().map_or_default(|old| old.layers.clone());
         for ordinal in log.vectors() {
             layers.push(writer.write_layer(ordinal)?);
         }
-        let mut folders = earlier.as_ref().map_or_else(Vec::new, |old| old.folders.clone());
+        let mut folders = earlier.as_ref().map_or_default(|old| old.folders.clone());
         let is_text =
             |root: &String| options.fields.iter().any(|(path, kind)| kind.is_text() && root_of(path) == root);
         let (texts, mut roots): (BTreeSet<_>, _) =

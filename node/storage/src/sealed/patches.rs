@@ -157,7 +157,7 @@ impl SealedSegment {
 
     /// Returns the layers of all vectors.
     pub fn layers(&self) -> Vec<Arc<LayerFolder>> {
-        self.folded().map_or_else(Vec::new, |folded| folded.layers.clone())
+        self.folded().map_or_default(|folded| folded.layers.clone())
     }
 
     /// Opens the files of a manifest. Omits the history up to a file that does not open.

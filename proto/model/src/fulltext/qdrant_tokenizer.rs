@@ -237,7 +237,7 @@ fn first_case_change(name: &str) -> Option<usize> {
         let previous = name[..offset].chars().next_back()?;
         let rest = &name[offset + capital.len()..];
         // A single `s` after an acronym is a plural, as in `IDs`.
-        let rest = rest.strip_prefix('s').unwrap_or(rest);
+        let rest = rest.trim_prefix('s');
         let starts_word = rest.starts_with(|char: char| !char.is_uppercase() && !char.is_numeric());
         (!previous.is_uppercase() || starts_word).then_some(offset)
     })

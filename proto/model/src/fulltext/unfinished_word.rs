@@ -83,7 +83,7 @@ impl UnfinishedWord<'_> {
         // identifier is a word.
         let written = &self.text[self.token.range.clone()];
         let is_later_part = self.before().ends_with(|char: char| char.is_alphanumeric() || char == '_');
-        let abbreviation = (written.strip_suffix('s').unwrap_or(written).strip_suffix(char::is_uppercase))
+        let abbreviation = (written.trim_suffix('s').strip_suffix(char::is_uppercase))
             .filter(|start| is_later_part && !start.is_empty());
         written.strip_suffix('#').or(written.strip_suffix("++")).or(abbreviation).map(str::to_owned)
     }

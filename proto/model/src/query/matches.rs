@@ -33,7 +33,7 @@ fn stage_filter<'a>(
     if stage.threshold.is_some() {
         return Filter::Keys(keys_of(ListedPart::Stage(stage)));
     }
-    let mut conditions = stage.source().map_or_else(Vec::new, |source| {
+    let mut conditions = stage.source().map_or_default(|source| {
         conditions_of(source)
             .unwrap_or_else(|| vec![Filter::Keys(keys_of(ListedPart::Source(stage, source)))])
     });

@@ -138,8 +138,7 @@ fn complete_datetime(text: &str) -> Option<String> {
         "" | "Z" | "z" | "UTC" => "Z".to_owned(),
         offset => {
             let (hours, minutes) = offset.split_at_checked("+01".len())?;
-            let minutes =
-                if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
+            let minutes = if minutes.is_empty() { "00" } else { minutes.trim_prefix(':') };
             format!("{hours}:{minutes}")
         }
     };

@@ -50,7 +50,6 @@ mod socket;
 mod tests;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
@@ -538,7 +537,7 @@ async fn serve_connection<IO, F>(
                 response_ready.notify_one();
             }
             let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, is_call));
-            Ok::<Response<ResponseBody>, Infallible>(ResponseBody::add_cost(response, uri.path()))
+            Ok::<Response<ResponseBody>, !>(ResponseBody::add_cost(response, uri.path()))
         })
     });
     let mut connection =

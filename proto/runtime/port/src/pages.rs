@@ -27,7 +27,7 @@ const PROBES: [&str; 5] = ["/", "/healthz", "/livez", "/metrics", "/readyz"];
 /// Returns the route of the page `/`, which describes the server in JSON. `version` is the version of the
 /// HTTP API on the same port, if there is one: its clients check it.
 pub fn index(version: Option<&str>) -> axum::Router {
-    let version = version.map_or_else(String::new, |version| format!(r#","version":"{version}""#));
+    let version = version.map_or_default(|version| format!(r#","version":"{version}""#));
     let page = format!("{INDEX}{version}}}\n");
     axum::Router::new().route("/", get(move || async move { ([(CONTENT_TYPE, "application/json")], page) }))
 }

@@ -138,7 +138,7 @@ async fn read_until_closed(mut stream: TcpStream) -> String {
     let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut bytes)).await;
     // A reset also counts as the end.
     let _ = read.expect("the server closes the connection");
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[tokio::test]

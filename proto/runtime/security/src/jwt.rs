@@ -276,7 +276,7 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
             }
             (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
                 // Some providers publish a leading zero (RFC 7518, 6.3.1.1).
-                let n = n.strip_prefix(&[0]).unwrap_or(n);
+                let n = n.trim_prefix(&[0]);
                 let key = ring::signature::RsaPublicKeyComponents { n, e: e.as_slice() };
                 key.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature_bytes)
             }

@@ -134,7 +134,7 @@ impl Hop {
 
 /// Returns the name that OpenTelemetry uses for a call: `package.Service/Method`.
 fn span_name(path: &str) -> &str {
-    path.strip_prefix('/').unwrap_or(path)
+    path.trim_prefix('/')
 }
 
 /// Records the status code in the span.

@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::task::Waker;
 
@@ -19,7 +18,7 @@ const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 static CALLSITES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Returns the headers that the next hop would receive.
-async fn next_hop() -> Result<Response<HeaderMap>, Infallible> {
+async fn next_hop() -> Result<Response<HeaderMap>, !> {
     let mut request = request("/flotilla.shard.v1.Shard/Write");
     let hop = Hop::outgoing(&mut request);
     hop.instrument_response(async { Ok(Response::new(request.headers().clone())) }).await
@@ -93,7 +92,7 @@ fn pass(arrives: &Request<()>, leaves: &mut Request<()>) {
         record_target(7, &"collection");
         let _step = step!("propose", partition = 7);
         let hop = Hop::outgoing(leaves);
-        hop.instrument_response(async { Ok::<_, Infallible>(Response::new(())) }).await
+        hop.instrument_response(async { Ok::<_, !>(Response::new(())) }).await
     };
     let ended = pin!(arriving.instrument_response(work)).poll(&mut Poller::from_waker(Waker::noop()));
     assert!(ended.is_ready());

@@ -73,7 +73,7 @@ impl QueryDraft {
     pub fn filters_mut(&mut self) -> Vec<&mut Arc<Filter>> {
         match self {
             QueryDraft::Search(_, statistics) => statistics.iter_mut().collect(),
-            QueryDraft::Stages(_, root) => root.as_deref_mut().map_or_else(Vec::new, StageDraft::filters_mut),
+            QueryDraft::Stages(_, root) => root.as_deref_mut().map_or_default(StageDraft::filters_mut),
         }
     }
 

@@ -55,7 +55,7 @@ impl ExactPath {
     /// One object in a list at the path satisfies the condition. The path may end with the brackets of that
     /// list.
     pub(super) fn any_object(&self, condition: Filter) -> Filter {
-        let list = self.json.strip_suffix("[]").unwrap_or(&self.json);
+        let list = self.json.trim_suffix("[]");
         value_at(format!("{list}[]"), &[ValueType::Map], false, condition)
     }
 }

@@ -113,7 +113,7 @@ impl FormulaWriter<'_> {
     /// Writes the score of a prefetch in Qdrant's form. `index` is the text after `$score`.
     fn score(&mut self, index: &str) -> Option<String> {
         let index: usize =
-            if index.is_empty() { 0 } else { index.strip_prefix('[')?.strip_suffix(']')?.parse().ok()? };
+            if index.is_empty() { 0 } else { index.strip_circumfix('[', ']')?.parse().ok()? };
         let name = format!("$score[{index}]");
         let default = self
             .score_defaults

@@ -193,7 +193,7 @@ pub(super) struct ContextPair {
 impl From<RecommendInput> for QueryInput {
     fn from(RecommendInput { positive, negative, strategy }: RecommendInput) -> QueryInput {
         let [positive, negative] =
-            [positive, negative].map(|examples| examples.map_or_else(Vec::new, |examples| examples.0));
+            [positive, negative].map(|examples| examples.map_or_default(|examples| examples.0));
         let strategy = match strategy.unwrap_or_default() {
             Strategy::AverageVector => RecommendStrategy::AverageVector,
             Strategy::BestScore => RecommendStrategy::BestScore,
@@ -207,7 +207,7 @@ impl From<RecommendInput> for QueryInput {
 impl From<DiscoverInput> for QueryInput {
     fn from(DiscoverInput { target, context }: DiscoverInput) -> QueryInput {
         let kind = if target.is_some() { ExampleKind::Discovery } else { ExampleKind::Context };
-        let pairs = context.map_or_else(Vec::new, |context| context.0);
+        let pairs = context.map_or_default(|context| context.0);
         let pairs = pairs.into_iter().flat_map(|pair| [pair.positive, pair.negative]);
         QueryInput::Examples(ExampleQuery { kind, examples: target.into_iter().chain(pairs).collect() })
     }

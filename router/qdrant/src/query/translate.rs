@@ -130,8 +130,7 @@ impl<'a> Translator<'a> {
         let filter_bytes =
             inherited_bytes + passed_on.map_or(0, |filter| filter_to_wire(filter).encoded_len());
         let earlier_prefetches = self.prefetches;
-        let inputs =
-            self.prefetches(prefetch.map_or_else(Vec::new, |prefetches| prefetches.0), filter_bytes)?;
+        let inputs = self.prefetches(prefetch.map_or_default(|prefetches| prefetches.0), filter_bytes)?;
         let mut params = params.unwrap_or_default();
         if end > LIMIT_MAX as usize {
             // Only an exact search shows that no further point matches.

@@ -2,7 +2,6 @@
 //! not decode them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use flotilla_meter as meter;
@@ -58,7 +57,7 @@ fn without_fields(hits: Vec<Candidate>) -> Vec<(Candidate, Bytes)> {
     for Candidate { key, version, .. } in &hits {
         let start = buffer.len();
         let record = RecordWithoutPayload { key, vectors: None, version: *version, expires_at_ms: None };
-        let Ok(()) = encode_record(record, |_| Ok::<(), Infallible>(()), &mut buffer);
+        let Ok(()) = encode_record(record, |_| Ok::<(), !>(()), &mut buffer);
         lengths.push(buffer.len() - start);
     }
     let mut records = Bytes::from(buffer);

@@ -160,7 +160,7 @@ impl ScopedResponse for v1::PlacementMap {
 
 impl ScopedResponse for v1::DescribeResponse {
     fn collection_names_mut(&mut self) -> Vec<&mut String> {
-        self.placement.as_mut().map_or_else(Vec::new, ScopedResponse::collection_names_mut)
+        self.placement.as_mut().map_or_default(ScopedResponse::collection_names_mut)
     }
 }
 

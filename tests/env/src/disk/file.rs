@@ -66,9 +66,7 @@ impl VirtualFile for SimulatedFile {
     }
 
     fn content(&self) -> io::Result<Vec<u8>> {
-        self.with_file(|state, number| {
-            Ok(state.files.get(&number).map_or_else(Vec::new, |f| f.visible.clone()))
-        })
+        self.with_file(|state, number| Ok(state.files.get(&number).map_or_default(|f| f.visible.clone())))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

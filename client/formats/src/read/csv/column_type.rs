@@ -154,7 +154,7 @@ fn whole_number(float: f64) -> Option<Value> {
 
 /// Returns whether a number has zeros before its first digit, as in `007`, but not in `0.5`.
 pub fn has_leading_zeros(number: &str) -> bool {
-    let digits = number.strip_prefix(['-', '+']).unwrap_or(number);
+    let digits = number.trim_prefix(['-', '+']);
     digits.starts_with('0') && digits.chars().nth(1).is_some_and(|c| c.is_ascii_digit())
 }
 

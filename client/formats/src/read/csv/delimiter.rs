@@ -96,7 +96,7 @@ fn has_commas_in_names(start: &[u8]) -> bool {
 
 /// Returns the delimiter that the first line of a file sets for Excel, as in `sep=;`.
 pub fn separator_line(start: &[u8]) -> Option<u8> {
-    let line = start.strip_prefix(b"\xef\xbb\xbf").unwrap_or(start).strip_prefix(b"sep=")?;
+    let line = start.trim_prefix(b"\xef\xbb\xbf").strip_prefix(b"sep=")?;
     let ([delimiter] | [delimiter, b'\r' | b'\n', ..]) = *line else { return None };
     ((delimiter.is_ascii_punctuation() || delimiter == b'\t') && delimiter != b'"').then_some(delimiter)
 }

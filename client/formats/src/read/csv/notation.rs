@@ -51,7 +51,7 @@ pub fn with_decimal_point(text: &str) -> Option<Cow<'_, str>> {
 fn without_groups(text: &str, decimal: char, group_mark: char) -> Option<Cow<'_, str>> {
     let (integer, fraction) =
         text.split_once(decimal).map_or((text, None), |(integer, rest)| (integer, Some(rest)));
-    let digits = integer.strip_prefix(['-', '+']).unwrap_or(integer);
+    let digits = integer.trim_prefix(['-', '+']);
     let first = digits.split(group_mark).next()?;
     let has_groups = digits.contains(group_mark);
     let is_valid = (is_digits(first) || digits.is_empty() && fraction.is_some())

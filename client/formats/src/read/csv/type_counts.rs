@@ -343,7 +343,7 @@ fn is_canonical_integer(text: &str) -> bool {
 /// `1.5`, `.5` or `+3.00`. Codes such as `1E3` are text: programs write an exponent after a fraction or with
 /// a sign, as in `1.5e7` and `1e+20`.
 fn has_decimal_form(text: &str) -> bool {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let digits = text.trim_prefix(['-', '+']);
     let is_phone_number = text.starts_with('+')
         && digits.split_once('.').is_some_and(|(code, rest)| code != "0" && rest.len() > PLUS_FRACTION_MAX);
     digits.trim_start_matches('.').starts_with(|c: char| c.is_ascii_digit())

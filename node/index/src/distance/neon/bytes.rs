@@ -1,7 +1,6 @@
 //! Sums over signed bytes and over bits, with and without the dot product instructions.
 
 use std::arch::aarch64::*;
-use std::arch::asm;
 
 use bytemuck::Pod;
 
@@ -22,8 +21,8 @@ pub fn dotprod<const OP: u8, const ROWS: usize, T: Pod, R: Pod>(
     let partial_sums = fold(query, rows, [vdupq_n_u32(0); 3], |[sum, a, b], x, y| match OP {
         DOT => [sdot(sum, x, y), a, b],
         COSINE => [sdot(sum, x, y), sdot(a, x, x), sdot(b, y, y)],
-        L2 => [udot(sum, differences::<OP>(x, y), differences::<OP>(x, y)), a, b],
-        _ => [udot(sum, differences::<OP>(x, y), vdupq_n_u8(1)), a, b],
+        L2 => [vdotq_u32(sum, differences::<OP>(x, y), differences::<OP>(x, y)), a, b],
+        _ => [vdotq_u32(sum, differences::<OP>(x, y), vdupq_n_u8(1)), a, b],
     });
     totals(&partial_sums, finish)
 }
@@ -86,31 +85,10 @@ fn add_squares(sum: uint32x4_t, x: uint8x16_t) -> uint32x4_t {
     vpadalq_u16(vpadalq_u16(sum, vmull_u8(vget_low_u8(x), vget_low_u8(x))), vmull_high_u8(x, x))
 }
 
-/// Adds the products of four signed bytes to each lane. `tests/platforms/cargo` can use Rust 1.96, where the
-/// intrinsic is not stable.
+/// Adds the products of four signed bytes to each lane.
 #[inline]
 #[target_feature(enable = "dotprod")]
-pub fn sdot(mut sum: uint32x4_t, x: uint8x16_t, y: uint8x16_t) -> uint32x4_t {
-    // SAFETY: the instruction only changes `sum`, and the function requires its feature.
-    unsafe {
-        asm!(
-            "sdot {0:v}.4s, {1:v}.16b, {2:v}.16b", inout(vreg) sum, in(vreg) x, in(vreg) y,
-            options(pure, nomem, nostack, preserves_flags),
-        );
-    }
-    sum
-}
-
-/// Like [`sdot`], for unsigned bytes.
-#[inline]
-#[target_feature(enable = "dotprod")]
-fn udot(mut sum: uint32x4_t, x: uint8x16_t, y: uint8x16_t) -> uint32x4_t {
-    // SAFETY: the instruction only changes `sum`, and the function requires its feature.
-    unsafe {
-        asm!(
-            "udot {0:v}.4s, {1:v}.16b, {2:v}.16b", inout(vreg) sum, in(vreg) x, in(vreg) y,
-            options(pure, nomem, nostack, preserves_flags),
-        );
-    }
-    sum
+pub fn sdot(sum: uint32x4_t, x: uint8x16_t, y: uint8x16_t) -> uint32x4_t {
+    let (x, y) = (vreinterpretq_s8_u8(x), vreinterpretq_s8_u8(y));
+    vreinterpretq_u32_s32(vdotq_s32(vreinterpretq_s32_u32(sum), x, y))
 }

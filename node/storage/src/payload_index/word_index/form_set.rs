@@ -45,7 +45,7 @@ impl FormSet {
         if is_new {
             self.slots[slot] = self.len() as u32;
             let previous = self.ranges.last().map_or("", |range| &self.texts[range.start..]);
-            let suffix = form.strip_prefix(previous).unwrap_or(form);
+            let suffix = form.trim_prefix(previous);
             self.texts.push_str(suffix);
             self.ranges.push(self.texts.len() - form.len()..self.texts.len());
         }

@@ -169,7 +169,7 @@ fn position<T>(declarations: &[(Location, T)], full_name: &str) -> Option<usize>
 fn enum_type(location: &Location, declared: &EnumDescriptorProto) -> EnumType {
     let prefix = snake_case(declared.name()).to_uppercase() + "_";
     let values = declared.value.iter().enumerate().map(|(index, value)| EnumValue {
-        name: value.name().strip_prefix(&prefix).unwrap_or(value.name()).to_lowercase(),
+        name: value.name().trim_prefix(&prefix).to_lowercase(),
         doc: location.child(MEMBERS, index, value.name()).doc(),
         number: value.number(),
     });
