@@ -224,7 +224,7 @@ impl Replica {
         let signals = WorkerSignals { quarantine: Arc::new(quarantine), ..WorkerSignals::default() };
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
         let published_state = machine.published_state();
-        let is_created_alone = matches!(&start, GroupStart::Create(replicas) if replicas.len() == 1);
+        let is_created_alone = start.voters.len() == 1;
         let group = Arc::new(
             Group::open(id, start, log, Box::new(machine), folder.clone(), shared.home.clone()).await?,
         );

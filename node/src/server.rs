@@ -165,7 +165,8 @@ impl Node {
         }
         let context =
             NodeContext { peers: peers.clone(), throttle: Arc::default(), options: options.raft.clone() };
-        let start = if node_id == NodeId(1) { GroupStart::Create(vec![node_id]) } else { GroupStart::Join };
+        let start =
+            if node_id == NodeId(1) { GroupStart::create(vec![node_id]) } else { GroupStart::default() };
         let meta =
             MetaGroup::open(&folder.path().join("meta"), lanes.clone(), start, context.clone()).await?;
         let meta = Arc::new(meta);

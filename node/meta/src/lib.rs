@@ -124,7 +124,8 @@ impl MetaGroup {
         // Reopen in any case: if the snapshot was not moved into place, the former state is still valid.
         let published = self.published.clone();
         let group =
-            open_group(&self.folder, &self.lanes, GroupStart::Join, &self.node_context, published).await?;
+            open_group(&self.folder, &self.lanes, GroupStart::default(), &self.node_context, published)
+                .await?;
         self.group.store(Arc::new(group));
         installed.map_err(|_| Fault::Cancelled)?.map(drop).map_err(|e| Fault::io(&self.folder, &e))
     }

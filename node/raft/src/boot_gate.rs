@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_model::ids::LogIndex;
-use parking_lot::Mutex;
 
 /// Delays reads and votes after a start.
 #[derive(Debug)]
@@ -13,7 +12,7 @@ pub(crate) struct BootGate {
     /// The last log index at boot. The replica serves no linearizable read before it has applied this index.
     pub index: LogIndex,
     /// The replica grants no vote before this time.
-    pub votes_from: Mutex<clock::Instant>,
+    pub votes_from: clock::Instant,
 }
 
 impl BootGate {
@@ -21,9 +20,9 @@ impl BootGate {
     pub fn new(index: LogIndex, quiet: Duration) -> BootGate {
         #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {
-            return BootGate { index: 0, votes_from: Mutex::new(clock::now()) };
+            return BootGate { index: 0, votes_from: clock::now() };
         }
-        BootGate { index, votes_from: Mutex::new(clock::now() + quiet) }
+        BootGate { index, votes_from: clock::now() + quiet }
     }
 
     /// Whether this leader has applied all acknowledged writes: it has applied an entry of its own `term`,

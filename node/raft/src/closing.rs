@@ -1,7 +1,8 @@
 //! Closing and reopening of a hibernating replica.
 //!
 //! For the other members, this is a restart of one replica: its vote and its log stay in the lanes. Only the
-//! quiet time differs. It counts from the stop, because the node remembers that time.
+//! quiet time differs. There is none if the stop was at least one lease ago, because the node remembers
+//! that time.
 //!
 //! The owner leaves a *note* behind the committed mark, where earlier versions ignore it. The note is valid
 //! while the log ends with the entry of that mark. So it cannot describe an outdated state, also after a
@@ -64,7 +65,7 @@ impl Group {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
         let log_index = current.last_log_index?;
-        let leader = NodeId(current.current_leader?);
+        let leader = self.leader_in(&current)?;
         (current.last_applied?.index == log_index).then_some(IdlePosition {
             leader,
             term: current.current_term,
@@ -90,18 +91,12 @@ impl Group {
         saved.unwrap_or(Ok(())).map(|()| true).map_err(io::Error::other)
     }
 
-    /// Shortens the quiet time of a replica that has acknowledged no leader since `stopped_at`.
-    pub fn count_quiet_from(&self, stopped_at: Instant) {
-        let mut votes_from = self.gate.votes_from.lock();
-        *votes_from = (*votes_from).min(stopped_at + self.lease);
-    }
-
     /// Starts an election without a timeout, unless the reopened group has a leader. Waits for one for up to
     /// two heartbeat intervals after the quiet time. The pre-vote protects an existing leader.
     pub fn find_leader(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // A candidate votes for itself.
-            let mut deadline = *self.gate.votes_from.lock();
+            let mut deadline = self.gate.votes_from;
             for divisor in [4, 2, 1] {
                 if self.wait_for_leader(deadline).await {
                     return;

@@ -155,7 +155,7 @@ impl RaftHandler for Group {
         if request.leadership_transfer_from != Some(own_vote) {
             let reject =
                 |reason: &str| Err(ApiError::Unavailable(format!("partition {}: {reason}", self.id)));
-            if clock::now() < *self.gate.votes_from.lock() {
+            if clock::now() < self.gate.votes_from {
                 return reject("the node grants no votes right after its start");
             }
             if self.has_hibernating_leader() {

@@ -396,7 +396,7 @@ impl Group {
             from != self.node
                 && self.peers.guard().folder_state() == FolderState::Usable
                 && current.running_state.is_ok()
-                && current.current_leader == Some(from.0)
+                && self.leader_in(&current) == Some(from)
                 && current.current_term == announced.term
                 && current.last_log_index == Some(announced.log_index)
                 && current.last_applied.is_some_and(|last| last.index == announced.log_index)

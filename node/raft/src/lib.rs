@@ -86,7 +86,7 @@ use self::network::Network;
 use self::pause::ProposalGate;
 pub use self::pause::ProposalPause;
 use self::proposals::ProposalQueue;
-use self::state_machine::StateMachine;
+use self::state_machine::{PublishedIndex, StateMachine};
 use self::types::{LogId, Types};
 use crate::machine::{Machine, Reply};
 use crate::peers::Peers;
@@ -162,14 +162,22 @@ pub struct NodeContext {
     pub options: Options,
 }
 
-/// Initialization of a group with an empty log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GroupStart {
-    /// Create a new group with these voters. Each voter writes the same first entry, so any majority of them
-    /// can start the group. The first voter starts an election immediately.
-    Create(Vec<NodeId>),
-    /// Wait for the leader of an existing group to send entries.
-    Join,
+/// The circumstances in which a group opens. By default, a replica with an empty log waits for the entries of a
+/// leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupStart {
+    /// If the log is empty, create a new group with these voters. Each voter writes the same first entry, so
+    /// any majority of them can start the group. The first voter starts an election immediately.
+    pub voters: Vec<NodeId>,
+    /// The replica has acknowledged no leader since this time.
+    pub stopped_at: Option<clock::Instant>,
+}
+
+impl GroupStart {
+    /// Creates a new group with these voters, unless the replica has a log.
+    pub fn create(voters: Vec<NodeId>) -> GroupStart {
+        GroupStart { voters, stopped_at: None }
+    }
 }
 
 /// The durable part of a group's log on this node.
@@ -198,13 +206,15 @@ pub struct Group {
     proposals: ProposalQueue,
     proposal_gate: ProposalGate,
     gate: BootGate,
+    /// See [`LogStore::release_vote`].
+    released_vote: Option<types::Vote>,
     /// The last log index when the group was opened.
     boot_index: LogIndex,
     heartbeat: Duration,
     lease: Duration,
     hibernate_after: Duration,
     /// The last log index with an effect that is visible to readers.
-    published: Arc<AtomicU64>,
+    published: Arc<PublishedIndex>,
     history: Arc<Mutex<History>>,
     /// The highest commit index that this replica has sent to others.
     sent_commit_index: Arc<AtomicU64>,
@@ -255,7 +265,7 @@ impl Group {
         let config = context.options.config(id).validate();
         let config = config.map_err(|e| start_fault(id, "invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
-        let machine = StateMachine::new(machine, folder, is_open.clone())?;
+        let machine = StateMachine::new(machine, LogStore::new(log.clone()), folder, is_open.clone())?;
         let published = machine.published.clone();
         let history = machine.history.clone();
         let has_voted = log.vote().map_err(|e| start_fault(id, "cannot read the vote", &e))?.is_some();
@@ -264,20 +274,20 @@ impl Group {
         let boot_index = boot_index.max(machine.applied().map_or(0, |id| id.index));
         let mut store = LogStore::new(log.clone()).with_durable_index(machine.durable.clone());
         let mut starts_election = false;
-        match (machine.applied(), start) {
-            (Some(applied), _) => store
-                .align_with_state(applied)
-                .await
-                .map_err(|e| start_fault(id, "cannot align the log with the state", &e))?,
-            (None, GroupStart::Create(voters)) => {
-                let is_new = store
-                    .bootstrap(&voters)
-                    .await
-                    .map_err(|e| start_fault(id, "cannot write the first entry", &e))?;
-                starts_election = is_new && voters.first() == Some(&node);
-            }
-            (None, GroupStart::Join) => {}
+        if let Some(applied) = machine.applied() {
+            let aligned = store.align_with_state(applied).await;
+            aligned.map_err(|e| start_fault(id, "cannot align the log with the state", &e))?;
+        } else {
+            let is_new = store.bootstrap(&start.voters).await;
+            let is_new = is_new.map_err(|e| start_fault(id, "cannot write the first entry", &e))?;
+            starts_election = is_new && start.voters.first() == Some(&node);
         }
+        // No lease depends on a replica that has never acknowledged a leader, or not for a long time.
+        let lease = context.options.lease();
+        let is_released =
+            !has_voted || start.stopped_at.is_some_and(|stopped_at| stopped_at.elapsed() >= lease);
+        let released_vote = if is_released { store.release_vote() } else { Ok(None) };
+        let released_vote = released_vote.map_err(|e| start_fault(id, "cannot read the vote", &e))?;
         let join_floor = store.load_join_floor().map_err(|e| start_fault(id, "cannot read the vote", &e))?;
         if machine.applied().is_some() {
             // A restored state has no log.
@@ -299,8 +309,7 @@ impl Group {
             .await
             .map_err(|e| start_fault(id, "cannot start the Raft core", &e))?;
         is_open.store(true, Ordering::SeqCst);
-        // A replica without a vote has never acknowledged a leader, so no lease depends on it.
-        let quiet = if has_voted { context.options.lease() } else { Duration::ZERO };
+        let quiet = if is_released { Duration::ZERO } else { lease };
         let heartbeat = Duration::from_millis(context.options.heartbeat_ms);
         let proposals = ProposalQueue::start(id, raft.clone(), log.clone());
         let group = Group {
@@ -314,9 +323,10 @@ impl Group {
             proposals,
             proposal_gate: ProposalGate::default(),
             gate: BootGate::new(boot_index, quiet),
+            released_vote,
             boot_index,
             heartbeat,
-            lease: context.options.lease(),
+            lease,
             hibernate_after: Duration::from_millis(context.options.hibernate_after_ms),
             published,
             history,
@@ -424,19 +434,24 @@ impl Group {
     fn wait_applied_slow(&self, index: LogIndex) -> BoxFuture<'_, Result<(), ApiError>> {
         let wait = self.raft.wait(Some(Duration::from_secs(600)));
         Box::pin(async move {
-            match wait.applied_index_at_least(Some(index), "waiting for the read index").await {
-                Ok(_) => Ok(()),
-                Err(_) => Err(ApiError::Unavailable(format!(
+            // openraft reports only the end of a batch, which can contain later, long commands.
+            let applied = tokio::select! {
+                biased;
+                () = self.published.wait_for(index) => Ok(()),
+                applied = wait.applied_index_at_least(Some(index), "waiting for the read index") => applied.map(drop),
+            };
+            applied.map_err(|_| {
+                ApiError::Unavailable(format!(
                     "partition {} has not applied entry {index} on this node yet",
                     self.id
-                ))),
-            }
+                ))
+            })
         })
     }
 
     /// Returns the last applied log index with an effect that is visible to readers.
     pub fn applied(&self) -> LogIndex {
-        self.published.load(Ordering::SeqCst)
+        self.published.get()
     }
 
     /// Returns the last terms of the applied commands.

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use flotilla_log::{GroupLog, LogEntry};
@@ -38,12 +38,20 @@ pub struct LogStore {
     join_floor: JoinFloor,
     /// See [`LogStore::limit_replay`].
     replay_end: Option<LogId>,
+    /// See [`LogStore::release_vote`].
+    releases_vote: Arc<AtomicBool>,
 }
 
 impl LogStore {
     /// Creates the storage for one group's log.
     pub fn new(log: GroupLog) -> LogStore {
-        LogStore { log, durable: None, join_floor: JoinFloor::default(), replay_end: None }
+        LogStore {
+            log,
+            durable: None,
+            join_floor: JoinFloor::default(),
+            replay_end: None,
+            releases_vote: Arc::default(),
+        }
     }
 
     /// Checks that purges do not exceed `durable`.
@@ -73,6 +81,22 @@ impl LogStore {
             }
         }
         false
+    }
+
+    /// Lets the starting group take part in elections at once. openraft would grant the leader of a committed
+    /// vote a new lease, so it reads that vote as uncommitted, until the leader calls again. Returns the vote
+    /// in this form.
+    pub(crate) fn release_vote(&self) -> io::Result<Option<Vote>> {
+        self.releases_vote.store(true, Ordering::Relaxed);
+        Ok(self.latest_vote()?.filter(|vote| vote.committed).map(uncommitted))
+    }
+
+    /// Returns the command of an entry. It is missing in `entries_stream`.
+    pub(crate) fn command(&self, id: LogId) -> io::Result<Bytes> {
+        match self.read(id.index, id.index + 1, u64::MAX)?.pop() {
+            Some(Entry { log_id, payload: EntryPayload::Normal(command) }) if log_id == id => Ok(command.0),
+            _ => Err(io::Error::other(format!("the committed entry {id} has left the log"))),
+        }
     }
 
     /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If
@@ -197,6 +221,10 @@ impl LogStore {
     }
 }
 
+fn uncommitted(vote: Vote) -> Vote {
+    Vote { committed: false, ..vote }
+}
+
 fn decode(entry: &LogEntry) -> io::Result<Entry> {
     decode_entry(&entry.body).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("cannot decode log entry {}", entry.index))
@@ -227,6 +255,7 @@ impl RaftLogReader<Types> for LogStore {
         self.read(from, to, READ_BYTES_MAX)
     }
 
+    /// Omits the commands: openraft collects all entries that wait to be applied, whatever their size.
     async fn entries_stream<R>(&mut self, range: R) -> impl futures::Stream<Item = io::Result<Entry>> + Send
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
@@ -234,7 +263,15 @@ impl RaftLogReader<Types> for LogStore {
         // Reads one chunk at a time. The first error ends the stream.
         let chunks = stream::try_unfold((self.clone(), self.range(range)), |(store, range)| async move {
             let (from, to) = range?;
-            let entries = store.read(from, to, READ_BYTES_MAX)?;
+            let mut entries = store.read(from, to, READ_BYTES_MAX)?;
+            for entry in &mut entries {
+                if let EntryPayload::Normal(command) = &mut entry.payload {
+                    command.0 = Bytes::new();
+                }
+            }
+            if !entries.is_empty() && from + (entries.len() as u64) < to {
+                tokio::task::yield_now().await;
+            }
             let rest = (store, Ok((from + entries.len() as u64, to)));
             io::Result::Ok((!entries.is_empty()).then(|| (stream::iter(entries).map(Ok), rest)))
         });
@@ -242,7 +279,8 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.latest_vote()
+        let vote = self.latest_vote()?;
+        Ok(if self.releases_vote.swap(false, Ordering::Relaxed) { vote.map(uncommitted) } else { vote })
     }
 }
 

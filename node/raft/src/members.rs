@@ -90,7 +90,14 @@ impl Group {
 
     /// Returns the current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.metrics().borrow_watched().current_leader.map(NodeId)
+        self.leader_in(&self.raft.metrics().borrow_watched())
+    }
+
+    /// Also knows the leader of a [released vote](crate::log_store::LogStore::release_vote).
+    pub(crate) fn leader_in(&self, metrics: &openraft::RaftMetrics<crate::types::Types>) -> Option<NodeId> {
+        let released = self.released_vote.filter(|vote| *vote == metrics.vote);
+        let former = released.map(|vote| vote.leader_id.node_id).filter(|leader| *leader != self.node.0);
+        metrics.current_leader.or(former).map(NodeId)
     }
 
     /// Whether this node is the leader.

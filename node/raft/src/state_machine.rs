@@ -2,7 +2,7 @@
 //!
 //! openraft passes entries as a stream. The state machine applies them one by one, publishes them together,
 //! and then sends the replies. A client with a reply therefore also sees the effect. A batch ends with the
-//! stream or after [`BATCH_MAX`] entries.
+//! stream, after [`BATCH_MAX`] entries, or before a [deferrable](Machine::is_deferrable) command.
 //!
 //! Short commands run on the runtime. Long ones take turns on the cores with other long work, but never as a
 //! part of a request, which could stop them.
@@ -35,6 +35,7 @@ use super::snapshot_sender::{DurableState, LINKS_INFIX};
 use super::types::{Entry, LogId, Mark, StoredMembership, Types};
 use crate::History;
 use crate::invariants::applied_in_order;
+use crate::log_store::LogStore;
 use crate::machine::{INLINE_WORK_MAX, Machine, Reply};
 
 const BATCH_MAX: usize = 256;
@@ -53,10 +54,33 @@ static LONG_APPLIES: LazyLock<FairQueue> = LazyLock::new(|| {
     FairQueue::with_owner_capacity(cores.max(2) * OWNER_DIVISOR, |capacity| capacity / OWNER_DIVISOR)
 });
 
+/// The last log index with an effect that is visible to readers.
+pub(crate) struct PublishedIndex {
+    index: AtomicU64,
+    changed: Notify,
+}
+
+impl PublishedIndex {
+    pub fn get(&self) -> LogIndex {
+        self.index.load(Ordering::SeqCst)
+    }
+
+    pub async fn wait_for(&self, index: LogIndex) {
+        loop {
+            let changed = self.changed.notified();
+            if self.get() >= index {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
 /// Adapter between openraft and a [`Machine`].
 pub struct StateMachine {
     /// Shared with the thread of a long command.
     machine: Arc<Mutex<Box<dyn Machine>>>,
+    log: LogStore,
     /// The work on the runtime since the last yield.
     inline_work: usize,
     /// Ends the batch while memory is short, because only published rows can be sealed.
@@ -72,8 +96,8 @@ pub struct StateMachine {
     /// Prefix for folders with links to the state that is sent.
     links_prefix: PathBuf,
     is_open: Arc<AtomicBool>,
-    /// The last published log index. It is updated before any reply is sent.
-    pub(crate) published: Arc<AtomicU64>,
+    /// It is updated before any reply is sent.
+    pub(crate) published: Arc<PublishedIndex>,
     /// The last log index in the durable state, as of the last checkpoint.
     pub(crate) durable: Arc<AtomicU64>,
 }
@@ -90,6 +114,7 @@ impl StateMachine {
     /// links to sent state. The adapter creates such links only after `is_open` is set.
     pub fn new(
         machine: Box<dyn Machine>,
+        log: LogStore,
         links_prefix: PathBuf,
         is_open: Arc<AtomicBool>,
     ) -> Result<StateMachine, Fault> {
@@ -97,11 +122,13 @@ impl StateMachine {
         let mark = decode(&encoded)?;
         let history = postcard::from_bytes::<(Mark, History)>(&encoded).unwrap_or_default().1;
         let history = Arc::new(Mutex::new(history));
-        let published = Arc::new(AtomicU64::new(mark.applied.map_or(0, |id| id.index)));
+        let index = AtomicU64::new(mark.applied.map_or(0, |id| id.index));
+        let published = Arc::new(PublishedIndex { index, changed: Notify::new() });
         let durable = decode(&machine.durable_mark())?;
         let durable = Arc::new(AtomicU64::new(durable.applied.map_or(0, |id| id.index)));
         Ok(StateMachine {
             machine: Arc::new(Mutex::new(machine)),
+            log,
             inline_work: 0,
             must_publish: false,
             stopped: Arc::default(),
@@ -214,7 +241,8 @@ impl StateMachine {
         )
         .map_err(io::Error::other)?;
         self.machine.lock().publish(applied.index, mark).map_err(io::Error::other)?;
-        let previous = self.published.swap(applied.index, Ordering::SeqCst);
+        let previous = self.published.index.swap(applied.index, Ordering::SeqCst);
+        self.published.changed.notify_waiters();
         assert!(
             previous <= applied.index || !self.is_open.load(Ordering::SeqCst),
             "the published log index never decreases"
@@ -242,7 +270,16 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut replies = Vec::new();
         let mut count = 0;
         while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
+            let (mut entry, responder) = item?;
+            if let EntryPayload::Normal(command) = &mut entry.payload {
+                if command.0.is_empty() {
+                    command.0 = self.log.command(entry.log_id)?;
+                }
+                if count > 0 && self.is_deferrable(&command.0) {
+                    self.publish(&mut replies)?;
+                    count = 0;
+                }
+            }
             if self.is_open.load(Ordering::SeqCst) {
                 applied_in_order(self.mark.applied.map(|id| id.index), entry.log_id.index)?;
             }
@@ -265,7 +302,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         assert!(replies.is_empty(), "each applied entry is published and answered");
         assert_eq!(
-            self.published.load(Ordering::SeqCst),
+            self.published.get(),
             self.applied().map_or(0, |id| id.index),
             "all entries are published before openraft reports them as applied"
         );
@@ -282,7 +319,7 @@ impl RaftStateMachine<Types> for StateMachine {
         });
         let durable = mark.applied.map_or(0, |id| id.index);
         assert!(
-            durable <= self.published.load(Ordering::SeqCst) || !self.is_open.load(Ordering::SeqCst),
+            durable <= self.published.get() || !self.is_open.load(Ordering::SeqCst),
             "the durable state is never ahead of the published state"
         );
         self.durable.fetch_max(durable, Ordering::SeqCst);

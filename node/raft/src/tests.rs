@@ -89,11 +89,14 @@ fn lanes(folder: &Path) -> Arc<Lanes> {
 }
 
 async fn open(lanes: &Lanes, machine: SumMachine) -> Group {
+    open_with(lanes, machine, GroupStart::create(vec![NodeId(1)])).await
+}
+
+async fn open_with(lanes: &Lanes, machine: SumMachine, start: GroupStart) -> Group {
     let log = lanes.group(7).expect("a healthy group");
     let options = Options { entries_kept: 10, ..Options::default() };
     let peers = Arc::new(Peers::new(NodeId(1), uuid::Uuid::nil(), Default::default()));
     let context = NodeContext { peers, throttle: Arc::default(), options };
-    let start = GroupStart::Create(vec![NodeId(1)]);
     let folder = PathBuf::from("/nowhere");
     Group::open(PartitionId(7), start, log, Box::new(machine), folder, context).await.expect("opens")
 }
@@ -143,8 +146,9 @@ impl StoreBuilder<Types, LogStore, InstallingStateMachine, (tempfile::TempDir, A
         let folder = tempfile::tempdir().expect("cannot create a folder");
         let lanes = lanes(folder.path());
         let log = LogStore::new(lanes.group(3).expect("cannot open the group"));
-        let machine = StateMachine::new(Box::<SumMachine>::default(), PathBuf::new(), Arc::default())
-            .expect("a new machine");
+        let machine =
+            StateMachine::new(Box::<SumMachine>::default(), log.clone(), PathBuf::new(), Arc::default())
+                .expect("a new machine");
         Ok(((folder, lanes), log, InstallingStateMachine(machine)))
     }
 }
@@ -338,5 +342,66 @@ async fn stop_waits_for_a_long_command() {
     LONG_APPLY.wait();
     assert!(early.is_err(), "the group has stopped during the command");
     stop.await;
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replies_and_reads_do_not_wait_for_a_later_unbounded_command() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = lanes(folder.path());
+    let group = open(&log, SumMachine::default()).await;
+    group.read_fence_when_ready().await;
+    let blocked = UNBOUNDED_APPLY.lock().await;
+    let earlier = async {
+        let both = futures::future::join(group.wait_applied(group.applied() + 1), group.propose(one()));
+        let (read, reply) =
+            tokio::time::timeout(Duration::from_secs(20), both).await.expect("both have ended");
+        read.and(reply).unwrap();
+        drop(blocked);
+    };
+    futures::future::join(earlier, group.propose(Bytes::from_static(&[100]))).await.1.unwrap();
+    group.stop().await;
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_that_wait_to_be_applied_hold_no_commands() {
+    use futures::TryStreamExt as _;
+    use openraft::RaftLogReader as _;
+    let folder = tempfile::tempdir().unwrap();
+    let log = lanes(folder.path());
+    let group = open(&log, SumMachine::default()).await;
+    group.read_fence_when_ready().await;
+    let command = Bytes::from(vec![1; 10_000]);
+    group.propose(command.clone()).await.unwrap();
+    let mut store = LogStore::new(group.log.clone());
+    let entries: Vec<_> = store.entries_stream(group.applied()..).await.try_collect().await.unwrap();
+    assert_eq!(entries[0].payload, openraft::EntryPayload::Normal(Proposal(Bytes::new())));
+    assert_eq!(store.command(entries[0].log_id).unwrap(), command);
+    group.stop().await;
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_votes_at_once_only_if_no_lease_can_depend_on_it() {
+    use super::handler::RaftHandler as _;
+    let folder = tempfile::tempdir().unwrap();
+    let log = lanes(folder.path());
+    let lease_ago = clock::now().before(Options::default().lease());
+    // The first opening creates the group, with node 2 as its leader.
+    for (stopped_at, votes) in [(None, true), (None, false), (Some(lease_ago), true)] {
+        let start = GroupStart { voters: [2, 1, 3].map(NodeId).into(), stopped_at };
+        let group = open_with(&log, SumMachine::default(), start).await;
+        assert_eq!(group.leader(), Some(NodeId(2)));
+        let last = LogStore::new(group.log.clone()).end().unwrap().last;
+        let request = openraft::raft::VoteRequest::<Types>::new(types::Vote::new(1, 3), last);
+        let response = group.vote(types::encode(&request).unwrap(), true).await;
+        let is_granted = response.is_ok_and(|response| {
+            postcard::from_bytes::<openraft::raft::VoteResponse<Types>>(&response).unwrap().vote_granted
+        });
+        let is_late = group.time_since_opening() >= Options::default().lease() / 2;
+        assert!(is_granted == votes || is_granted && is_late, "stopped at {stopped_at:?}");
+        group.stop().await;
+    }
     log.close().await;
 }

@@ -195,7 +195,7 @@ impl Registry {
             collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
         let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
         let folder = self.folder_of(id);
-        let is_needed = matches!(self.start_mode(collection, id), GroupStart::Create(_))
+        let is_needed = !self.start_mode(collection, id).voters.is_empty()
             && self.staging.is_ready(staged)?
             && !fs::exists(&folder).map_err(|error| Fault::io(&folder, &error))?;
         Ok(is_needed.then_some(staged))
@@ -388,9 +388,9 @@ impl Registry {
         };
         match collection.partition(id) {
             Some(p) if p.replicas == [self.node] || p.replicas.contains(&self.node) && !is_moved(p) => {
-                GroupStart::Create(p.replicas.clone())
+                GroupStart::create(p.replicas.clone())
             }
-            _ => GroupStart::Join,
+            _ => GroupStart::default(),
         }
     }
 
@@ -431,7 +431,7 @@ impl Registry {
             tracing::error!(partition = id.0, %error, "could not install a Raft snapshot");
         }
         // Reopen in any case: if the installation failed, the previous state is intact.
-        self.open(id, replica.collection(), replica.spec(), GroupStart::Join).await;
+        self.open(id, replica.collection(), replica.spec(), GroupStart::default()).await;
         if let Some(ReplicaEntry::Serving(reopened)) = self.replicas.read().get(&id) {
             reopened.ownership.copy_from(&replica.ownership);
         }

@@ -12,6 +12,7 @@ use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::tenant::split_qualified_name;
 use flotilla_proto::api_error::ApiError;
+use flotilla_raft::GroupStart;
 use flotilla_raft::handler::RaftHandler;
 use futures::StreamExt as _;
 use tokio::sync::{OnceCell, watch};
@@ -105,7 +106,8 @@ impl Registry {
             closed
         };
         let spec = self.shared_spec(&closed.placement);
-        let start = self.start_mode(&closed.placement, id);
+        let start =
+            GroupStart { stopped_at: Some(closed.stopped_at), ..self.start_mode(&closed.placement, id) };
         let replicas = self.replicas.clone();
         let folder = self.folders.assign(id, closed.placement.tenancy.as_ref());
         let lanes = self.lanes.clone();
@@ -117,7 +119,6 @@ impl Registry {
                 Replica::open(id, start, closed.placement.id, spec, folder, &lanes, &shared).await;
             if let Ok(replica) = &mut opened {
                 replica.apply_placement(&closed.placement);
-                replica.group.count_quiet_from(closed.stopped_at);
                 *replica.closing.previous.lock() = previous;
                 if !replica.group.members().is_only_voter(replica.group.node()) {
                     replica.leader_search = OnceCell::new();

@@ -72,7 +72,7 @@ impl Registry {
     async fn remove_if_departed(&self, collection: &CollectionPlacement, partition: &Partition) -> bool {
         let id = partition.id;
         let peers = &self.shared.home.peers;
-        let open = || self.open(id, collection.id, Arc::new(collection.spec.clone()), GroupStart::Join);
+        let open = || self.open(id, collection.id, Arc::new(collection.spec.clone()), GroupStart::default());
         // A renamed folder can be removed in any case: the leader confirmed that before the rename.
         let folder_exists = fs::exists(&self.folder_of(id)).unwrap_or(true);
         if folder_exists && !is_removed_from_group(peers, partition).await {
