@@ -5,7 +5,7 @@
 # Behavior: `retrieve` returns the new vector, but a search for an index of the deleted vector finds the point, with the score of
 #   the deleted vector. Between the two operations, the search correctly finds nothing.
 # Relevance: an application that removes the keywords of a document and later adds new ones still finds the document by the removed
-#   keywords, without an error. Overwrite sparse vectors without deleting them first.
+#   keywords, without an error. Overwrite sparse vectors without deleting them first. Version 0.10.0 finds nothing.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -248,8 +248,8 @@ def test_search_does_not_find_a_deleted_sparse_vector(create):
         engine.write({"delete_vectors": {"points": [1], "vector": ["words"]}})
         engine.write({"update_vectors": {"points": with_vectors({"words": sparse(2)})}})
     request = {"query": {"nearest": sparse(1)}, "using": "words"}
-    assert scores(flotilla, request) == {}
-    assert scores(qdrant, request) == {1: 1.0}
+    # Before version 0.10, qdrant-edge-py found the point.
+    assert scores(flotilla, request) == scores(qdrant, request) == {}
 
 
 def test_recommendation_scores_only_the_points_near_the_positive_examples(create):

@@ -126,7 +126,10 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
     }
     let store = match scheme {
         "s3" => build!(AmazonS3Builder::from_env().with_bucket_name(bucket)),
-        "gs" => build!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)),
+        // Otherwise each delete would need the JSON API, although all other requests use the XML API.
+        "gs" => build!(
+            GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true)
+        ),
         _ => build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
     };
     Ok((

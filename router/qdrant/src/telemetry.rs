@@ -84,6 +84,8 @@ async fn collection_report(backend: &Backend, listed: v1::Collection, level: u64
     }
     // The metadata of all collections together can be large.
     config["metadata"] = Value::Null;
+    // Clients of version 1.21 require this member.
+    config["rescoring_strategy"] = json!("by_segment");
     let mut report =
         json!({"id": shown_collection(&collection.name), "init_time_ms": null, "config": config});
     if level > 2 {

@@ -59,7 +59,9 @@ fn convert(message: MessageRef, depth: usize) -> Document {
             _ => {}
         }
     }
-    for part in message.attachments() {
+    // Images, such as scans, can also be parts of the body.
+    let media = message.html_body().filter(|part| !part.is_text() && !part.is_attachment());
+    for part in media.chain(message.attachments()) {
         let name =
             part.attachment_name().unwrap_or(if part.is_message() { "mail" } else { "without a name" });
         let is_inline =

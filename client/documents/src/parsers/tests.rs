@@ -332,6 +332,13 @@ fn damaged_attachment_costs_no_other_part_of_a_mailbox() {
 }
 
 #[test]
+fn media_in_the_body_of_a_mail_count_as_attachments() {
+    let document = parse("a.eml", "Subject:\nContent-Type: video/mp4; name=a.mp4\n\nvideo".to_owned());
+    assert!(document.text.starts_with("# (no subject)"), "{}", document.text);
+    assert_eq!(document.warnings, ["attachment a.mp4: its type is not supported"]);
+}
+
+#[test]
 fn nested_mails_end_with_a_warning() {
     let mail = "Subject: a\nContent-Type: message/rfc822\n\n".repeat(12) + "Subject: b\n\ntext";
     assert!(parse("a.eml", mail).warnings[0].ends_with("it is within more than 8 mails"));

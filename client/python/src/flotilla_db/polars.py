@@ -111,7 +111,7 @@ def scan(
         predicate = None if test is None or limit else _translate(test)
         # Two scans in one query can be combined by position, so they need the same order.
         for batch in table.batches(names, predicate, is_sorted=True, limit=limit):
-            frame = polars.DataFrame(batch.select(names))
+            frame = polars.DataFrame(batch.select(names))  # pyright: ignore[reportArgumentType]
             yield frame if test is None else frame.filter(test)
 
     return register_io_source(frames, schema=polars.DataFrame(table.plan.schema.empty_table()).schema)
