@@ -200,14 +200,13 @@ fn hdf5_datasets_are_read() {
 
 #[test]
 fn damaged_hdf5_files_are_rejected() {
-    // The second number is the end of the dataset.
-    for (file, end) in [(BENCHMARK, 6_168), (LATEST_VERSION, 2_072)] {
+    for file in [BENCHMARK, LATEST_VERSION] {
         let open = |bytes: &[u8]| {
             let layout = hdf5::layout(Cursor::new(bytes.to_vec()), None)?;
             VectorFileReader::new(Cursor::new(bytes.to_vec()), layout)
         };
         for length in 0..=file.len() {
-            assert_eq!(open(&file[..length]).is_ok(), length >= end, "{length} bytes");
+            assert_eq!(open(&file[..length]).is_ok(), length == file.len(), "{length} bytes");
         }
         // Each changed byte causes an error or other values, but no panic.
         for position in 0..file.len() {

@@ -120,12 +120,20 @@ impl ConnectionState {
         self.unread_bytes.load(Ordering::Acquire)
     }
 
+    fn has_started(&self) -> bool {
+        self.has_requests.load(Ordering::Relaxed) || self.bytes_read.load(Ordering::Relaxed) >= PREFACE_BYTES
+    }
+
+    /// Whether a connection that has ended was idle, and hyper's timeout came before the periodic check.
+    pub(crate) fn has_ended_idle(&self, timeout: Duration) -> bool {
+        let is_late = Duration::from_millis(self.now()) >= timeout;
+        is_late && !self.has_started() && futures::FutureExt::now_or_never(self.closed()).is_none()
+    }
+
     /// Returns the reason to close the connection, if it has exceeded a timeout.
     pub(crate) fn close_reason(&self, timeout: Duration, stall_timeout: Duration) -> Option<&'static str> {
         let now = self.now();
-        let has_started = self.has_requests.load(Ordering::Relaxed)
-            || self.bytes_read.load(Ordering::Relaxed) >= PREFACE_BYTES;
-        if !has_started && exceeds(now, 0, timeout) {
+        if !self.has_started() && exceeds(now, 0, timeout) {
             return Some("idle");
         }
         let stalled_since = self.stalled_since.load(Ordering::Relaxed);

@@ -574,6 +574,8 @@ async fn serve_connection<IO, F>(
                         port.count_closed("protocol");
                         let penalized = permit.from.filter(|_| port.kind.has_penalties);
                         penalized.into_iter().for_each(|from| port.penalties.record(from, Instant::now()));
+                    } else if state.has_ended_idle(limits.connection_timeout) {
+                        port.count_closed("idle");
                     }
                 }
                 return;

@@ -44,7 +44,7 @@ fn pem(kind: &str, der: &[u8]) -> String {
 impl TokenFixture {
     fn new(issuer: &str) -> TokenFixture {
         let folder = TestFolder::new();
-        let ec = rcgen::KeyPair::generate().unwrap();
+        let ec = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         // The RSA key was created with `openssl genpkey`, because no dependency can generate one.
         let rsa_der = rustls::pki_types::PrivatePkcs8KeyDer::from(RSA.to_vec());
         let rsa = RsaKeyPair::from_pkcs8(rsa_der.secret_pkcs8_der()).unwrap();
@@ -223,7 +223,9 @@ fn invalid_keys_and_a_missing_audience_are_rejected() {
     let folder = TestFolder::new();
     let ec = pem(
         "PUBLIC KEY",
-        &rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap()),
+        &rcgen::PublicKeyData::subject_public_key_info(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        ),
     );
     let short = folder.put("short", "short");
     let ec = folder.put("ec", ec);
