@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::budget::{CONTENTION, ConnectionAccount, MemoryBudget, RuntimeShare};
-use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE_BYTES};
+use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE, PREFACE_BYTES};
 
 /// The connection of a client yields after it has read this number of bytes without a wait.
 const POLL_BYTES_MAX: usize = 256 << 10;
@@ -183,11 +183,36 @@ pub(crate) struct TrackedIo<IO> {
     /// The bytes since the last wait, with the overhead of their frames.
     poll_bytes: usize,
     frames: DataFrameCounter,
+    /// See [`read_start`].
+    held_bytes: usize,
 }
 
 impl<IO> TrackedIo<IO> {
     pub(crate) fn new(io: IO, connection: Arc<ConnectionState>) -> TrackedIo<IO> {
-        TrackedIo { io, connection, poll_bytes: 0, frames: DataFrameCounter::new() }
+        TrackedIo { io, connection, poll_bytes: 0, frames: DataFrameCounter::new(), held_bytes: 0 }
+    }
+}
+
+/// Holds back an incomplete preface of HTTP/2, which hyper would reject as a request of HTTP/1.
+fn read_start(
+    mut io: impl AsyncRead + Unpin,
+    held_bytes: &mut usize,
+    cx: &mut Context<'_>,
+    buf: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let start = buf.filled().len();
+    buf.put_slice(&PREFACE[..*held_bytes]);
+    loop {
+        if Pin::new(&mut io).poll_read(cx, buf)?.is_pending() {
+            buf.set_filled(start);
+            return Poll::Pending;
+        }
+        let bytes = &buf.filled()[start..];
+        let is_at_end = bytes.len() == *held_bytes;
+        if is_at_end || bytes.len() >= PREFACE_BYTES || !PREFACE.starts_with(bytes) {
+            return Poll::Ready(Ok(()));
+        }
+        *held_bytes = bytes.len();
     }
 }
 
@@ -197,7 +222,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let TrackedIo { io, connection, poll_bytes, frames } = &mut *self;
+        let TrackedIo { io, connection, poll_bytes, frames, held_bytes } = &mut *self;
         connection.has_read_all.store(false, Ordering::Relaxed);
         let earlier_bytes = std::mem::take(poll_bytes);
         if earlier_bytes > POLL_BYTES_MAX {
@@ -208,10 +233,14 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
             ready!(account.poll_room(cx));
         }
         let filled_before = buf.filled().len();
-        let outcome = Pin::new(io).poll_read(cx, buf);
+        let bytes_read = connection.bytes_read.load(Ordering::Relaxed);
+        let outcome = match bytes_read {
+            0 => read_start(io, held_bytes, cx, buf),
+            _ => Pin::new(io).poll_read(cx, buf),
+        };
         let bytes = buf.filled().len() - filled_before;
         connection.has_read_all.store(bytes == 0, Ordering::Relaxed);
-        if connection.bytes_read.load(Ordering::Relaxed) < PREFACE_BYTES {
+        if bytes_read < PREFACE_BYTES {
             connection.bytes_read.fetch_add(bytes, Ordering::Relaxed);
         }
         if let Some(account) = connection.account.as_ref().filter(|_| bytes > 0) {

@@ -3,8 +3,9 @@
 //! The HTTP/2 library buffers a frame of one byte with 25 times its size. It limits this to half of the
 //! window of each connection, but not for all connections together.
 
-/// Length of the HTTP/2 connection preface, in bytes.
-pub(crate) const PREFACE_BYTES: usize = 24;
+/// The first bytes of an HTTP/2 connection.
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE_BYTES: usize = PREFACE.len();
 /// Size of the header of a frame.
 pub(crate) const FRAME_HEADER_BYTES: usize = 9;
 /// The memory of a buffered frame, without its bytes.

@@ -228,6 +228,21 @@ async fn further_connections_are_closed_immediately() {
 }
 
 #[tokio::test]
+async fn preface_of_http2_can_arrive_in_pieces() {
+    let server = start_server(PortLimits::default()).await;
+    let mut stream = server.dial().await;
+    stream.set_nodelay(true).unwrap();
+    for byte in data_frames::PREFACE {
+        stream.write_u8(*byte).await.unwrap();
+        // The server has the same thread, so it reads this byte before it answers another connection.
+        server.h2().await.0.send_request(call("/livez"), true).unwrap().0.await.unwrap();
+    }
+    let mut frame = [0; 4];
+    stream.read_exact(&mut frame).await.unwrap();
+    assert_eq!(frame[3], 4, "the answer starts with the frame SETTINGS");
+}
+
+#[tokio::test]
 async fn silent_connections_are_closed() {
     let server = start_server(short_limits()).await;
     let silent = server.dial().await;
