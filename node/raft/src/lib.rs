@@ -162,8 +162,8 @@ pub struct NodeContext {
     pub options: Options,
 }
 
-/// The circumstances in which a group opens. By default, a replica with an empty log waits for the entries of a
-/// leader.
+/// The circumstances in which a group opens. By default, a replica with an empty log waits for the entries
+/// of a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStart {
     /// If the log is empty, create a new group with these voters. Each voter writes the same first entry, so

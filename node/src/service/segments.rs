@@ -47,7 +47,7 @@ pub async fn held_objects(
     timeout: Duration,
 ) -> Result<peer::Envelope, ApiError> {
     let query: HeldObjectsQuery =
-        postcard::from_bytes(body).map_err(|error| Violation::new("body", error.to_string()))?;
+        postcard::from_bytes(body).map_err(|_| Violation::new("body", "is incomplete or damaged"))?;
     let replica = registry.replica(id, Epoch(0), timeout).await?;
     let replica = replica.ok_or_else(|| ApiError::NotFound("replica of partition", id.to_string()))?;
     replica.group().wait_applied(query.applied_min).await?;

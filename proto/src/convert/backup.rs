@@ -67,7 +67,7 @@ pub fn schema_from_wire(schema: &v1::CollectionSchema) -> Result<(CollectionSpec
 /// Converts the base of an incremental backup. Fails if `owned_keys` is not a set of keys.
 pub fn base_state_from_wire(state: &v1::BaseState) -> Result<BaseState, Violation> {
     let owned = postcard::from_bytes(&state.owned_keys)
-        .map_err(|error| Violation::new("base_state.owned_keys", error.to_string()))?;
+        .map_err(|_| Violation::new("base_state.owned_keys", "is incomplete or damaged"))?;
     let history = state.history.unwrap_or_default();
     Ok(BaseState { history_id: history.id, log_index: history.log_index, records: state.records, owned })
 }

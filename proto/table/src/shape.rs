@@ -211,7 +211,7 @@ impl TableShape {
     /// Decodes a page of a [`PageBuilder`](crate::PageBuilder) without a schema.
     pub fn decode(page: &[u8]) -> Result<TableShape, Violation> {
         meter::charge(20 * page.len());
-        postcard::from_bytes(page).map_err(|error| Violation::new("shape", error.to_string()))
+        postcard::from_bytes(page).map_err(|_| Violation::new("shape", "is incomplete or damaged"))
     }
 
     pub(crate) fn add_field(&mut self, name: &str, input: &mut &[u8]) -> Result<(), InvalidPayload> {

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use mail_parser::mailbox::mbox::MessageIterator;
-use mail_parser::{AddressList, MessageParser, MessageRef, PartKind};
+use mail_parser::{AddressList, MessageParser, MessageRef, PartFlags, PartKind};
 
 use super::Format;
 use super::html::{self, StyleSheet};
@@ -61,7 +61,7 @@ fn convert(message: MessageRef, depth: usize) -> Document {
     }
     // Images, such as scans, can also be parts of the body.
     let media = message.html_body().filter(|part| !part.is_text() && !part.is_attachment());
-    for part in media.chain(message.attachments()) {
+    for part in media.chain(message.attachments()).chain(message.other_parts()) {
         let name =
             part.attachment_name().unwrap_or(if part.is_message() { "mail" } else { "without a name" });
         let is_inline =
@@ -82,6 +82,9 @@ fn convert(message: MessageRef, depth: usize) -> Document {
         };
         writer.heading(2, &format!("Attachment {name}"));
         include(attachment, &format!("attachment {name}"), &mut writer, &mut warnings);
+    }
+    if message.parts().any(|part| part.flags().contains(PartFlags::LIMIT_REACHED)) {
+        warnings.push("the mail has too many parts, so its end may be missing".to_owned());
     }
     let mut document = Document { warnings, ..Document::from_markdown(subject, writer.into_text()) };
     document.set_source(&sender, &date);

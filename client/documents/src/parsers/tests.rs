@@ -339,6 +339,18 @@ fn media_in_the_body_of_a_mail_count_as_attachments() {
 }
 
 #[test]
+fn mail_loses_no_part_without_a_warning() {
+    let part = |kind: &str, text: &str| format!("--m\nContent-Type: text/{kind}\n\n{text}\n");
+    let mixed = |parts: String| format!("Content-Type: multipart/mixed; boundary=m\n\n{parts}--m--\n");
+    let alternative = mixed(part("html", "One") + &part("plain", "Two") + &part("html", "Three"));
+    let mail = format!("Content-Type: multipart/alternative; boundary=a\n\n--a\n{alternative}--a--\n");
+    let text = parse("a.eml", mail).text;
+    assert!(["One", "Two", "Three"].iter().all(|word| text.contains(word)), "{text}");
+    let warnings = parse("a.eml", mixed(part("plain", "a").repeat(10_001))).warnings;
+    assert_eq!(warnings, ["the mail has too many parts, so its end may be missing"]);
+}
+
+#[test]
 fn nested_mails_end_with_a_warning() {
     let mail = "Subject: a\nContent-Type: message/rfc822\n\n".repeat(12) + "Subject: b\n\ntext";
     assert!(parse("a.eml", mail).warnings[0].ends_with("it is within more than 8 mails"));
