@@ -239,6 +239,8 @@ async fn try_cut(
     let awake: Vec<CutMember<'_>> =
         members.iter().copied().filter(|(_, id)| !idle_pins.contains_key(id)).collect();
     let started = tokio::time::Instant::now();
+    // Near the deadline, attempts fail at once, and a pin can arrive after its release.
+    let pause_ms = pause_ms.min(deadline.remaining().as_millis() as u64);
     let message = shard::PinRequest { target: None, cut, pause_ms };
     let pins = awake.iter().map(|member| pin(router, request, *member, message.clone(), deadline));
     let results = run_all_or_fail(pins.collect(), request.allows_omissions).await?;
@@ -295,7 +297,6 @@ pub(super) async fn brief_cut(
 ) -> Result<shard::Moment, CallError> {
     for pause_ms in PAUSES_MS {
         let id = router.random.next_u64() | BRIEF_CUT_BIT;
-        let pause_ms = pause_ms.min(deadline.remaining().as_millis() as u64);
         let outcome = try_cut(
             router,
             &v1::CutRequest::default(),
