@@ -55,7 +55,8 @@ fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, ApiError> {
     postcard::from_bytes(bytes).map_err(|e| ApiError::Internal(format!("cannot decode a raft message: {e}")))
 }
 
-/// Version 0.2.0 marks a transfer without the vote of its leader. It then counts as one of `own_vote`.
+/// Version 0.2.0 marks a transfer with a flag, and does not name the leader that requested it. Such a request
+/// is attributed to the leader of `own_vote`.
 pub(super) fn decode_vote_request(bytes: &Bytes, own_vote: Vote) -> Result<VoteRequest<Types>, ApiError> {
     match postcard::from_bytes_exact(bytes) {
         Ok((vote, last_log_id, true)) => {

@@ -83,9 +83,9 @@ impl LogStore {
         false
     }
 
-    /// Lets the starting group take part in elections at once. openraft would grant the leader of a committed
-    /// vote a new lease, so it reads that vote as uncommitted, until the leader calls again. Returns the vote
-    /// in this form.
+    /// Lets the starting group take part in elections at once. At its start, openraft renews the lease of a
+    /// committed vote. To prevent this, its first read returns the vote as uncommitted; the next append of
+    /// the leader commits it again. Returns the uncommitted vote if the stored one is committed.
     pub(crate) fn release_vote(&self) -> io::Result<Option<Vote>> {
         self.releases_vote.store(true, Ordering::Relaxed);
         Ok(self.latest_vote()?.filter(|vote| vote.committed).map(uncommitted))

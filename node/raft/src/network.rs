@@ -46,9 +46,9 @@ pub(super) type AppendHead = (Vote, Option<LogId>, Option<LogId>);
 pub(super) enum AppendResponse {
     /// The log contains all entries of the append.
     Success,
-    /// No version sends this.
+    /// Never sent. It keeps the numbers of the following variants.
     Reserved,
-    /// The log lacks the entry before them.
+    /// The log lacks the entry that precedes the append.
     Conflict,
     /// The sender is no longer the leader.
     HigherVote(Vote),
