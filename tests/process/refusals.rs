@@ -136,11 +136,16 @@ async fn failures_of_nodes_are_explained() {
     })
     .await
     .unwrap();
-    let report = nodes();
-    let down =
-        report["nodes"].as_array().unwrap().iter().find(|node| node["node"] == second_id).unwrap().clone();
+    // If the node led no partition, the write ends before the leaders have missed its heartbeats.
+    let (report, down) = eventually("the replicas of the node are behind", NOTICE_TIMEOUT, async || {
+        let report = nodes();
+        let down = report["nodes"].as_array()?.iter().find(|node| node["node"] == second_id)?.clone();
+        (down["replicas_behind"].as_u64() > Some(0)).then_some((report, down))
+    })
+    .await
+    .unwrap();
     assert_eq!((&down["state"], &down["leaders"]), (&"down".into(), &0.into()), "{report}");
-    assert!(down["replicas_behind"].as_u64() > Some(0) && down["last_contact_ms"].is_u64(), "{report}");
+    assert!(down["last_contact_ms"].is_u64(), "{report}");
     let led: u64 =
         report["nodes"].as_array().unwrap().iter().filter_map(|node| node["leaders"].as_u64()).sum();
     assert_eq!(led, 4, "{report}");
