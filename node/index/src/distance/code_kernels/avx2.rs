@@ -62,10 +62,15 @@ pub(super) fn bytes_four(query: &[i8], rows: &[&[i8]; 4]) -> [i32; 4] {
             *sum = step(*sum, magnitude, q, load(row));
         }
     }
-    let rests = [a.1, b.1, c.1, d.1];
-    let mut totals = [0; 4];
-    for i in 0..4 {
-        totals[i] = total(sums[i]) + bytes_scalar(query_rest, rests[i]);
+    let pairs = [_mm256_hadd_epi32(sums[0], sums[1]), _mm256_hadd_epi32(sums[2], sums[3])];
+    let both = _mm256_hadd_epi32(pairs[0], pairs[1]);
+    let mut totals: [i32; 4] =
+        bytemuck::cast(_mm_add_epi32(_mm256_castsi256_si128(both), _mm256_extracti128_si256::<1>(both)));
+    // Stored codes have no rest, because they are padded.
+    if !query_rest.is_empty() {
+        for (total, rest) in totals.iter_mut().zip([a.1, b.1, c.1, d.1]) {
+            *total += bytes_scalar(query_rest, rest);
+        }
     }
     totals
 }
@@ -154,7 +159,7 @@ pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; 
     let mut low_odd = _mm256_setzero_si256();
     let mut high = low;
     let mut high_odd = low;
-    for (counts, pair) in counts.iter().zip(sketches) {
+    let mut add = |counts, pair| {
         let counts = load_pair(counts);
         let pair = load_pair(pair);
         let first = _mm256_shuffle_epi8(counts, _mm256_and_si256(pair, low_half));
@@ -163,7 +168,15 @@ pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; 
         low_odd = _mm256_add_epi16(low_odd, _mm256_srli_epi16::<8>(first));
         high = _mm256_add_epi16(high, second);
         high_odd = _mm256_add_epi16(high_odd, _mm256_srli_epi16::<8>(second));
+    };
+    // The compiler does not unroll this loop by itself.
+    let len = counts.len().min(sketches.len());
+    let (counts, last_counts) = counts[..len].as_chunks::<4>();
+    let (sketches, last_sketches) = sketches[..len].as_chunks::<4>();
+    for (counts, pairs) in counts.iter().zip(sketches) {
+        (0..4).for_each(|i| add(&counts[i], &pairs[i]));
     }
+    last_counts.iter().zip(last_sketches).for_each(|(counts, pair)| add(counts, pair));
     let mut sums = [0; SLOTS];
     for (all, odd, offset) in [(low, low_odd, 0), (high, high_odd, SLOTS / 2)] {
         let even = _mm256_sub_epi16(all, _mm256_slli_epi16::<8>(odd));
