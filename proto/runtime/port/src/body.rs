@@ -23,6 +23,7 @@ use tokio::time::{Instant, Sleep};
 use crate::budget::{Backlog, ConnectionAccount, RequestAccount, Reservation};
 use crate::connection_state::ConnectionState;
 use crate::data_frames::{FRAME_HEADER_BYTES, FRAME_OVERHEAD_BYTES};
+use crate::decoded_size::FLOTILLA_LAYOUTS;
 use crate::schedule::Scheduled;
 
 /// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
@@ -206,7 +207,9 @@ type NextFrame = Option<Result<Frame<Bytes>, axum::Error>>;
 enum ResponseKind {
     /// Needs no further work. It can contain the reason of a stop, so nothing stops it.
     Complete,
-    Grpc,
+    /// It is complete after its only message.
+    GrpcMessage,
+    GrpcStream,
     Http,
 }
 
@@ -223,17 +226,19 @@ pub(crate) struct ResponseBody {
 }
 
 impl ResponseBody {
-    /// Wraps `body` for a connection. `in_flight` counts the call as long as the body exists.
+    /// Wraps `body` for a connection. `in_flight` counts the call as long as the body exists. `grpc_path`
+    /// is the method of a gRPC call.
     pub(crate) fn new(
         body: axum::body::Body,
         connection: Arc<ConnectionState>,
         account: RequestAccount,
         in_flight: Option<InFlight>,
-        is_call: bool,
+        grpc_path: Option<&str>,
     ) -> ResponseBody {
-        let kind = match body.size_hint().exact() {
-            Some(_) => ResponseKind::Complete,
-            None if is_call => ResponseKind::Grpc,
+        let kind = match grpc_path.map(|path| FLOTILLA_LAYOUTS.method(path)) {
+            _ if body.size_hint().exact().is_some() => ResponseKind::Complete,
+            Some(Some(method)) if !method.signature.has_response_stream => ResponseKind::GrpcMessage,
+            Some(_) => ResponseKind::GrpcStream,
             None => ResponseKind::Http,
         };
         let body =
@@ -261,7 +266,7 @@ impl ResponseBody {
 
     /// A gRPC client would retry after a reset, so it receives the reason of a stop.
     fn last_frame(&self, stop: ApiError) -> NextFrame {
-        if self.kind != ResponseKind::Grpc {
+        if !matches!(self.kind, ResponseKind::GrpcMessage | ResponseKind::GrpcStream) {
             return Some(Err(axum::Error::new(stop)));
         }
         let mut trailers = HeaderMap::new();
@@ -296,6 +301,10 @@ impl Body for ResponseBody {
                 .map(|frame| frame.unwrap_or_else(|stop| this.last_frame(stop))),
         };
         frame.map_ok(|mut frame| {
+            if this.kind == ResponseKind::GrpcMessage {
+                // Only the trailers follow, and their supervision would cost more than they do.
+                this.kind = ResponseKind::Complete;
+            }
             frame.trailers_mut().into_iter().for_each(limit_trailers);
             if let Some(trailers) = frame.trailers_mut().filter(|_| this.has_cost_trailer) {
                 this.account.cost().write_to(trailers);

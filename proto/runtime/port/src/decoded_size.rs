@@ -9,7 +9,6 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use flotilla_meter as meter;
@@ -18,6 +17,7 @@ use flotilla_model::limits::{BATCH_MAX, PAYLOAD_BYTES_MAX};
 use flotilla_model::parse_memory::DecodingLimit;
 use flotilla_proto::charged_input::ChargedInput;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use rustc_hash::FxHashMap;
 
 use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};
 
@@ -47,24 +47,30 @@ pub static FLOTILLA_LAYOUTS: LazyLock<ServiceLayouts> =
 #[derive(Debug, Default)]
 pub struct ServiceLayouts {
     messages: Vec<MessageLayout>,
-    /// By path: the index of the request, and whether the client sends a stream.
-    methods: HashMap<String, (usize, bool)>,
+    /// By path. Callers add no entries, so the hash need not resist collisions.
+    methods: FxHashMap<String, MethodSignature>,
 }
 
 impl ServiceLayouts {
     /// Returns the method with the path `/package.Service/Method`.
     pub fn method(&'static self, path: &str) -> Option<MethodLayout> {
-        let (request, is_stream) = *self.methods.get(path)?;
-        Some(MethodLayout { messages: &self.messages, request, is_stream })
+        Some(MethodLayout { messages: &self.messages, signature: *self.methods.get(path)? })
     }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MethodSignature {
+    /// The index of the layout of its request.
+    request: usize,
+    pub(crate) has_request_stream: bool,
+    pub(crate) has_response_stream: bool,
 }
 
 /// The memory layout of the requests of a method.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodLayout {
     messages: &'static [MessageLayout],
-    request: usize,
-    pub(crate) is_stream: bool,
+    pub(crate) signature: MethodSignature,
 }
 
 impl MethodLayout {
@@ -73,7 +79,7 @@ impl MethodLayout {
     /// # Errors
     /// If the message is malformed, or exceeds its [`DecodingLimit`].
     pub fn decoded_bytes(&self, message: &[u8]) -> Result<usize, Violation> {
-        let request = &self.messages[self.request];
+        let request = &self.messages[self.signature.request];
         // A node must accept every message that a router derives from an accepted request.
         let limit = if request.is_public {
             DecodingLimit::new(DECODED_BASE_BYTES, message.len())

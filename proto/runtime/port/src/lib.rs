@@ -536,7 +536,8 @@ async fn serve_connection<IO, F>(
             if has_single_response || state.account.as_ref().is_some_and(|account| account.is_refused()) {
                 response_ready.notify_one();
             }
-            let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, is_call));
+            let grpc_path = is_call.then(|| uri.path());
+            let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, grpc_path));
             Ok::<Response<ResponseBody>, !>(ResponseBody::add_cost(response, uri.path()))
         })
     });

@@ -5,7 +5,7 @@
 //! uncompressed messages, one at a time. Responses are not compressed.
 
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{HeaderName, Request};
 use bytes::{Buf as _, Bytes};
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
@@ -22,6 +22,7 @@ use crate::schedule;
 pub const PREFIX_BYTES: usize = 5;
 /// Maximum size of a message for a method without a layout. These are the methods for health and reflection.
 const UNKNOWN_MESSAGE_BYTES_MAX: usize = 16 << 10;
+static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// An extension of a request that another API has translated to gRPC. Each part of its body is a whole
 /// message, and that API applies the timeouts.
@@ -36,7 +37,7 @@ pub fn check_messages(
     owner: Owner<'_>,
 ) -> Request<Body> {
     let (mut head, body) = request.into_parts();
-    let encoding = head.headers.remove("grpc-encoding");
+    let encoding = head.headers.remove(&ENCODING);
     let compression = RequestAccount::open(owner).and_then(|()| Compression::from_header(encoding.as_ref()));
     let body = match compression {
         Ok(compression) => {
@@ -79,7 +80,7 @@ struct MessageReader {
 
 impl MessageReader {
     fn is_stream(&self) -> bool {
-        self.method.is_none_or(|method| method.is_stream)
+        self.method.is_none_or(|method| method.signature.has_request_stream)
     }
 
     fn message_bytes_max(&self) -> usize {

@@ -5,16 +5,16 @@ use std::str::FromStr as _;
 
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState};
-use tonic::codegen::http::{HeaderMap, HeaderValue};
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
-const PARENT: &str = "traceparent";
+static PARENT: HeaderName = HeaderName::from_static("traceparent");
 const STATE: &str = "tracestate";
 /// Maximum size of a `tracestate` to forward, in bytes. The standard requires at least this size.
 const STATE_BYTES_MAX: usize = 512;
 
 /// Returns the span of the caller, if the headers contain a valid one.
 pub(crate) fn extract(headers: &HeaderMap) -> Option<SpanContext> {
-    let parent = parse(headers.get(PARENT)?.to_str().ok()?)?;
+    let parent = parse(headers.get(&PARENT)?.to_str().ok()?)?;
     let state = headers.get(STATE).filter(|state| state.len() <= STATE_BYTES_MAX);
     let state = state.and_then(|state| TraceState::from_str(state.to_str().ok()?).ok());
     let Some(state) = state else { return Some(parent) };
@@ -56,7 +56,7 @@ pub(crate) fn inject(headers: &mut HeaderMap) {
         let flags = (span_context.trace_flags() & TraceFlags::SAMPLED).to_u8();
         let parent = format!("00-{}-{}-{flags:02x}", span_context.trace_id(), span_context.span_id());
         if let Ok(parent) = HeaderValue::from_str(&parent) {
-            headers.insert(PARENT, parent);
+            headers.insert(&PARENT, parent);
         }
         let state = span_context.trace_state().header();
         if let Some(state) = HeaderValue::from_str(&state).ok().filter(|state| !state.is_empty()) {

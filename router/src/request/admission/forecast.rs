@@ -3,13 +3,13 @@
 //! Similar requests share a forecast. By Little's law, their latency under load is proportional to the number
 //! of running ones. So the recent latencies show how many may run for a latency well below the timeout.
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 /// So many similar requests may always run.
@@ -67,9 +67,9 @@ impl Forecast {
     }
 }
 
-/// The forecasts of all kinds of requests.
+/// The forecasts of all kinds of requests, by the hash of the kind.
 #[derive(Debug, Default)]
-pub(crate) struct Forecasts(Mutex<HashMap<u64, Forecast>>);
+pub(crate) struct Forecasts(Mutex<FxHashMap<u64, Forecast>>);
 
 impl Forecasts {
     /// Counts a request until the result is dropped. Requests are similar if they have the same `kind`, and

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use rustc_hash::FxHashMap;
 
-use super::{CATALOGUE_CHANGE_COPIES, PATCH_COPIES, ServiceLayouts};
+use super::{CATALOGUE_CHANGE_COPIES, MethodSignature, PATCH_COPIES, ServiceLayouts};
 
 /// Number of lists and maps in one message that have their own counter. Further ones share the counters.
 pub(super) const LIST_COUNTERS: usize = 8;
@@ -120,13 +121,18 @@ impl ServiceLayouts {
         for file in &files {
             types.add(&format!(".{}", file.package()), &file.message_type);
         }
-        let mut methods = HashMap::new();
+        let mut methods = FxHashMap::default();
         for file in &files {
             for service in &file.service {
                 for method in &service.method {
                     let Some(request) = types.indexes.get(method.input_type()) else { continue };
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    methods.insert(path, (*request, method.client_streaming()));
+                    let signature = MethodSignature {
+                        request: *request,
+                        has_request_stream: method.client_streaming(),
+                        has_response_stream: method.server_streaming(),
+                    };
+                    methods.insert(path, signature);
                 }
             }
         }
