@@ -363,7 +363,7 @@ impl VirtualDisk for Disk {
 
     fn free_bytes(&self) -> u64 {
         let state = self.state.lock();
-        state.capacity.saturating_sub(state.used()).min(1 << 40)
+        state.free().min(1 << 40)
     }
 
     fn total_bytes(&self) -> u64 {
@@ -406,9 +406,14 @@ impl DiskState {
         self.files.values().map(FileContent::len).sum()
     }
 
+    fn free(&self) -> u64 {
+        // The sum includes deleted files. For each write, it would take several percent of a simulation.
+        if self.capacity == u64::MAX { u64::MAX } else { self.capacity.saturating_sub(self.used()) }
+    }
+
     /// Returns an error if the disk has no space for `more` bytes.
     fn check_space(&mut self, more: u64) -> io::Result<()> {
-        if more > 0 && self.used().saturating_add(more) > self.capacity {
+        if more > 0 && more > self.free() {
             self.counts.full += 1;
             return Err(Failure::Full.error());
         }
