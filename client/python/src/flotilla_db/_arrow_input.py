@@ -83,7 +83,7 @@ def _compact(array: Any) -> Any:
         keys, items = _compact(array.values[offsets[0] : offsets[-1]]).flatten()
         return arrow.MapArray.from_arrays(offsets - offsets[0], keys, items, mask=array.is_null())
     if hasattr(array, "value_lengths"):
-        offsets = numpy.append(0, array.value_lengths().fill_null(0)).cumsum()
+        offsets = numpy.concatenate(([0], array.value_lengths().fill_null(0))).cumsum()
         return arrow.LargeListArray.from_arrays(offsets, _compact(array.flatten()), mask=array.is_null())
     return array.cast(arrow.large_string()) if isinstance(array, arrow.StringViewArray) else array
 
