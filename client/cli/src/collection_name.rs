@@ -77,7 +77,7 @@ impl<const IS_REQUIRED: bool, const IS_SOURCE: bool> CollectionArg<IS_REQUIRED, 
     }
 }
 
-impl SourceCollection {
+impl<const IS_SOURCE: bool> CollectionArg<false, IS_SOURCE> {
     /// Replaces an omitted name by that of the only collection that the caller may read.
     pub async fn resolve(&mut self, client: &Client) -> anyhow::Result<()> {
         if self.given().is_some() {

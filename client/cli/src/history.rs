@@ -19,7 +19,7 @@ use crate::target::Target;
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla history docs
-  flotilla history                    the deleted collections and the kept moments
+  flotilla history                    the deleted collections and the kept moments, or else the only collection
   flotilla history docs --keep 24h
   flotilla history docs --keep off
 
@@ -55,15 +55,20 @@ fn format_period(seconds: u64) -> String {
 
 impl HistoryArgs {
     /// Runs the command.
-    pub async fn run(self) -> anyhow::Result<()> {
+    pub async fn run(mut self) -> anyhow::Result<()> {
         let client = self.target.client().await?;
         let name = self.collection.get();
         if let Some(seconds) = self.keep {
             let annotations = [(HISTORY_ANNOTATION.to_owned(), seconds.to_string())].into();
             client.update_collection(name, &CollectionChange { annotations, ..Default::default() }).await?;
         }
-        let history = client.history(name, self.limit).await?;
-        output::print_lines(self.output, &description(name, &history), &document(&history))
+        let mut history = client.history(name, self.limit).await?;
+        // Deleted collections come first, because no other command lists them.
+        let is_empty = name.is_empty() && history.events.is_empty() && history.moments.is_empty();
+        if is_empty && self.collection.resolve(&client).await.is_ok() {
+            history = client.history(self.collection.get(), self.limit).await?;
+        }
+        output::print_lines(self.output, &description(self.collection.get(), &history), &document(&history))
     }
 }
 
