@@ -39,7 +39,19 @@ jobs:
         run: |
           echo 'cluster::memory::: the machine has no cgroup v1' >> tests/allowed-skips.txt
           echo 'deploy/kubernetes_the_cluster_runs: the machine has no cgroup v1' >> tests/allowed-skips.txt
+      # A long run continues with the steps that the previous one has not reached.
+      - if: inputs.mode == 'long'
+        uses: actions/cache/restore@v4
+        with:
+          path: .ci/passed
+          key: passed-${{ github.run_id }}
+          restore-keys: passed-
       # Several tests mount file systems and trace processes.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${MODE:+"$MODE"}
         env:
           MODE: ${{ inputs.mode }}
+      - if: always() && inputs.mode == 'long'
+        uses: actions/cache/save@v4
+        with:
+          path: .ci/passed
+          key: passed-${{ github.run_id }}
