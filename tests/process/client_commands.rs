@@ -178,6 +178,7 @@ fn client_commands_share_address_names_and_json_output() {
         run_with(&url, &read.split(' ').collect::<Vec<_>>());
     }
     assert!(run_with(&url, &["history"]).starts_with("`sales` keeps 1 hour"));
+    assert_eq!(last_json(&run_with(&url, &["history", "--output", "json"]))["events"], json!([]));
     run_with(&url, &["collections", "create", "other"]);
     assert_eq!(run_with(&url, &["history"]), "no deleted collection can be restored\n");
     assert_eq!(last_json(&run_with(&url, &["count", "sales"]))["count"], 2_997);

@@ -63,9 +63,13 @@ impl HistoryArgs {
             client.update_collection(name, &CollectionChange { annotations, ..Default::default() }).await?;
         }
         let mut history = client.history(name, self.limit).await?;
-        // Deleted collections come first, because no other command lists them.
+        // Deleted collections come first, because no other command lists them. For scripts, the meaning
+        // of the output must not depend on the state.
         let is_empty = name.is_empty() && history.events.is_empty() && history.moments.is_empty();
-        if is_empty && self.collection.resolve(&client).await.is_ok() {
+        if is_empty
+            && matches!(self.output, OutputFormat::Table)
+            && self.collection.resolve(&client).await.is_ok()
+        {
             history = client.history(self.collection.get(), self.limit).await?;
         }
         output::print_lines(self.output, &description(self.collection.get(), &history), &document(&history))
