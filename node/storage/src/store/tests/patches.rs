@@ -171,7 +171,11 @@ fn new_vector_for_all_rows_links_all_other_data() {
         .iter()
         .filter(|name| ["vectors.0", "graph.0", "payload/"].iter().any(|start| name.starts_with(start)));
     assert!(shared.clone().count() > 5);
-    shared.for_each(|name| assert_eq!(fs::link_count(&dir.join(name)).unwrap(), 2, "{name}"));
+    for name in shared {
+        let links = fs::link_count(&dir.join(name)).unwrap();
+        // On Windows, the former link of a mapped file can wait in the trash.
+        assert!(links == 2 || cfg!(windows) && links == 3, "{name} has {links} links");
+    }
     let past = patched.store.past_view(&PastState { at: 1, ..Default::default() }, &PastState::default());
     let past = past.unwrap().unwrap();
     assert_eq!((past.live(), past.segment(0).unwrap().vector("b", 7).unwrap()), (ROWS, None));
