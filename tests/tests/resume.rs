@@ -23,9 +23,11 @@ fn stale_steps_run_first_and_passed_ones_are_skipped() {
         touch second ../fixed; commit; resume
         # Another machine has the committed records.
         commit; git clone --quiet . ../clone; cd ../clone; resume
-        touch uncommitted; resume '^a'; resume '^a'"#;
+        touch uncommitted; resume '^a'; resume '^a'
+        # A step that sees other sources proves nothing about the commit.
+        echo 'd touch changed' | "$RESUME" records > /dev/null || grep --count '^d' records || true"#;
     let mut shell = Command::new("bash");
     shell.args(["-c", script]).current_dir(folder.path());
     shell.env("RESUME", concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/resume"));
-    assert_eq!(run(shell).unwrap().stdout, "abc 1\nb 1\nbca 0\n 0\na 0\n 0\n");
+    assert_eq!(run(shell).unwrap().stdout, "abc 1\nb 1\nbca 0\n 0\na 0\n 0\n0\n");
 }
