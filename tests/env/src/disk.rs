@@ -407,7 +407,7 @@ impl DiskState {
     }
 
     fn free(&self) -> u64 {
-        // The sum includes deleted files. For each write, it would take several percent of a simulation.
+        // A disk without a limit skips `used`, which visits all files, including the deleted ones.
         if self.capacity == u64::MAX { u64::MAX } else { self.capacity.saturating_sub(self.used()) }
     }
 
