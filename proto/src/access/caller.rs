@@ -168,13 +168,11 @@ impl Caller {
     /// # Errors
     /// [`ApiError::PermissionDenied`], with the same message whether or not the collection exists.
     pub fn check(&self, right: Right, collection: Option<&str>) -> Result<(), ApiError> {
-        let (is_granted, scope) = match collection {
-            Some(name) => (self.has_right_on(right, name), format!("on the collection `{name}`")),
-            None => (self.has_right_on_all(right), "on all collections".to_owned()),
+        let scope = match collection {
+            Some(name) if !self.has_right_on(right, name) => format!("on the collection `{name}`"),
+            None if !self.has_right_on_all(right) => "on all collections".to_owned(),
+            _ => return Ok(()),
         };
-        if is_granted {
-            return Ok(());
-        }
         Err(ApiError::PermissionDenied(format!(
             "{}: the call requires the right {right:?} {scope}, which the caller does not have",
             self.name

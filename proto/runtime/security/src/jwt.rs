@@ -7,16 +7,22 @@
 //!
 //! A token for a key in a file states its own rights. The rules of an issuer determine those of its tokens.
 //!
-//! The library parses and validates the tokens. *ring* verifies the signatures, as for TLS.
+//! The library parses and validates the tokens. *ring* verifies the signatures, as for TLS. A client
+//! sends the same token with each call, so the process caches the valid signatures. It checks the claims, the
+//! revocations and the present keys for each call.
 
+use std::num::NonZero;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use flotilla_model::restriction::RestrictionRule;
 use flotilla_proto::access::Caller;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, signature};
+use lru::LruCache;
+use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -35,6 +41,13 @@ pub(crate) const LEEWAY: u64 = 30;
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 /// Object identifier of elliptic curve keys: 1.2.840.10045.2.1
 const ELLIPTIC_CURVE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
+/// Maximum number of cached signatures. Each needs about 100 bytes.
+const SIGNATURES_MAX: NonZero<usize> = NonZero::new(16_384).unwrap();
+
+/// The [digests](RingVerifier::digest) of recent valid signatures. They never become invalid, because they
+/// include the key.
+static VALID_SIGNATURES: LazyLock<Mutex<LruCache<Box<[u8]>, ()>>> =
+    LazyLock::new(|| Mutex::new(LruCache::new(SIGNATURES_MAX)));
 
 /// Configuration of the token validation.
 #[derive(Clone, Debug, Default)]
@@ -262,6 +275,38 @@ struct RingVerifier {
 
 impl signature::Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature_bytes: &Vec<u8>) -> Result<(), signature::Error> {
+        // An HMAC costs about as much as the digest.
+        if self.algorithm == Algorithm::HS256 {
+            return self.check(message, signature_bytes);
+        }
+        let digest = self.digest(message, signature_bytes);
+        let is_cached = VALID_SIGNATURES.lock().get(&digest).is_some();
+        if !is_cached {
+            self.check(message, signature_bytes)?;
+            VALID_SIGNATURES.lock().put(digest, ());
+        }
+        Ok(())
+    }
+}
+
+impl RingVerifier {
+    /// Returns the SHA-256 of all inputs of [`RingVerifier::check`].
+    fn digest(&self, message: &[u8], signature_bytes: &[u8]) -> Box<[u8]> {
+        let key: &[&[u8]] = match self.key.kind() {
+            DecodingKeyKind::SecretOrDer(key) => &[key],
+            DecodingKeyKind::RsaModulusExponent { n, e } => &[n, e],
+        };
+        let mut context = Context::new(&SHA256);
+        context.update(&[self.algorithm as u8]);
+        // The lengths prevent that bytes move from one part to the next.
+        for part in [message, signature_bytes].iter().chain(key) {
+            context.update(&part.len().to_le_bytes());
+            context.update(part);
+        }
+        context.finish().as_ref().into()
+    }
+
+    fn check(&self, message: &[u8], signature_bytes: &[u8]) -> Result<(), signature::Error> {
         use ring::signature::{
             ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
         };

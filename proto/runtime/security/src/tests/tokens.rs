@@ -199,6 +199,26 @@ fn invalid_tokens_are_rejected_without_revealing_content() {
 }
 
 #[test]
+fn cached_signature_is_valid_only_with_its_key_and_its_claims() {
+    let fixture = TokenFixture::new("");
+    for (signer, algorithm) in [("rs", "RS256"), ("es", "ES256")] {
+        let token = fixture.sign(signer, &head(algorithm), &claims(|_| ()));
+        let admin = fixture.sign(signer, &head(algorithm), &claims(|claims| claims["role"] = json!("admin")));
+        let [(message, signature), (other_message, other_signature)] =
+            [&token, &admin].map(|token| token.rsplit_once('.').unwrap());
+        for _ in 0..2 {
+            assert!(fixture.find(&token).is_ok() && fixture.find(&admin).is_ok());
+            assert!(fixture.find(&format!("{other_message}.{signature}")).is_err());
+            assert!(fixture.find(&format!("{message}.{other_signature}")).is_err());
+        }
+        let revoked = Keys::parse(br#"{"version":1,"revoked_tokens":["t1"]}"#).unwrap();
+        assert!(fixture.tokens.validate(&token, &revoked).is_err());
+        // All fixtures have the same key for RSA.
+        assert_eq!(TokenFixture::new("").find(&token).is_ok(), signer == "rs");
+    }
+}
+
+#[test]
 fn every_key_of_a_pem_file_verifies() {
     let signers = [(); 3].map(|()| TokenFixture::new(""));
     let files =
