@@ -9,9 +9,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use axum::http::header::EXPECT;
+use axum::http::header::{DATE, EXPECT};
 use axum::http::{HeaderMap, Response};
 use bytes::{Buf, Bytes};
 use flotilla_proto::api_error::{ApiError, limit_trailers};
@@ -255,7 +255,17 @@ impl ResponseBody {
     }
 
     /// Adds the cost of a request with an owner to the headers, and to the trailers of a stream.
-    pub(crate) fn add_cost(mut response: Response<ResponseBody>, path: &str) -> Response<ResponseBody> {
+    ///
+    /// With `needs_date`, also adds the date. The library does so only for HTTP/1, because gRPC needs none.
+    /// HTTP/2 would compare the date of each call with up to 60 earlier ones in its compression table.
+    pub(crate) fn add_headers(
+        mut response: Response<ResponseBody>,
+        path: &str,
+        needs_date: bool,
+    ) -> Response<ResponseBody> {
+        if needs_date && let Ok(date) = httpdate::fmt_http_date(SystemTime::now()).try_into() {
+            response.headers_mut().insert(DATE, date);
+        }
         let body = response.body_mut();
         if body.account.runtime_share().is_some() {
             body.has_cost_trailer = STREAM_METHODS.contains(&path);

@@ -60,7 +60,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use axum::http::{Request, Response, Version};
+use axum::http::{Request, Version};
 use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::api_error::limit_trailers;
 use flotilla_security::tls;
@@ -480,6 +480,7 @@ async fn serve_connection<IO, F>(
         let connect_info = connect_info.clone();
         let hop = Hop::incoming(&request, port.kind.name, port.kind.starts_traces);
         let is_call = is_grpc_call(request.headers());
+        let is_http2 = request.version() == Version::HTTP_2;
         let uri = request.uri().clone();
         let is_probe = !is_call && pages::is_probe(uri.path());
         let is_json_call = uri.path().starts_with(json_error::API_PREFIX);
@@ -504,11 +505,10 @@ async fn serve_connection<IO, F>(
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
                     request.extensions_mut().insert(connect_info);
                     // Until its owner is known, the task of a call is a part of its connection.
-                    let has_task = request.version() == Version::HTTP_2;
                     let mut pacer = Pacer::default();
                     let mut running = pin!(schedule::run(account.clone(), routes.oneshot(request)));
                     let paced = poll_fn(|cx| {
-                        let is_new = has_task && account.runtime_share().is_none();
+                        let is_new = is_http2 && account.runtime_share().is_none();
                         let share = if is_new { state.runtime_share() } else { None };
                         pacer.poll(share, cx, |cx| running.as_mut().poll(cx))
                     });
@@ -538,7 +538,7 @@ async fn serve_connection<IO, F>(
             }
             let grpc_path = is_call.then(|| uri.path());
             let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, grpc_path));
-            Ok::<Response<ResponseBody>, !>(ResponseBody::add_cost(response, uri.path()))
+            Ok::<_, !>(ResponseBody::add_headers(response, uri.path(), is_http2 && !is_call))
         })
     });
     let mut connection =

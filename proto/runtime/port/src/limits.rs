@@ -56,6 +56,8 @@ impl PortLimits {
         let keep_alive = self.keep_alive.min(kind.keep_alive_max);
         http.http2()
             .timer(TokioTimer::new())
+            // See `ResponseBody::add_headers`.
+            .auto_date_header(false)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(kind.streams_max)

@@ -1,7 +1,7 @@
 use std::net::SocketAddr;
 
 use axum::body::Body;
-use axum::http::StatusCode;
+use axum::http::{Response, StatusCode};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use flotilla_proto::access::{Caller, Rights};
@@ -463,4 +463,16 @@ async fn request_with_unread_data_ends_when_its_client_leaves() {
     eventually("the connection is open", || (server.open() == 1).then_some(())).await;
     drop(stream);
     eventually("the connection is closed", || (server.open() == 0).then_some(())).await;
+}
+
+#[tokio::test]
+async fn only_responses_outside_of_grpc_have_a_date() {
+    let server = start_server(PortLimits::default()).await;
+    let (mut send, _connection) = server.h2().await;
+    let page = Request::get("http://port/livez").body(()).unwrap();
+    for (request, has_date) in [(page, true), (call("/read"), false)] {
+        send = send.ready().await.unwrap();
+        let response = send.send_request(request, true).unwrap().0.await.unwrap();
+        assert_eq!((response.status(), response.headers().contains_key("date")), (StatusCode::OK, has_date));
+    }
 }
