@@ -49,7 +49,7 @@ pub(super) struct Execution<'a> {
     pub(super) text_vectors: BTreeMap<(&'a String, &'a String), Vector>,
     pub(super) text_scores: &'a TextScores,
     /// The encoded records that a partition returned with its hits.
-    pub(super) records: HashMap<Key, Bytes>,
+    pub(super) records: HashMap<Key, Bytes, foldhash::fast::RandomState>,
     /// The passages of the hits so far, best first.
     pub(super) passages: HashMap<Key, Vec<v1::Passage>>,
     /// The parts of the response that are complete.
@@ -83,7 +83,7 @@ impl<'a> Execution<'a> {
             is_first: attempt.is_first,
             text_vectors: BTreeMap::new(),
             text_scores: attempt.text_scores,
-            records: HashMap::new(),
+            records: HashMap::default(),
             passages: HashMap::new(),
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
