@@ -22,7 +22,7 @@ mod placement;
 mod query;
 mod record;
 mod record_hash;
-pub mod shared_filter;
+pub mod shared_query;
 mod tenant;
 mod term_query;
 

@@ -62,5 +62,5 @@ impl peer::FolderMark {
 /// The encoded descriptors of all services, for gRPC reflection and for tests that enumerate the methods.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/flotilla.bin");
 
-pub use self::convert::shared_filter;
+pub use self::convert::shared_query;
 pub use self::grpc::codec::decode as decode_message;

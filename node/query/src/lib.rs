@@ -50,6 +50,7 @@ mod naive;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_index::metered;
@@ -112,7 +113,7 @@ pub struct PartitionSearch {
     /// Return hits in groups.
     pub grouping: Option<Grouping>,
     /// Search for text instead of a vector.
-    pub text: Option<TermQuery>,
+    pub text: Option<Arc<TermQuery>>,
     /// The origin of the statistics of a text, or of the inverse document frequencies of a sparse vector.
     pub statistics: Statistics,
     /// Return a random sample with this seed instead of searching.

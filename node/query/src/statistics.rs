@@ -8,6 +8,7 @@
 //! cached](SegmentView::deleted_sum).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_index::metered;
 use flotilla_index::postings::PostingList;
@@ -110,7 +111,7 @@ pub(super) fn with_local_statistics(
     mut search: PartitionSearch,
 ) -> Result<PartitionSearch, Fault> {
     let Statistics::Local(filter) = std::mem::take(&mut search.statistics) else { return Ok(search) };
-    let Some(query) = &mut search.text else {
+    let Some(query) = search.text.as_mut().map(Arc::make_mut) else {
         let indices = pairs(&search.query).map(|(index, _)| index).collect();
         let stats = sparse_stats(segments, search.column_name(), indices, filter.as_ref())?;
         for ([_, value], containing) in search.query.as_chunks_mut().0.iter_mut().zip(stats.containing) {

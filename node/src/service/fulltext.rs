@@ -25,7 +25,7 @@ pub(super) async fn term_stats(
     check_max("sources", "fields", TEXT_FIELDS_MAX, request.sources.len())?;
     let spec = replica.spec();
     let mut memory = Reservation::empty();
-    let filter = compiled(request.filter, None, &spec, &mut memory).await?;
+    let filter = compiled(request.filter, request.shared_filter, &spec, &mut memory).await?;
     let (sources, log_index) = if let [shard::StatsSource { is_vector: true, name, indices, .. }] =
         &request.sources[..]
     {

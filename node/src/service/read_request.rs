@@ -19,7 +19,7 @@ use flotilla_proto::convert::{
     check_search_effort, filter_from_wire, key_from_wire, scan_order_from_wire, term_query_from_wire,
     value_from_wire, vector_from_wire,
 };
-use flotilla_proto::shared_filter::SharedFilter;
+use flotilla_proto::shared_query::{SharedFilter, SharedTerms};
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
 use flotilla_storage::vectors;
@@ -81,12 +81,15 @@ pub(super) async fn search_with_cache_key(
     memory: &mut Reservation,
 ) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
     let spec = replica.spec();
-    let encoded_bytes =
-        request.encoded_len() + request.shared_filter.as_ref().map_or(0, SharedFilter::message_bytes);
+    let shared_filters = request.shared_filter.iter().chain(&request.shared_statistics_filter);
+    let encoded_bytes = request.encoded_len()
+        + shared_filters.map(SharedFilter::message_bytes).sum::<usize>()
+        + request.shared_terms.as_ref().map_or(0, SharedTerms::message_bytes);
     let search = request.search.as_mut().ok_or_else(|| Violation::new("search", "is missing"))?;
     let filter = compiled(search.filter.take(), request.shared_filter.take(), &spec, memory).await?;
     let statistics = if request.counts_terms || request.unweighted.is_some() {
-        Statistics::Local(compiled(search.statistics_filter.take(), None, &spec, memory).await?)
+        let shared = request.shared_statistics_filter.take();
+        Statistics::Local(compiled(search.statistics_filter.take(), shared, &spec, memory).await?)
     } else {
         Statistics::Given
     };
@@ -169,9 +172,11 @@ fn search_from_wire(
         grouping,
         ..PartitionSearch::default()
     };
-    if let Some(terms) = request.terms {
+    let shared_terms = request.shared_terms.map(|terms| terms.for_schema(spec));
+    let decoded_terms = request.terms.map(|terms| term_query_from_wire(terms, spec).map(Arc::new));
+    if let Some(terms) = shared_terms.or(decoded_terms) {
         // The distance of a text match is its negated score, so the minimum score becomes a maximum.
-        partition_search.text = Some(term_query_from_wire(terms, spec)?);
+        partition_search.text = Some(terms?);
         partition_search.max_distance = search.score_threshold.map(|score| -score);
         return Ok(partition_search);
     }

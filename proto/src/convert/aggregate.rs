@@ -17,7 +17,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType, check_max, check_range};
 use super::enums::WireEnum as _;
 use super::group_selection::with_group_selection;
 use super::record::{value_from_wire, value_to_wire};
-use super::shared_filter::SharedFilter;
+use super::shared_query::SharedFilter;
 use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms};
 use crate::v1::aggregation_result as result;
 use crate::{shard, v1};

@@ -683,7 +683,13 @@ pub struct SearchRequest {
     #[prost(bool, tag = "11")]
     pub is_share: bool,
     #[prost(message, optional, tag = "12")]
-    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
+    pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
+    #[prost(message, optional, tag = "13")]
+    pub shared_statistics_filter: ::core::option::Option<
+        crate::shared_query::SharedFilter,
+    >,
+    #[prost(message, optional, tag = "14")]
+    pub shared_terms: ::core::option::Option<crate::shared_query::SharedTerms>,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -884,6 +890,8 @@ pub struct TextStatsRequest {
     /// with `sources`: count only the records that match
     #[prost(message, optional, tag = "9")]
     pub filter: ::core::option::Option<super::super::v1::Filter>,
+    #[prost(message, optional, tag = "10")]
+    pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
 }
 /// A text field or a sparse vector, and the entries of its dictionary to count. A sparse vector is the only source of its request.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1092,7 +1100,7 @@ pub struct ScanRequest {
     #[prost(message, repeated, tag = "15")]
     pub then_by: ::prost::alloc::vec::Vec<super::super::v1::SortField>,
     #[prost(message, optional, tag = "16")]
-    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
+    pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
     /// return records before this key. The router also checks it, for older nodes
     #[prost(message, optional, tag = "17")]
     pub before: ::core::option::Option<super::super::v1::Key>,
@@ -1166,7 +1174,7 @@ pub struct CountRequest {
     #[prost(message, optional, tag = "2")]
     pub filter: ::core::option::Option<super::super::v1::Filter>,
     #[prost(message, optional, tag = "3")]
-    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
+    pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountResponse {
@@ -1190,7 +1198,7 @@ pub struct AggregateRequest {
     #[prost(uint64, tag = "4")]
     pub view: u64,
     #[prost(message, optional, tag = "5")]
-    pub shared_filter: ::core::option::Option<crate::shared_filter::SharedFilter>,
+    pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AggregateResponse {

@@ -19,7 +19,7 @@ use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::shard::encoded_read::Method;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;
-use flotilla_proto::shared_filter::EncodeFilters;
+use flotilla_proto::shared_query::EncodeShared;
 use flotilla_proto::{call_timeout, shard};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -140,7 +140,7 @@ type SingleCall<M, R> =
 
 /// Sends a message over the shared stream if it has a `batched` method and a partition, or else with
 /// `single`.
-async fn call_remote<M: Message + EncodeFilters, R: Message + Default>(
+async fn call_remote<M: Message + EncodeShared, R: Message + Default>(
     channel: NodeChannel,
     mut message: M,
     mut timeout: Duration,
@@ -148,7 +148,7 @@ async fn call_remote<M: Message + EncodeFilters, R: Message + Default>(
     single: SingleCall<M, R>,
 ) -> Result<Response<R>, Status> {
     let growth = MemoryGrowth::start();
-    message.encode_filters();
+    message.encode_shared();
     let memory = growth.reserve()?;
     if memory.bytes() > 0 {
         schedule::prepare(memory.bytes()).await;

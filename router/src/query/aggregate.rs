@@ -6,7 +6,7 @@ use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values}
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{CheckedAggregations, aggregate_response_to_wire};
-use flotilla_proto::shared_filter::SharedFilter;
+use flotilla_proto::shared_query::SharedFilter;
 use flotilla_proto::{shard, v1};
 use tonic::Status;
 

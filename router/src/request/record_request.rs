@@ -8,7 +8,7 @@ use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
 use flotilla_model::restriction::Restriction;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::shared_filter::SharedFilter;
+use flotilla_proto::shared_query::SharedFilter;
 use tonic::Status;
 
 use crate::nodes::placement::PinnedPlacement;

@@ -395,8 +395,9 @@ impl Shard for FakeNode {
     ) -> Result<Response<shard::SearchResponse>, Status> {
         let view = r.get_ref().view;
         let (placement, partition) = self.receive("search", &r, r.get_ref().target.as_ref(), view).await?;
-        let terms = hits::term_query(self, &placement, partition, r.get_ref())?;
-        let shard::SearchRequest { search, without, groups: wanted_groups, .. } = as_sent(r);
+        let message = as_sent(r);
+        let terms = hits::term_query(self, &placement, partition, &message)?;
+        let shard::SearchRequest { search, without, groups: wanted_groups, .. } = message;
         let search = search.unwrap();
         assert_eq!(search.recommend, None);
         let (records, log_index) = self.matching(&placement, partition, search.filter.clone())?;
@@ -430,8 +431,9 @@ impl Shard for FakeNode {
         let view = r.get_ref().view;
         let (placement, partition) =
             self.receive("text_stats", &r, r.get_ref().target.as_ref(), view).await?;
-        let (records, log_index) = self.matching(&placement, partition, r.get_ref().filter.clone())?;
-        Ok(Response::new(hits::text_stats(&placement.spec, r.into_inner(), &records, log_index)))
+        let message = as_sent(r);
+        let (records, log_index) = self.matching(&placement, partition, message.filter.clone())?;
+        Ok(Response::new(hits::text_stats(&placement.spec, message, &records, log_index)))
     }
 
     async fn get(&self, r: Request<shard::GetRequest>) -> Result<Response<shard::GetResponse>, Status> {

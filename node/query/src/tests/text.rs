@@ -285,7 +285,7 @@ fn search_alone(segments: &[&dyn SegmentView], case: &Case) -> Result<SearchResu
     let request = PartitionSearch {
         filter: case.filter.clone(),
         limit: case.limit,
-        text: Some((*case.query.terms).clone()),
+        text: Some(case.query.terms.clone()),
         statistics: Statistics::Local(case.counted.clone()),
         ..PartitionSearch::default()
     };
@@ -296,7 +296,7 @@ fn search_alone(segments: &[&dyn SegmentView], case: &Case) -> Result<SearchResu
 /// segments.
 fn best_of_partitions(partitions: &[Vec<&dyn SegmentView>], case: &Case) -> Vec<(Key, u32)> {
     let counts = (0..case.query.terms.fields.len()).map(|field| field_counts(partitions, case, field));
-    let text = Some(case.query.with_counts(counts.collect()).0);
+    let text = Some(Arc::new(case.query.with_counts(counts.collect()).0));
     let request = PartitionSearch {
         filter: case.filter.clone(),
         limit: case.limit,

@@ -15,8 +15,8 @@ use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
-use flotilla_proto::convert::{filter_to_wire, key_from_wire, term_query_to_wire, vector_to_wire};
-use flotilla_proto::shared_filter::SharedFilter;
+use flotilla_proto::convert::{key_from_wire, vector_to_wire};
+use flotilla_proto::shared_query::{SharedFilter, SharedTerms};
 use flotilla_proto::{shard, v1};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -197,11 +197,10 @@ impl NodeSearch {
     /// Returns the request to a partition, without target and view.
     fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
         let mut search = v1::SearchRequest { explain, ..self.search.clone() };
-        if self.counts_locally {
-            search.statistics_filter = self.statistics_filter.as_deref().map(filter_to_wire);
-        }
+        let statistics_filter = self.statistics_filter.as_ref().filter(|_| self.counts_locally);
         shard::SearchRequest {
-            terms: self.terms.as_deref().map(term_query_to_wire),
+            shared_terms: self.terms.clone().map(SharedTerms),
+            shared_statistics_filter: statistics_filter.cloned().map(SharedFilter),
             counts_terms: self.counts_locally && self.terms.is_some(),
             unweighted: search.vector.take_if(|_| self.counts_locally),
             sum_squares: search.vector.take_if(|_| self.sums_squares),

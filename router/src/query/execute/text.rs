@@ -19,7 +19,8 @@ use flotilla_model::fulltext::{Clause, FieldTotals, TermQuery, bm25};
 use flotilla_model::query::text::FieldCounts;
 use flotilla_model::query::{Text, VectorField};
 use flotilla_model::restriction::Restriction;
-use flotilla_proto::convert::{expansion_to_wire, filter_to_wire, word_to_wire};
+use flotilla_proto::convert::{expansion_to_wire, word_to_wire};
+use flotilla_proto::shared_query::SharedFilter;
 use flotilla_proto::{shard, v1};
 
 use super::views::{Interruption, PinnedViews};
@@ -38,14 +39,14 @@ pub(super) async fn count_words(
     });
     let sources: Vec<_> = sources.collect();
     let (mut counts, mut has_cut_list) =
-        call_partitions(views, sources.clone(), text.statistics_filter.as_deref()).await?;
+        call_partitions(views, sources.clone(), text.statistics_filter.clone()).await?;
     let restriction = views.context.options.row_restriction();
     if let Some(rows) = restriction.and_then(Restriction::filter)
         && query.has_expansions()
         && text.statistics_filter.as_ref() != Some(rows)
     {
         // The statistics cover fewer records than the caller may find, and the lists lack the other words.
-        let (permitted, is_cut) = call_partitions(views, sources.clone(), Some(rows.as_ref())).await?;
+        let (permitted, is_cut) = call_partitions(views, sources.clone(), Some(rows.clone())).await?;
         has_cut_list |= is_cut;
         let lists = counts.iter_mut().flat_map(|counts| &mut counts.expansions);
         for (list, words) in lists.zip(permitted.into_iter().flat_map(|counts| counts.expansions)) {
@@ -64,7 +65,7 @@ pub(super) async fn count_words(
     if let Some(restriction) = restriction {
         filter = restriction.and(filter);
     }
-    let (selected, has_cut_list) = call_partitions(views, sources, filter.as_deref()).await?;
+    let (selected, has_cut_list) = call_partitions(views, sources, filter).await?;
     counts.iter_mut().zip(selected).for_each(|(counts, selected)| counts.narrow_expansions(selected));
     let (terms, is_cut) = query.with_counts(counts);
     Ok((terms, is_cut || has_cut_list))
@@ -85,7 +86,7 @@ pub(super) async fn weigh_sparse_query(
         indices: indices.clone(),
         ..Default::default()
     };
-    let (counts, _) = call_partitions(views, vec![source], field.statistics_filter.as_deref()).await?;
+    let (counts, _) = call_partitions(views, vec![source], field.statistics_filter.clone()).await?;
     for (index, value) in query.indices.iter().zip(&mut query.values) {
         let containing = indices.binary_search(index).map_or(0, |position| counts[0].containing[position]);
         *value *= bm25::weight(counts[0].totals.records, containing) as f32;
@@ -97,10 +98,10 @@ pub(super) async fn weigh_sparse_query(
 async fn call_partitions(
     views: &mut PinnedViews<'_>,
     sources: Vec<shard::StatsSource>,
-    filter: Option<&Filter>,
+    filter: Option<Arc<Filter>>,
 ) -> Result<(Vec<FieldCounts>, bool), Interruption> {
     let request =
-        shard::TextStatsRequest { sources, filter: filter.map(filter_to_wire), ..Default::default() };
+        shard::TextStatsRequest { sources, shared_filter: filter.map(SharedFilter), ..Default::default() };
     let has_row_filter = views.context.options.row_restriction().is_some();
     let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, shard, call| {

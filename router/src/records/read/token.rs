@@ -197,7 +197,7 @@ fn fnv(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::shared_filter::SharedFilter;
+    use flotilla_proto::shared_query::SharedFilter;
     use proptest::prelude::*;
 
     use super::*;

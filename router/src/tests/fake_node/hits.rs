@@ -247,8 +247,8 @@ pub(super) fn hit_records(
 }
 
 /// Returns the message that a node in another process would receive.
-pub(super) fn as_sent<M: flotilla_proto::shared_filter::EncodeFilters>(request: tonic::Request<M>) -> M {
+pub(super) fn as_sent<M: flotilla_proto::shared_query::EncodeShared>(request: tonic::Request<M>) -> M {
     let mut message = request.into_inner();
-    message.encode_filters();
+    message.encode_shared();
     message
 }
