@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_tests::api;
+use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
@@ -333,4 +334,24 @@ async fn rename_leaves_a_deleted_collection_its_name() {
     database.ok("undo docs --yes");
     assert_eq!(database.count("docs").await, 1_000);
     assert_eq!(database.json("history other")["events"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn known_fault_branch_without_one_node_survives_the_loss_of_another() {
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let spec = Some(api::collection("docs", DIMS as u32, Vec::new()));
+    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
+    cluster.wait_until_caught_up("docs").await.unwrap();
+    cluster.kill9(2);
+    let request = v1::BranchRequest { source: "docs".into(), name: "try".into() };
+    eventually("the branch exists", TIMEOUT, async || client.branch(request.clone()).await.ok())
+        .await
+        .unwrap();
+    cluster.kill9(1);
+    cluster.restart(2).await.unwrap();
+    for name in ["docs", "try"] {
+        eventually(name, TIMEOUT, async || client.count_matching(name, None).await.ok()).await.unwrap();
+    }
 }

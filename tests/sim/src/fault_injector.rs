@@ -1,9 +1,12 @@
 //! The fault storm: starts each fault at its time, and ends it after its duration.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_node::env::fs;
+use flotilla_node::storage::quarantine::QUARANTINE_FILE;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_test_env::{Disk, DiskImage, FaultRates, PowerCut};
@@ -13,6 +16,7 @@ use turmoil::Sim;
 
 use crate::conditions::HostConditions;
 use crate::host::NodeRegistry;
+use crate::invariants::partition_of;
 use crate::plan::{Fault, FaultKind, NODES_MIN, Plan, SKEW_STEP, SKEW_STEPS_MAX};
 use crate::workload::{AdminRequest, COLLECTION, GROUP_PARTITIONS, GROUPS, RunState};
 use crate::{conditions, net};
@@ -148,7 +152,12 @@ impl<'a> FaultInjector<'a> {
             self.disks[index].set_fault_rates(FaultRates::default());
             self.disks[index].set_free_bytes(None);
             if self.has_new_disk_errors(index) && !self.is_down[index] {
+                let markers = self.markers_without_quorum(index);
                 self.stop(sim, index, None);
+                for marker in markers {
+                    let result = fs::remove_file(&marker);
+                    tracing::info!(?marker, ?result, "the operator ends a quarantine");
+                }
             }
             if self.is_down[index] {
                 self.start(sim, index);
@@ -156,6 +165,27 @@ impl<'a> FaultInjector<'a> {
         }
         self.pending_ends.clear();
         conditions::change(|conditions| *conditions = HostConditions::default());
+    }
+
+    /// A branch omits the nodes that are unavailable at its start. With one of two voters in quarantine, it has
+    /// no quorum for a rebuild. Returns the files that an operator then deletes after temporary errors of the
+    /// disk: see `troubleshooting.md`.
+    fn markers_without_quorum(&self, index: usize) -> Vec<PathBuf> {
+        let mut running = self.registry.running().into_iter();
+        let node = running.find(|(name, ..)| **name == *self.members[index]);
+        let Some((.., node)) = node.filter(|_| self.plan.has_branches && !self.has_bit_rot) else {
+            return Vec::new();
+        };
+        let map = node.map();
+        let mut files = self.disks[index].files();
+        files.retain(|path| {
+            let partition = partition_of(path).and_then(|id| map.partition(id));
+            path.ends_with(QUARANTINE_FILE)
+                && partition.is_some_and(|(_, found)| {
+                    found.replicas.len() == 2 && found.replicas.contains(&node.id())
+                })
+        });
+        files
     }
 
     /// Cuts the power of a member and restarts it after a delay.

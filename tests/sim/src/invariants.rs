@@ -188,7 +188,8 @@ pub fn used_objects(registry: &NodeRegistry, member: &str, disk: &Disk) -> Vec<O
     objects
 }
 
-fn partition_of(path: &Path) -> Option<PartitionId> {
+/// Returns the partition that contains a file.
+pub fn partition_of(path: &Path) -> Option<PartitionId> {
     let folder = path.iter().skip_while(|part| *part != "partitions").nth(1)?;
     folder.to_str()?.parse().ok().map(PartitionId)
 }
