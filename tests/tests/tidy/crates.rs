@@ -27,7 +27,10 @@ fn dependencies(manifest: &File) -> impl Iterator<Item = &str> {
     let tables = tables.filter(|(start, _)| !start.contains('\n') && !start.ends_with("dev-"));
     // The rest of the heading is also a line, because of the form `[dependencies.NAME]`.
     let lines = tables.flat_map(|(_, rest)| rest.trim_start_matches('.').lines());
-    lines.filter_map(|line| line.split(['.', ' ', '=', ']']).next())
+    lines.filter_map(|line| match line.split_once("package = \"") {
+        Some((_, renamed)) => renamed.split('"').next(),
+        None => line.split(['.', ' ', '=', ']']).next(),
+    })
 }
 
 fn violations<'a>(manifests: impl Iterator<Item = &'a File>) -> Vec<String> {
@@ -61,7 +64,7 @@ fn dependencies_on_siblings_and_on_later_rows_are_found() {
         ("proto", "[target.'cfg(unix)'.dependencies]\ntests = { workspace = true, optional = true }"),
         ("client", "[dependencies]\nproto.workspace = true\nnode.workspace = true\nserde = \"1\""),
         ("router", "[dependencies.deploy]\nworkspace = true"),
-        ("node", "[dev-dependencies]\nclient.workspace = true"),
+        ("node", "[dependencies]\nx = { package = \"router\" }\n[dev-dependencies]\nclient.workspace = true"),
         ("deploy", "[dependencies]\nclient.workspace = true\nnode.workspace = true"),
         ("tests", "[dependencies]\ndeploy.workspace = true"),
     ]
@@ -70,6 +73,11 @@ fn dependencies_on_siblings_and_on_later_rows_are_found() {
     });
     assert_eq!(
         violations(manifests.iter()),
-        ["client/Cargo.toml: node", "proto/Cargo.toml: tests", "router/Cargo.toml: deploy"]
+        [
+            "client/Cargo.toml: node",
+            "node/Cargo.toml: router",
+            "proto/Cargo.toml: tests",
+            "router/Cargo.toml: deploy"
+        ]
     );
 }
