@@ -129,12 +129,12 @@ class Deployment:
             time.sleep(3)
             quiet = quiet + 3 if max(self.cpu_seconds() - before) < 0.15 else 0
 
-    def call(self, method, messages, in_flight=IN_FLIGHT):
+    def call(self, method, messages, in_flight=IN_FLIGHT, metadata=None):
         """Returns the responses as bytes."""
         slots, futures = threading.Semaphore(in_flight), []
         for message, send in zip(messages, itertools.cycle([channel.unary_unary(method) for channel in self.channels])):
             slots.acquire()
-            futures.append(send.future(message, timeout=120))
+            futures.append(send.future(message, timeout=120, metadata=metadata))
             futures[-1].add_done_callback(lambda _: slots.release())
         return [future.result() for future in futures]
 

@@ -5,9 +5,10 @@
 calls    both programs in turns, by gRPC and by HTTP with JSON, with 32 calls in flight and with one
 edge     the server beside qdrant-edge within this process, with 8-bit codes and payloads, for several efforts
 callers  the Python package, qdrant-client with the same server, and LanceDB, which searches within this process
+tokens   gets from both programs with an API key, and with a token that the key has signed
 
-Prints one JSON line per measurement, with medians in microseconds. Requires what scaleout.py requires, the Python package,
-qdrant-edge-py, qdrant-client and lancedb.
+Prints one JSON line per measurement, with medians in microseconds. Requires what scaleout.py requires, the Python package with
+its extra `tokens`, qdrant-edge-py, qdrant-client and lancedb.
 """
 import argparse
 import collections
@@ -17,9 +18,11 @@ import itertools
 import json
 import os
 import socket
+import subprocess
 import tempfile
 import time
 from pathlib import Path
+from unittest import mock
 
 import flotilla_db
 import lancedb
@@ -27,7 +30,7 @@ import numpy as np
 import pyarrow
 import qdrant_client
 import qdrant_edge as edge
-from scaleout import IN_FLIGHT, QUERIES, SEARCH, Deployment, Workload, record_pb2, report, search_pb2
+from scaleout import GET, IN_FLIGHT, QUERIES, SEARCH, Deployment, Workload, record_pb2, report, search_pb2
 
 ROUNDS = 7
 
@@ -133,11 +136,27 @@ def measure_callers(deployment, workload, queries, folder, vectors, payloads):
     report(**dict(zip(callers, micros)))
 
 
+def measure_tokens(stack, options, workload, folder):
+    create = ["keys", "create", "--name=bench", "--grant=admin"]
+    first_key = subprocess.check_output([options.previous, *create, f"--file={folder}/keys.json"], text=True).strip()
+    variables = {"FLOTILLA_SECURITY_API_KEYS_FILE": f"{folder}/keys.json", "FLOTILLA_API_KEY": first_key}
+    measurements = []
+    with mock.patch.dict(os.environ, variables):
+        for shape in ("previous", "single"):
+            deployment = Deployment(stack, options, shape)
+            deployment.fill(workload)
+            key = deployment.run(*create).strip()
+            for credential in (key, flotilla_db.derive_token(key, "ann")):
+                gets = functools.partial(deployment.call, GET, 2 * workload.calls["get"][1], metadata=[("api-key", credential)])
+                measurements.append((clock_of(deployment), gets))
+    report(**dict(zip(("previous_key", "previous_token", "key", "token"), in_turns(measurements, 2 * QUERIES))))
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     for name in ("bin", "previous", "vectors", "queries", "records"):
         parser.add_argument("--" + name, required=True, type=os.path.abspath)
-    parser.add_argument("parts", nargs="*", default=["calls", "edge", "callers"])
+    parser.add_argument("parts", nargs="*", default=["calls", "edge", "callers", "tokens"])
     parser.set_defaults(rows=None, warm=0, log=os.devnull)
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
@@ -154,6 +173,8 @@ def main():
             measure_edge(deployments[1], workload, queries, folder, *records)
         if "callers" in options.parts:
             measure_callers(deployments[1], workload, queries, folder, *records)
+        if "tokens" in options.parts:
+            measure_tokens(stack, options, workload, folder)
 
 
 if __name__ == "__main__":
