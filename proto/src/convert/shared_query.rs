@@ -1,7 +1,8 @@
 //! The filters and the words of a read on their way from a router to a node.
 //!
-//! The router puts them into the request in their decoded form. The node of the same process uses them as they
-//! are, in all partitions. Only a request that leaves the process needs the form of the wire: see [`EncodeShared`].
+//! The router puts them into the request in their decoded form. The node of the same process uses them as
+//! they are, in all partitions. Only a request that leaves the process needs the form of the wire: see
+//! [`EncodeShared`].
 
 use std::sync::Arc;
 
@@ -130,8 +131,8 @@ local_messages!(SharedFilter, SharedTerms);
 
 /// A request to a node.
 pub trait EncodeShared {
-    /// Replaces each [`SharedFilter`] and [`SharedTerms`] by its message. This must precede the encoding of the
-    /// request.
+    /// Replaces each [`SharedFilter`] and [`SharedTerms`] by its message. This must precede the encoding of
+    /// the request.
     fn encode_shared(&mut self) {}
 }
 

@@ -167,9 +167,9 @@ impl<'a> FaultInjector<'a> {
         conditions::change(|conditions| *conditions = HostConditions::default());
     }
 
-    /// A branch omits the nodes that are unavailable at its start. With one of two voters in quarantine, it has
-    /// no quorum for a rebuild. Returns the files that an operator then deletes after temporary errors of the
-    /// disk: see `troubleshooting.md`.
+    /// A branch omits the nodes that are unavailable at its start. With one of two voters in quarantine, it
+    /// has no quorum for a rebuild. Returns the files that an operator then deletes after temporary errors of
+    /// the disk: see `troubleshooting.md`.
     fn markers_without_quorum(&self, index: usize) -> Vec<PathBuf> {
         let mut running = self.registry.running().into_iter();
         let node = running.find(|(name, ..)| **name == *self.members[index]);

@@ -72,7 +72,7 @@ pub async fn import(router: Api, state: Arc<RunState>) {
 async fn try_import(router: Api) -> Result<(), Status> {
     let name = "sim-import";
     create(&router, name, 3).await?;
-    // The preferred leader can lose the first election. A router that expects it would repeat all first batches.
+    // The preferred leader can lose the first election. The router would then repeat its first batches.
     write(&router, name, 0, 1).await?;
     conditions::change(|conditions| _ = conditions.link.insert(ROUTER.to_owned(), LINK_BYTES_PER_SECOND));
     let bytes = IMPORT_WORKERS * BATCHES_PER_WORKER * BATCH_BYTES;

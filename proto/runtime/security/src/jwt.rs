@@ -42,12 +42,13 @@ const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 /// Object identifier of elliptic curve keys: 1.2.840.10045.2.1
 const ELLIPTIC_CURVE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
 /// Maximum number of cached signatures. Each needs about 100 bytes.
-const SIGNATURES_MAX: NonZero<usize> = NonZero::new(16_384).unwrap();
+const SIGNATURES_MAX: usize = 16_384;
 
 /// The [digests](RingVerifier::digest) of recent valid signatures. They never become invalid, because they
 /// include the key.
-static VALID_SIGNATURES: LazyLock<Mutex<LruCache<Box<[u8]>, ()>>> =
-    LazyLock::new(|| Mutex::new(LruCache::new(SIGNATURES_MAX)));
+static VALID_SIGNATURES: LazyLock<Mutex<LruCache<Box<[u8]>, ()>>> = LazyLock::new(|| {
+    Mutex::new(LruCache::new(NonZero::new(SIGNATURES_MAX).unwrap_or(NonZero::<usize>::MIN)))
+});
 
 /// Configuration of the token validation.
 #[derive(Clone, Debug, Default)]
