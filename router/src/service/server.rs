@@ -256,6 +256,13 @@ fn routes(
     options: &Options,
 ) -> Result<axum::Router, ServeError> {
     let api = PublicApi(router.clone());
+    macro_rules! service {
+        ($server:ident) => {
+            $server::new(api.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        };
+    }
     let health = tonic_health::pb::health_server::HealthServer::new(
         tonic_health::server::HealthService::from_health_reporter(health.clone()),
     );
@@ -273,33 +280,18 @@ fn routes(
             Owner::new(caller.as_deref(), has_authentication || is_monitoring),
         )
     };
-    macro_rules! gate {
-        ($inner:expr) => {
-            Gate::new(MapRequest::new($inner, check), Rights::DATA, authenticator.clone())
-        };
-    }
-    macro_rules! service {
-        ($server:ident) => {
-            gate!(
-                $server::new(api.clone())
-                    .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                    .max_encoding_message_size(MESSAGE_BYTES_MAX)
-            )
-        };
-    }
-    // A layer would box the service and the future of each call a second time.
-    let services = axum::Router::new()
+    let gate =
+        layer_fn(move |inner| Gate::new(MapRequest::new(inner, check), Rights::DATA, authenticator.clone()));
+    let calls = axum::Router::new()
         .route_service("/flotilla.v1.Collections/{*rest}", service!(CollectionsServer))
         .route_service("/flotilla.v1.Records/{*rest}", service!(RecordsServer))
         .route_service("/flotilla.v1.Search/{*rest}", service!(SearchServer))
         .route_service("/flotilla.v1.Cluster/{*rest}", service!(ClusterServer))
-        .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer));
-    let calls = axum::Router::new()
+        .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer))
         .route_service("/grpc.health.v1.Health/{*rest}", health)
         .merge(REFLECTION.clone()?)
         .fallback(unimplemented)
-        .layer(layer_fn(move |inner| gate!(inner)))
-        .merge(services);
+        .layer(gate);
     let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
     let mut routes = pages(router, options);
     if let Some(feature_routes) = options.feature_routes {
