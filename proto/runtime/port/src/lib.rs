@@ -504,7 +504,7 @@ async fn serve_connection<IO, F>(
                 None => {
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
                     request.extensions_mut().insert(connect_info);
-                    // Until its owner is known, the task of a call is a part of its connection.
+                    // Until its owner is known, the task of an HTTP/2 call is a part of its connection.
                     let mut pacer = Pacer::default();
                     let mut running = pin!(schedule::run(account.clone(), routes.oneshot(request)));
                     let paced = poll_fn(|cx| {

@@ -299,7 +299,7 @@ impl RingVerifier {
         };
         let mut context = Context::new(&SHA256);
         context.update(&[self.algorithm as u8]);
-        // The lengths prevent that bytes move from one part to the next.
+        // Without the lengths, different parts could have the same concatenation.
         for part in [message, signature_bytes].iter().chain(key) {
             context.update(&part.len().to_le_bytes());
             context.update(part);
