@@ -1,11 +1,11 @@
 //! Access rights: the right that each gRPC method requires.
 //!
-//! [`RULES`] contains one row for every method. [`Gate`] checks each call against it before the message is
-//! decoded. It rejects the call with `UNIMPLEMENTED` if the method has no row, and with `PERMISSION_DENIED`
-//! if the caller lacks the right. The port limits the rights of all callers: [`Rights::DATA`] on a data port,
-//! [`Rights::PEER`] on a peer port. With an [`Authenticator`], a caller also needs a grant for the right, and
-//! the gate rejects calls without valid credentials with `UNAUTHENTICATED`. The collection is part of the
-//! message, so the handler of the method checks it, with [`AuthorizedCall`].
+//! [`RULES`] contains one row for every method. [`authorize`] checks each call against it before the message
+//! is decoded. It rejects the call with `UNIMPLEMENTED` if the method has no row, and with
+//! `PERMISSION_DENIED` if the caller lacks the right. The port limits the rights of all callers:
+//! [`Rights::DATA`] on a data port, [`Rights::PEER`] on a peer port. With an [`Authenticator`], a caller also
+//! needs a grant for the right, and the gate rejects calls without valid credentials with `UNAUTHENTICATED`.
+//! The collection is part of the message, so the handler of the method checks it, with [`AuthorizedCall`].
 //!
 //! A test compares the table with the descriptors of the services.
 
@@ -15,7 +15,7 @@ mod gate;
 mod tests;
 
 pub use self::caller::{Caller, Collections, Grant, Role};
-pub use self::gate::{AuditRecord, Authenticator, AuthorizedCall, Gate, is_grpc_call};
+pub use self::gate::{AuditRecord, Authenticator, AuthorizedCall, Gate, authorize, is_grpc_call};
 use crate::api_error::ApiError;
 
 /// A right that a method requires.

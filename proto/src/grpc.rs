@@ -1,30 +1,37 @@
 //! The calls behind the generated clients and servers.
 //!
 //! tonic's code for a call is generic over both messages, so the compiler would repeat it for each of more
-//! than 150 methods. Here, tonic sends boxed messages and receives bytes, so all unary methods share one
-//! copy.
+//! than 150 methods. Here, tonic sends boxed messages and receives bytes, so all methods of a kind share
+//! one copy. Servers answer [unary] calls without it.
 
 pub(crate) mod codec;
+mod unary;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::{Stream, StreamExt as _};
 use tonic::codegen::{Body as HttpBody, BoxFuture, BoxStream, Pin, StdError, http};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
 use self::codec::{BoxedMessage, SizedCodec, boxed, decode};
+use self::unary::Encoder;
+
+/// The default of tonic for the size of a received message, in bytes.
+const DECODED_BYTES_DEFAULT: usize = 4 << 20;
 
 pub(crate) type CallResult<R> = Result<Response<R>, Status>;
 pub(crate) type HttpFuture = BoxFuture<http::Response<Body>, !>;
 /// A method of the service `T`.
 type Method<T, M, R> = fn(&T, Request<M>) -> Pin<Box<dyn Future<Output = CallResult<R>> + Send + '_>>;
-type Handler<R> = Box<dyn Fn(Request<Bytes>) -> BoxFuture<Response<R>, Status> + Send>;
+type Handler<R> = Box<dyn Fn(Request<Bytes>) -> BoxFuture<Response<R>, Status> + Send + Sync>;
 
 /// The connection of a generated client.
 #[derive(Clone, Debug)]
@@ -105,12 +112,18 @@ impl ServerCall {
         M: Message + Default + 'static,
         R: Message + 'static,
     {
-        self.respond(handler(service, method, boxed))
+        self.respond(handler(service, method, Encoder::new))
     }
 
-    fn respond(self, handler: Handler<BoxedMessage>) -> HttpFuture {
-        let mut grpc = self.grpc(Ok);
-        Box::pin(async move { Ok(grpc.unary(service_fn(handler), self.request).await) })
+    fn respond(self, handler: Handler<Encoder>) -> HttpFuture {
+        let MessageLimits { decoding, encoding } = self.limits;
+        let (http::request::Parts { headers, extensions, .. }, body) = self.request.into_parts();
+        let response = async move {
+            let message = unary::receive(body, decoding.unwrap_or(DECODED_BYTES_DEFAULT)).await?;
+            let request = Request::from_parts(MetadataMap::from_headers(headers), extensions, message);
+            unary::respond(handler(request).await?, encoding.unwrap_or(usize::MAX))
+        };
+        Box::pin(response.map(|response| Ok(response.unwrap_or_else(Status::into_http))))
     }
 
     pub fn server_streaming<T, M, S, R>(self, service: Arc<T>, method: Method<T, M, S>) -> HttpFuture

@@ -141,7 +141,36 @@ pub fn is_grpc_call(headers: &http::HeaderMap) -> bool {
     content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// A service that checks [`RULES`](super::RULES) before each call.
+/// Checks a call against the [`RULES`](super::RULES), and adds the [`AuthorizedCall`] to its extensions if it
+/// requires authentication. `port` limits the rights of all callers. Without an authenticator, every caller
+/// has all of them.
+///
+/// # Errors
+/// If the request is not a gRPC call, or the port or the caller lacks the right for its method.
+pub fn authorize<B>(
+    request: &mut http::Request<B>,
+    port: Rights,
+    authenticator: Option<&Arc<dyn Authenticator>>,
+) -> Result<(), ApiError> {
+    if !is_grpc_call(request.headers()) {
+        return Err(ApiError::Unimplemented("calls need the content type application/grpc".to_owned()));
+    }
+    let method = request.uri().path().trim_start_matches('/');
+    let Some(authenticator) = authenticator else { return check_port(method, port).map(drop) };
+    let reject = |error: ApiError| {
+        let outcome = Status::from(error.clone()).code();
+        authenticator.record(&AuditRecord { caller: None, method, collection: None, outcome });
+        error
+    };
+    let (method, right) = check_port(method, port).map_err(reject)?;
+    if right != Right::Open {
+        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
+        request.extensions_mut().insert(AuthorizedCall::new(authenticator, caller, method, right)?);
+    }
+    Ok(())
+}
+
+/// A service that [authorizes](authorize) each call.
 #[derive(Clone, Debug)]
 pub struct Gate<S> {
     inner: S,
@@ -150,32 +179,9 @@ pub struct Gate<S> {
 }
 
 impl<S> Gate<S> {
-    /// Wraps `inner`. `port` limits the rights of all callers. Without an authenticator, every caller has all
-    /// of them.
+    /// Wraps `inner`. The other arguments are those of [`authorize`].
     pub fn new(inner: S, port: Rights, authenticator: Option<Arc<dyn Authenticator>>) -> Gate<S> {
         Gate { inner, port, authenticator }
-    }
-
-    /// Authorizes a request. Returns `None` if the method or the port requires no authentication.
-    fn authorize<B>(&self, request: &http::Request<B>) -> Result<Option<AuthorizedCall>, ApiError> {
-        if !is_grpc_call(request.headers()) {
-            return Err(ApiError::Unimplemented("calls need the content type application/grpc".to_owned()));
-        }
-        let method = request.uri().path().trim_start_matches('/');
-        let Some(authenticator) = &self.authenticator else {
-            return check_port(method, self.port).map(|_| None);
-        };
-        let reject = |error: ApiError| {
-            let outcome = Status::from(error.clone()).code();
-            authenticator.record(&AuditRecord { caller: None, method, collection: None, outcome });
-            error
-        };
-        let (method, right) = check_port(method, self.port).map_err(reject)?;
-        if right == Right::Open {
-            return Ok(None);
-        }
-        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
-        AuthorizedCall::new(authenticator, caller, method, right).map(Some)
     }
 }
 
@@ -195,13 +201,8 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        match self.authorize(&request) {
-            Ok(call) => {
-                if let Some(call) = call {
-                    request.extensions_mut().insert(call);
-                }
-                Box::pin(self.inner.call(request))
-            }
+        match authorize(&mut request, self.port, self.authenticator.as_ref()) {
+            Ok(()) => Box::pin(self.inner.call(request)),
             Err(error) => Box::pin(std::future::ready(Ok(Status::from(error).into_http()))),
         }
     }

@@ -21,7 +21,8 @@ use flotilla_port::PortKind;
 use flotilla_port::budget::Owner;
 use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
 use flotilla_port::messages::check_messages;
-use flotilla_proto::access::{Authenticator, AuthorizedCall, Gate, Right, Rights};
+use flotilla_port::routes::{CallHandler, PUBLIC_PREFIX, Routes};
+use flotilla_proto::access::{Authenticator, AuthorizedCall, Right, Rights, authorize};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::RecordsServer;
 use flotilla_proto::passed::search_server::SearchServer;
@@ -31,17 +32,15 @@ use flotilla_proto::v1::collections_server::CollectionsServer;
 use flotilla_security::tls::TlsServer;
 use flotilla_trace::MetricsPage;
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use smart_default::SmartDefault;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tonic::transport::Channel;
-use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use tower::layer::layer_fn;
-use tower::util::MapRequest;
+use tower::Service as _;
 
 use crate::Router;
 use crate::admin::moments::{self, RouterMoments};
@@ -159,7 +158,7 @@ pub fn serve<I, IO>(
 ) -> BoxFuture<'static, Result<(), ServeError>>
 where
     I: Stream<Item = io::Result<IO>> + Send + 'static,
-    IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let port = router.ports.port(options.port_kind());
     let serving = move |routes, stop| async move { port.serve(incoming, routes, stop).await }.boxed();
@@ -167,7 +166,7 @@ where
 }
 
 /// Serves the routes until the future completes.
-type Serving = Box<dyn FnOnce(axum::Router, BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send>;
+type Serving = Box<dyn FnOnce(Routes, BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send>;
 
 /// Serves until `shutdown` completes, then drains for at most [`Options::drain_max`]. Not generic, so that
 /// only this crate compiles all the services.
@@ -250,12 +249,34 @@ async fn clear_health(mut health: HealthReporter) {
 }
 
 /// The routes of all services, behind the access rules, and the HTTP pages.
-fn routes(
-    router: &Arc<Router>,
-    health: &HealthReporter,
-    options: &Options,
-) -> Result<axum::Router, ServeError> {
+fn routes(router: &Arc<Router>, health: &HealthReporter, options: &Options) -> Result<Routes, ServeError> {
     let api = PublicApi(router.clone());
+    let calls = calls(&api, health, options.authenticator.clone())?;
+    let handler = calls.clone();
+    let grpc = axum::Router::new().fallback(async move |request| handler(request).await);
+    let public_calls = Routes { router: grpc.clone(), calls: Some(calls.clone()) };
+    let json_calls = flotilla_http::routes(public_calls, &options.cors_origins);
+    let mut routes = pages(router, options);
+    if let Some(feature_routes) = options.feature_routes {
+        let features = feature_routes(json_calls.clone(), options.authenticator.clone());
+        routes = routes.merge(flotilla_http::allow_origins(features, &options.cors_origins));
+    }
+    routes = routes.merge(json_calls).merge(grpc);
+    if let Some(http_api) = &options.http_api {
+        routes = routes.merge(http_api.routes(api, options.authenticator.clone()));
+    }
+    let Some(login) = options.login.clone() else { return Ok(Routes { router: routes, calls: Some(calls) }) };
+    // The calls must pass the layer of the login too.
+    let pages = flotilla_http::allow_origins(login.clone().pages(), &options.cors_origins);
+    Ok(login.wrap(routes.merge(pages)).into())
+}
+
+/// Returns the handler of all gRPC services.
+fn calls(
+    api: &PublicApi,
+    health: &HealthReporter,
+    authenticator: Option<Arc<dyn Authenticator>>,
+) -> Result<CallHandler, ServeError> {
     macro_rules! service {
         ($server:ident) => {
             $server::new(api.clone())
@@ -263,50 +284,43 @@ fn routes(
                 .max_encoding_message_size(MESSAGE_BYTES_MAX)
         };
     }
+    let collections = service!(CollectionsServer);
+    let records = service!(RecordsServer);
+    let search = service!(SearchServer);
+    let cluster = service!(ClusterServer);
+    let backups = service!(BackupsServer);
     let health = tonic_health::pb::health_server::HealthServer::new(
         tonic_health::server::HealthService::from_health_reporter(health.clone()),
     );
-    let authenticator = options.authenticator.clone();
-    let has_authentication = authenticator.is_some();
-    let check = move |request: axum::extract::Request| {
-        let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
-        let caller = separate_owner(request.uri().path(), caller.as_deref()).map(Arc::new).or(caller);
-        // Without credentials, only the method separates probes and operators from the load.
-        let path = request.uri().path();
-        let is_monitoring = path.starts_with("/grpc.health.") || path.starts_with("/flotilla.v1.Cluster/");
-        check_messages(
-            request,
-            &FLOTILLA_LAYOUTS,
-            Owner::new(caller.as_deref(), has_authentication || is_monitoring),
-        )
-    };
-    let gate =
-        layer_fn(move |inner| Gate::new(MapRequest::new(inner, check), Rights::DATA, authenticator.clone()));
-    let calls = axum::Router::new()
-        .route_service("/flotilla.v1.Collections/{*rest}", service!(CollectionsServer))
-        .route_service("/flotilla.v1.Records/{*rest}", service!(RecordsServer))
-        .route_service("/flotilla.v1.Search/{*rest}", service!(SearchServer))
-        .route_service("/flotilla.v1.Cluster/{*rest}", service!(ClusterServer))
-        .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer))
-        .route_service("/grpc.health.v1.Health/{*rest}", health)
-        .merge(REFLECTION.clone()?)
-        .fallback(unimplemented)
-        .layer(gate);
-    let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
-    let mut routes = pages(router, options);
-    if let Some(feature_routes) = options.feature_routes {
-        let features = feature_routes(json_calls.clone(), options.authenticator.clone());
-        routes = routes.merge(flotilla_http::allow_origins(features, &options.cors_origins));
-    }
-    routes = routes.merge(json_calls).merge(calls);
-    if let Some(http_api) = &options.http_api {
-        routes = routes.merge(http_api.routes(api, options.authenticator.clone()));
-    }
-    if let Some(login) = options.login.clone() {
-        let pages = flotilla_http::allow_origins(login.clone().pages(), &options.cors_origins);
-        routes = login.wrap(routes.merge(pages));
-    }
-    Ok(routes)
+    let standard =
+        REFLECTION.clone()?.route_service("/grpc.health.v1.Health/{*rest}", health).fallback(unimplemented);
+    Ok(Arc::new(move |mut request| {
+        if let Err(error) = authorize(&mut request, Rights::DATA, authenticator.as_ref()) {
+            return Box::pin(std::future::ready(Ok(tonic::Status::from(error).into_http())));
+        }
+        let request = with_owner(request, authenticator.is_some());
+        match request.uri().path().strip_prefix(PUBLIC_PREFIX).and_then(|path| path.split_once('/')) {
+            Some(("Collections", _)) => collections.clone().call(request),
+            Some(("Records", _)) => records.clone().call(request),
+            Some(("Search", _)) => search.clone().call(request),
+            Some(("Cluster", _)) => cluster.clone().call(request),
+            Some(("Backups", _)) => backups.clone().call(request),
+            _ => {
+                standard.clone().call(request).map_ok(|response| response.map(tonic::body::Body::new)).boxed()
+            }
+        }
+    }))
+}
+
+/// Assigns an authorized call to its owner, and adds the checks of its messages.
+fn with_owner(request: axum::extract::Request, has_authentication: bool) -> axum::extract::Request {
+    let path = request.uri().path();
+    let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
+    let caller = separate_owner(path, caller.as_deref()).map(Arc::new).or(caller);
+    // Without credentials, only the method separates probes and operators from the load.
+    let is_monitoring = path.starts_with("/grpc.health.") || path.starts_with("/flotilla.v1.Cluster/");
+    let owner = Owner::new(caller.as_deref(), has_authentication || is_monitoring);
+    check_messages(request, &FLOTILLA_LAYOUTS, owner)
 }
 
 /// Decoding the descriptors takes milliseconds, and each backup starts a server within the process.

@@ -18,7 +18,6 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
-use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -167,12 +166,6 @@ impl AsyncWrite for ResettableStream {
         self.check_open(context)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
-}
-
-impl Connected for ResettableStream {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
 }
 
 fn host_name(address: std::net::IpAddr) -> String {

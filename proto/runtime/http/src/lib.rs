@@ -31,8 +31,8 @@ use axum::routing::{any, get};
 use flotilla_model::similar_names::most_similar;
 use flotilla_port::budget::COST_HEADER;
 use flotilla_port::json_error::{self, API_PREFIX};
+use flotilla_port::routes::Routes;
 use tonic::Status;
-use tower::ServiceExt as _;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use crate::request::CallOptions;
@@ -45,11 +45,11 @@ static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi::describe().to_strin
 
 /// Returns the routes below `/v1/`, which call the gRPC services in `calls`. Web pages may use them if
 /// `cors_origins` contains their origin or `*`.
-pub fn routes(calls: axum::Router, cors_origins: &[String]) -> axum::Router {
+pub fn routes(calls: impl Into<Routes>, cors_origins: &[String]) -> axum::Router {
     let routes = axum::Router::new()
         .route("/v1/openapi.json", get(async || ([(CONTENT_TYPE, JSON)], OPENAPI.as_str())))
         .route("/v1/{*method}", any(serve))
-        .with_state(calls);
+        .with_state(calls.into());
     allow_origins(routes, cors_origins)
 }
 
@@ -82,7 +82,7 @@ fn cors(origins: &[String]) -> CorsLayer {
         .max_age(PREFLIGHT_AGE)
 }
 
-async fn serve(State(calls): State<axum::Router>, request: Request) -> Response {
+async fn serve(State(calls): State<Routes>, request: Request) -> Response {
     let Some(rpc) = SCHEMA.rpcs.get(request.uri().path()) else {
         return rejection(StatusCode::NOT_FOUND, &unknown_path(request.uri().path()));
     };
@@ -107,13 +107,13 @@ async fn serve(State(calls): State<axum::Router>, request: Request) -> Response 
 }
 
 async fn call(
-    calls: axum::Router,
+    calls: Routes,
     rpc: &'static Rpc,
     request: Request,
     is_table: bool,
 ) -> Result<Response, Status> {
     let options = CallOptions::of(&request, rpc, is_table)?;
-    let Ok(response) = calls.oneshot(request::translate(request, rpc, &options)?).await;
+    let response = calls.respond(request::translate(request, rpc, &options)?).await;
     response::translate(response, rpc, &options).await
 }
 

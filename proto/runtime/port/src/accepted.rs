@@ -8,6 +8,7 @@ use std::time::Duration;
 use flotilla_security::tls;
 use futures::{Stream, StreamExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tonic::transport::server::Connected as _;
 
 use crate::socket::{Hangup, Socket};
 
@@ -64,6 +65,15 @@ pub(crate) struct Accepted<IO> {
     /// Whether the client does not use TLS although the port requires it.
     pub lacks_tls: bool,
     pub hangup: Hangup,
+    /// Only if the client has a certificate, because each request gets a copy as an extension.
+    pub client: Option<tls::Connection>,
+}
+
+impl<IO> Accepted<IO> {
+    /// A connection that does not use TCP.
+    pub fn plain(io: IO) -> Accepted<IO> {
+        Accepted { io, lacks_tls: false, hangup: Hangup::default(), client: None }
+    }
 }
 
 impl Accepted<tls::Stream> {
@@ -75,6 +85,7 @@ impl Accepted<tls::Stream> {
         };
         let (socket, hangup) = Socket::new(stream);
         let io = tls::accept(socket, server.as_ref().filter(|_| !lacks_tls)).await?;
-        Ok(Accepted { io, lacks_tls, hangup })
+        let client = io.identity().map(|_| io.connect_info());
+        Ok(Accepted { io, lacks_tls, hangup, client })
     }
 }

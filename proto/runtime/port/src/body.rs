@@ -235,10 +235,13 @@ impl ResponseBody {
         in_flight: Option<InFlight>,
         grpc_path: Option<&str>,
     ) -> ResponseBody {
-        let kind = match grpc_path.map(|path| FLOTILLA_LAYOUTS.method(path)) {
-            _ if body.size_hint().exact().is_some() => ResponseKind::Complete,
-            Some(Some(method)) if !method.signature.has_response_stream => ResponseKind::GrpcMessage,
-            Some(_) => ResponseKind::GrpcStream,
+        let kind = match grpc_path {
+            // Only a body that is already encoded has a bound.
+            _ if body.size_hint().upper().is_some() => ResponseKind::Complete,
+            Some(path) => match FLOTILLA_LAYOUTS.method(path) {
+                Some(method) if !method.signature.has_response_stream => ResponseKind::GrpcMessage,
+                _ => ResponseKind::GrpcStream,
+            },
             None => ResponseKind::Http,
         };
         let body =

@@ -44,6 +44,7 @@ pub mod pages;
 mod penalty;
 pub mod receive;
 mod rejection;
+pub mod routes;
 pub mod schedule;
 mod socket;
 #[cfg(test)]
@@ -78,8 +79,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::transport::server::Connected;
-use tower::ServiceExt as _;
 
 use crate::accepted::Accepted;
 pub use crate::accepted::{BACKLOG, bind, incoming, listen};
@@ -91,8 +90,8 @@ pub use crate::limits::{PortKind, PortLimits};
 pub use crate::owner_connections::OwnerConnections;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
 use crate::rejection::{missing_tls, rejection};
+use crate::routes::Routes;
 use crate::schedule::{OwnWakes, Pacer};
-use crate::socket::Hangup;
 
 /// Label values of the metric of closed connections.
 const REASONS: [&str; 7] = ["full", "displaced", "flood", "handshake", "idle", "stalled", "protocol"];
@@ -311,17 +310,17 @@ impl PortServer {
     pub fn listen<'a>(
         &'a self,
         listener: TcpListener,
-        routes: axum::Router,
+        routes: impl Into<Routes>,
         shutdown: impl Future<Output = ()> + Send + 'a,
     ) -> BoxFuture<'a, ()> {
-        self.listen_boxed(listener, routes, Box::pin(shutdown))
+        self.listen_boxed(listener, routes.into(), Box::pin(shutdown))
     }
 
     /// Has no type parameters, so that this crate compiles the HTTP server once for all crates that use it.
     fn listen_boxed<'a>(
         &'a self,
         listener: TcpListener,
-        routes: axum::Router,
+        routes: Routes,
         shutdown: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
@@ -337,24 +336,24 @@ impl PortServer {
     pub async fn serve<IO>(
         &self,
         incoming: impl Stream<Item = io::Result<IO>>,
-        routes: axum::Router,
+        routes: impl Into<Routes>,
         shutdown: impl Future<Output = ()>,
     ) where
-        IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+        IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let incoming = incoming.filter_map(|next| std::future::ready(next.ok().map(|io| (None, io))));
-        let open = |io| std::future::ready(Ok(Accepted { io, lacks_tls: false, hangup: Hangup::default() }));
-        self.accept_connections(incoming, open, routes, shutdown).await;
+        let open = |io| std::future::ready(Ok(Accepted::plain(io)));
+        self.accept_connections(incoming, open, routes.into(), shutdown).await;
     }
 
     async fn accept_connections<C, IO, F>(
         &self,
         incoming: impl Stream<Item = (Option<IpAddr>, C)>,
         open: impl Fn(C) -> F,
-        routes: axum::Router,
+        routes: Routes,
         shutdown: impl Future<Output = ()>,
     ) where
-        IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+        IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
         F: Future<Output = io::Result<Accepted<IO>>> + Send + 'static,
     {
         let (closing, closed) = watch::channel(false);
@@ -431,10 +430,10 @@ async fn serve_connection<IO, F>(
     permit: ConnectionPermit,
     state: Arc<ConnectionState>,
     open: F,
-    routes: axum::Router,
+    routes: Routes,
     mut closed: watch::Receiver<bool>,
 ) where
-    IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = io::Result<Accepted<IO>>>,
 {
     let port = &*permit.port;
@@ -456,7 +455,7 @@ async fn serve_connection<IO, F>(
         () = state.closed() => return,
         opened = tokio::time::timeout(limits.connection_timeout, open) => opened,
     };
-    let Accepted { io, lacks_tls, hangup } = match opened {
+    let Accepted { io, lacks_tls, hangup, client } = match opened {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the handshake of a connection failed");
@@ -465,7 +464,6 @@ async fn serve_connection<IO, F>(
         Err(_) => return port.count_closed("handshake"),
     };
     let http = limits.http(port.kind);
-    let connect_info = io.connect_info();
     let connections_max = limits.connections_max.min(port.shared.budget.connections_max());
     let idle = (!port.kind.allows_idle_streams).then_some(limits.stream_idle);
     let is_overflow = permit.is_overflow;
@@ -477,7 +475,7 @@ async fn serve_connection<IO, F>(
         let routes = routes.clone();
         let state = state.clone();
         let response_ready = response_ready.clone();
-        let connect_info = connect_info.clone();
+        let client = client.clone();
         let hop = Hop::incoming(&request, port.kind.name, port.kind.starts_traces);
         let is_call = is_grpc_call(request.headers());
         let is_http2 = request.version() == Version::HTTP_2;
@@ -502,20 +500,20 @@ async fn serve_connection<IO, F>(
             let mut response = match error.or(denial) {
                 Some(error) => tonic::Status::from(error).into_http(),
                 None => {
-                    let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
-                    request.extensions_mut().insert(connect_info);
+                    let body = axum::body::Body::new(RequestBody::new(&remainder, idle));
+                    let mut request = Request::from_parts(head, body);
+                    if let Some(client) = client {
+                        request.extensions_mut().insert(client);
+                    }
                     // Until its owner is known, the task of an HTTP/2 call is a part of its connection.
                     let mut pacer = Pacer::default();
-                    let mut running = pin!(schedule::run(account.clone(), routes.oneshot(request)));
+                    let mut running = pin!(schedule::run(account.clone(), routes.respond(request)));
                     let paced = poll_fn(|cx| {
                         let is_new = is_http2 && account.runtime_share().is_none();
                         let share = if is_new { state.runtime_share() } else { None };
                         pacer.poll(share, cx, |cx| running.as_mut().poll(cx))
                     });
-                    match paced.await {
-                        Ok(Ok(response)) => response,
-                        Err(stop) => tonic::Status::from(stop).into_http(),
-                    }
+                    paced.await.unwrap_or_else(|stop| tonic::Status::from(stop).into_http())
                 }
             };
             let mut is_error = response.headers().contains_key(tonic::Status::GRPC_STATUS);
