@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_model::ids::CollectionId;
+use flotilla_port::poll_clock::recent_time;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use futures::FutureExt as _;
@@ -66,7 +67,7 @@ fn with_timeout<T>(
     work: impl Future<Output = Result<T, ApiError>>,
 ) -> impl Future<Output = Result<T, Status>> {
     // Not an async function: its future would contain `work` twice.
-    tokio::time::timeout(timeout, work).map(move |result| match result {
+    tokio::time::timeout_at(recent_time() + timeout, work).map(move |result| match result {
         Ok(value) => value.map_err(Status::from),
         Err(_) => {
             Err(ApiError::DeadlineExceeded(format!("the call timed out after {} ms", timeout.as_millis()))

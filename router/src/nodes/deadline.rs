@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
 
+use flotilla_port::poll_clock::{precise_time, recent_time};
 use flotilla_port::schedule::with_deadline;
 use flotilla_proto::api_error::{self, ApiError};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ pub struct Deadline(Instant);
 impl Deadline {
     /// Creates a deadline `time` from now.
     pub fn after(time: Duration) -> Deadline {
-        Deadline(Instant::now() + time)
+        Deadline(precise_time() + time)
     }
 
     /// The point in time.
@@ -29,9 +30,9 @@ impl Deadline {
         self.0
     }
 
-    /// Returns the remaining time, or zero after the deadline.
+    /// Returns the remaining time at the [`recent_time`], or zero after the deadline.
     pub fn remaining(self) -> Duration {
-        self.0.saturating_duration_since(Instant::now())
+        self.0.saturating_duration_since(recent_time())
     }
 
     /// Returns the timeout for the next hop: the remaining time less the margin.

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_port::poll_clock::{precise_time, recent_time};
 use flotilla_trace::{LatencyHistograms, MetricsPage};
 use futures::FutureExt as _;
 use futures::future::Either;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts};
-use tokio::time::Instant;
 use tonic::Status;
 
 use crate::nodes::node_wait;
@@ -150,11 +150,11 @@ impl Metrics {
         operation: &'static str,
         work: impl Future<Output = Result<T, Status>>,
     ) -> impl Future<Output = Result<T, Status>> {
-        let started = Instant::now();
+        let started = recent_time();
         let is_search = operation == "search";
         // Not an async function: its future would contain `work` twice, before and while it runs.
         let measured = work.inspect(move |result| {
-            let duration = started.elapsed();
+            let duration = precise_time() - started;
             let seconds = duration.as_secs_f64();
             let code = result.as_ref().err().map(|status| format!("{:?}", status.code()));
             self.duration.observe(&[operation], seconds);

@@ -12,6 +12,7 @@ use flotilla_model::ids::CollectionId;
 use flotilla_model::restriction::Restriction;
 use flotilla_models::Models;
 use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_port::poll_clock::recent_time;
 use flotilla_port::{PortLimits, Ports};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::Coverage;
@@ -401,7 +402,7 @@ impl Router {
         F: Future<Output = Result<T, Status>> + Send,
     {
         let Operation { class, is_write, .. } = operation;
-        let started = Instant::now();
+        let started = recent_time();
         let audited_collection = scope.audited_collection(&message);
         let mut response = None;
         let steps = async {
@@ -487,7 +488,7 @@ impl Router {
         scope: &Scope,
         started: Instant,
     ) -> Result<(), Status> {
-        self.metrics.record_collection(split_moment(&collection).0, class.name(), started.elapsed());
+        self.metrics.record_collection(split_moment(&collection).0, class.name(), recent_time() - started);
         // A read restarts by name, so it may have read a new collection with the same name.
         if class == Class::Read
             && let Some(steps) = scope.steps()
@@ -512,8 +513,8 @@ impl Router {
         let result = self.metrics.measure(operation.name, paid_by(payer, request)).await;
         let result = result.map_err(|status| self.status_for_caller(scope, status));
         match operation.class {
-            Class::Read => self.traffic.reads.record(started.elapsed(), &result),
-            Class::Write => self.traffic.writes.record(started.elapsed(), &result),
+            Class::Read => self.traffic.reads.record(recent_time() - started, &result),
+            Class::Write => self.traffic.writes.record(recent_time() - started, &result),
             Class::System | Class::Background => {}
         }
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flotilla_model::filter::{Filter, text};
 use flotilla_port::budget::{RequestAccount, RequestLabel, TRANSFER_STAGE};
-use flotilla_port::schedule;
+use flotilla_port::{poll_clock, schedule};
 use flotilla_proto::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -133,13 +133,18 @@ impl ObservedQuery<'_> {
 
     /// Like [`ObservedQuery::finish`], without a response.
     pub(crate) fn finish_with(mut self, result: Result<Option<Outcome<'_>>, &Status>) {
+        // The log, the last stage and the forecast share this reading.
+        poll_clock::precise_time();
         self.end(result.err().map_or(Code::Ok, Status::code), result.ok().flatten());
         RequestAccount::set_stage(TRANSFER_STAGE);
     }
 
     fn end(&mut self, code: Code, outcome: Option<Outcome<'_>>) {
         let threshold = std::mem::take(&mut self.threshold);
-        if !threshold.is_zero() && self.started.elapsed() > threshold && self.log.admit_line() {
+        if !threshold.is_zero()
+            && poll_clock::recent_time() - self.started > threshold
+            && self.log.admit_line()
+        {
             self.log.traffic.record_slow_query(self.write_line(code, outcome.unwrap_or_default()));
         }
     }

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::budget::{CONTENTION, ConnectionAccount, MemoryBudget, RuntimeShare};
 use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE, PREFACE_BYTES};
+use crate::poll_clock::recent_time;
 
 /// The connection of a client yields after it has read this number of bytes without a wait.
 const POLL_BYTES_MAX: usize = 256 << 10;
@@ -90,7 +91,7 @@ impl ConnectionState {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from((recent_time() - self.opened_at).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Records that the client has sent a request.

@@ -42,6 +42,7 @@ pub mod node_call;
 mod owner_connections;
 pub mod pages;
 mod penalty;
+pub mod poll_clock;
 pub mod receive;
 mod rejection;
 pub mod routes;

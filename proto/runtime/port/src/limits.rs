@@ -3,11 +3,12 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
 use smart_default::SmartDefault;
 
 use crate::BrowserPolicy;
+use crate::poll_clock::PollTimer;
 
 /// HTTP/2 flow control windows in bytes: per call and per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -55,7 +56,7 @@ impl PortLimits {
         }
         let keep_alive = self.keep_alive.min(kind.keep_alive_max);
         http.http2()
-            .timer(TokioTimer::new())
+            .timer(PollTimer)
             // See `ResponseBody::add_headers`.
             .auto_date_header(false)
             .initial_stream_window_size(STREAM_WINDOW)
@@ -67,7 +68,7 @@ impl PortLimits {
             .keep_alive_interval(keep_alive)
             .keep_alive_timeout(keep_alive.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX));
         http.http1()
-            .timer(TokioTimer::new())
+            .timer(PollTimer)
             .header_read_timeout(self.connection_timeout)
             .max_buf_size(HTTP1_BYTES_MAX)
             .max_headers(HTTP1_HEADERS_MAX);

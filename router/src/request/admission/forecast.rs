@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
 use flotilla_port::budget::RequestAccount;
+use flotilla_port::poll_clock::recent_time;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -86,7 +87,7 @@ impl Forecasts {
         let mut hasher = DefaultHasher::new();
         (kind, timeout.as_millis().checked_ilog2()).hash(&mut hasher);
         let key = hasher.finish();
-        let now = Instant::now();
+        let now = recent_time();
         let started = RequestAccount::take_arrival().filter(|at| now - *at < 2 * timeout).unwrap_or(now);
         let mut forecasts = self.0.lock();
         if forecasts.len() >= KINDS_MAX {
@@ -118,7 +119,7 @@ pub(crate) struct ForecastEntry<'a> {
 
 impl Drop for ForecastEntry<'_> {
     fn drop(&mut self) {
-        let now = Instant::now();
+        let now = recent_time();
         if let Some(forecast) = self.forecasts.0.lock().get_mut(&self.key) {
             forecast.finish(now - self.started, self.running, now);
         }

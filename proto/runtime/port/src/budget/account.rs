@@ -23,6 +23,7 @@ use self::progress::RequestProgress;
 use super::connection::{ConnectionAccount, UnownedRequest};
 use super::runtime_share::{RuntimeShare, next_id};
 use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, SMALL_REQUEST_BYTES, exhausted};
+use crate::poll_clock::recent_time;
 
 /// An account gets its memory from the budget in steps of this size. A small request thus changes the shared
 /// counters only twice.
@@ -192,7 +193,7 @@ impl RequestAccount {
             balance: Mutex::default(),
             progress: Mutex::default(),
             arrival: Mutex::new(
-                outer.upgrade().map_or_else(|| Some(Instant::now()), |outer| outer.arrival.lock().take()),
+                outer.upgrade().map_or_else(|| Some(recent_time()), |outer| outer.arrival.lock().take()),
             ),
             outer,
         }))

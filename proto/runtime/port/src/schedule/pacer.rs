@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 use super::stopwatch::Stopwatch;
 use super::supervisor::Place;
 use crate::budget::{CONTENTION, PollKind, RuntimeShare};
+use crate::poll_clock::PollClock;
 
 /// Pauses one task while its share of the runtime is used up.
 #[derive(Default)]
@@ -26,9 +27,11 @@ impl Pacer {
         context: &mut Context<'_>,
         poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        let Some(share) = share.filter(|_| Place::Runtime.if_scheduled() == Place::Runtime) else {
+        if Place::Runtime.if_scheduled() != Place::Runtime {
             return poll(context);
-        };
+        }
+        let _clock = PollClock::start(None);
+        let Some(share) = share else { return poll(context) };
         if self.pause.is_some() || share.must_wait() {
             let pause = self.pause.get_or_insert_with(|| share.wait(PollKind::Connection));
             let _ = ready!(pause.poll_unpin(context));

@@ -5,12 +5,21 @@ use std::time::{Duration, Instant};
 
 use flotilla_platform::process::thread_cpu_time;
 
+use crate::poll_clock;
+
 /// The CPU clock needs a system call. So shorter work counts with its wall time, and a reading serves as the
 /// start of all work within this time.
 const PRECISION: Duration = Duration::from_millis(1);
 
 thread_local! {
     static LAST_READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+}
+
+/// Ignores a simulated clock.
+fn now() -> Instant {
+    let now = Instant::now();
+    poll_clock::record(now.into());
+    now
 }
 
 #[derive(Clone, Copy)]
@@ -21,7 +30,7 @@ pub(super) struct Stopwatch {
 
 impl Stopwatch {
     pub(super) fn start() -> Stopwatch {
-        let started = Instant::now();
+        let started = now();
         let recent = LAST_READING.get().filter(|(valid_until, _)| started < *valid_until);
         let reading = recent.unwrap_or_else(|| (started + PRECISION, thread_cpu_time()));
         LAST_READING.set(Some(reading));
@@ -29,7 +38,7 @@ impl Stopwatch {
     }
 
     pub(super) fn cpu_time(self) -> Duration {
-        let elapsed = self.started.elapsed();
+        let elapsed = now() - self.started;
         if elapsed < PRECISION {
             elapsed
         } else {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::fair_queue::{FairQueue, Turn};
 use super::stopwatch::Stopwatch;
 use crate::budget::{CONTENTION, Cost, RequestAccount, cores, cores_of_owner, is_shared};
+use crate::poll_clock::PollClock;
 
 /// The length of a turn on a core.
 const TURN: Duration = Duration::from_millis(2);
@@ -93,6 +94,8 @@ impl Supervisor {
         if self.place == Place::OwnThread {
             self.wait_for_turn()?;
         }
+        let _clock =
+            (self.place == Place::Runtime).then(|| PollClock::start(Some(self.stopwatch.started.into())));
         self.account.clone().enter(|| {
             meter::supervise(checkpoint, || {
                 let _outer = OuterSupervisor(CURRENT.replace(Some(self)));

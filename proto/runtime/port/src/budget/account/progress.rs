@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Account, CURRENT, RequestAccount};
+use crate::poll_clock::recent_time;
 
 /// The stage outside of the operations of a request: it converts a message, or waits for its client.
 pub const TRANSFER_STAGE: &str = "transfer";
@@ -80,7 +81,7 @@ impl RequestAccount {
         let _ = CURRENT.try_with(|RequestAccount(account)| match &mut *account.progress.lock() {
             Some(progress) => progress.label = label,
             empty => {
-                let started = Instant::now();
+                let started = recent_time();
                 *empty = Some(RequestProgress {
                     id: account.id,
                     label,
@@ -100,7 +101,7 @@ impl RequestAccount {
             if let Some(progress) =
                 account.0.progress.lock().as_mut().filter(|progress| progress.stage != stage)
             {
-                let now = Instant::now();
+                let now = recent_time();
                 progress.longest = progress.longest_at(now);
                 progress.stage = stage;
                 progress.stage_started = now;
