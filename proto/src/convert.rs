@@ -16,6 +16,7 @@ mod filter;
 mod fulltext;
 mod group_selection;
 mod map_transfer;
+pub mod node_query;
 mod order;
 mod patch;
 mod placement;
@@ -51,7 +52,7 @@ pub use patch::{
     patch_options_from_wire, patch_to_wire,
 };
 pub use placement::{map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire};
-pub use query::{QueryDraft, StageDraft, check_model_query, check_search_effort, in_statistics_filter};
+pub use query::{QueryDraft, StageDraft, check_model_query, in_statistics_filter};
 pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,
     vector_from_wire, vector_to_wire, write_mode_from_wire,
@@ -59,6 +60,5 @@ pub use record::{
 pub use record_hash::record_hash;
 pub use tenant::{limits_from_wire, limits_to_wire, tenancy_from_wire, tenancy_to_wire};
 pub use term_query::{
-    expansion_to_wire, expansions_from_wire, term_query_from_wire, term_query_to_wire, word_to_wire,
-    words_from_wire,
+    expansions_from_wire, term_query_from_wire, term_query_to_wire, word_to_wire, words_from_wire,
 };

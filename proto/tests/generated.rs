@@ -84,8 +84,9 @@ fn generate(out: &Path) {
     // Each call contains a target, and few of them have this field.
     messages.boxed(".flotilla.shard.v1.Target.past");
     messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
-    messages.extern_path(".flotilla.shard.v1.SharedFilter", "crate::shared_query::SharedFilter");
-    messages.extern_path(".flotilla.shard.v1.SharedTerms", "crate::shared_query::SharedTerms");
+    for name in ["SharedFilter", "SharedQuery", "SharedText"] {
+        messages.extern_path(format!(".flotilla.shard.v1.{name}"), format!("crate::shared_query::{name}"));
+    }
     messages.compile_fds(descriptors.clone()).unwrap();
     // Generate the services for records and searches a second time, with the messages that contain encoded
     // records.

@@ -1,7 +1,9 @@
 //! The first phase of a search in several partitions: the statistics of text fields or of a sparse vector.
 
 use flotilla_model::Violation;
+use flotilla_model::fulltext::Analyzer;
 use flotilla_model::limits::{TEXT_FIELDS_MAX, TEXT_PARTITION_EXPANSIONS_MAX};
+use flotilla_model::query::text::TextQuery;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_port::budget::{RequestAccount, Reservation};
@@ -19,7 +21,8 @@ pub(super) async fn term_stats(
     request: shard::TextStatsRequest,
     read_terms: ReadTerms<'_>,
 ) -> Result<shard::TextStatsResponse, ApiError> {
-    if request.sources.is_empty() {
+    let text = request.shared_text.and_then(|shared| shared.0);
+    if request.sources.is_empty() && text.is_none() {
         return Err(Violation::new("sources", "is missing: upgrade a router from before 0.2.0").into());
     }
     check_max("sources", "fields", TEXT_FIELDS_MAX, request.sources.len())?;
@@ -44,8 +47,13 @@ pub(super) async fn term_stats(
             shard::SourceStats { records: stats.records, containing: stats.containing, ..Default::default() };
         (vec![stats], log_index)
     } else {
-        let fields = request.sources.into_iter().map(|source| field_from_wire(source, &spec));
-        let fields = fields.collect::<Result<_, _>>()?;
+        let fields = match text {
+            Some(text) => shared_fields(&text, &spec)?,
+            None => {
+                let fields = request.sources.into_iter().map(|source| field_from_wire(source, &spec));
+                fields.collect::<Result<_, _>>()?
+            }
+        };
         let request = TextStatsRequest { fields, filter, expansions_max: TEXT_PARTITION_EXPANSIONS_MAX };
         let read =
             replica.read_segments(read_terms, move |segments| flotilla_query::text_stats(segments, &request));
@@ -58,12 +66,29 @@ pub(super) async fn term_stats(
     Ok(shard::TextStatsResponse { log_index, sources, ..Default::default() })
 }
 
+/// The router has applied the limits.
+fn shared_fields(text: &TextQuery, spec: &CollectionSpec) -> Result<Vec<FieldStatsRequest>, Violation> {
+    let fields = text.terms.fields.iter().enumerate().map(|(position, field)| {
+        Ok(FieldStatsRequest {
+            analyzer: analyzer(&field.name, spec)?,
+            name: field.name.clone(),
+            words: text.terms.words(position).cloned().collect(),
+            expansions: text.expansions(position).cloned().collect(),
+        })
+    });
+    fields.collect()
+}
+
+fn analyzer(field: &str, spec: &CollectionSpec) -> Result<Analyzer, Violation> {
+    spec.text_analyzer(field).cloned().map_err(|error| error.with_prefix("field"))
+}
+
 fn field_from_wire(
     source: shard::StatsSource,
     spec: &CollectionSpec,
 ) -> Result<FieldStatsRequest, Violation> {
     Ok(FieldStatsRequest {
-        analyzer: spec.text_analyzer(&source.name).map_err(|error| error.with_prefix("field"))?.clone(),
+        analyzer: analyzer(&source.name, spec)?,
         name: source.name,
         words: words_from_wire(source.words)?,
         expansions: expansions_from_wire("expand", source.expand)?,

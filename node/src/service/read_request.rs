@@ -8,18 +8,17 @@ use std::sync::Arc;
 use flotilla_model::Violation;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::group::{GroupBy, group_size};
-use flotilla_model::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_model::limits::{EXAMPLES_MAX, LIMIT_MAX};
 use flotilla_model::projection::Projection;
+use flotilla_model::query::Effort;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionSpec, Hnsw, check_key_prefix, check_max};
+use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::convert::{
-    check_search_effort, filter_from_wire, key_from_wire, scan_order_from_wire, term_query_from_wire,
-    value_from_wire, vector_from_wire,
-};
-use flotilla_proto::shared_query::{SharedFilter, SharedTerms};
+use flotilla_proto::convert::node_query::{HitRecords, NodeQuery, Ranking};
+use flotilla_proto::convert::{filter_from_wire, key_from_wire, scan_order_from_wire, value_from_wire};
+use flotilla_proto::shared_query::SharedFilter;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
 use flotilla_storage::vectors;
@@ -37,35 +36,26 @@ const FILTER_BYTE_MEMORY: usize = 4;
 const HIT_WORK: usize = 100;
 
 /// The requested content of the response to a search, besides its hits.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct SearchOutput {
-    explain: bool,
-    /// Number of hits without records.
-    offset: usize,
+    query: Arc<NodeQuery>,
     parts: RecordParts,
-    vector_name: String,
 }
 
 impl SearchOutput {
-    pub(super) fn of(request: &shard::SearchRequest) -> Result<SearchOutput, Violation> {
-        let Some(search) = &request.search else { return Ok(SearchOutput::default()) };
-        let parts = parts_from_wire(search.with_payload, &search.fields, search.with_vectors)?;
-        let vector_name = search.vector_name.clone();
-        Ok(SearchOutput { explain: search.explain, offset: search.offset as usize, parts, vector_name })
-    }
-
     /// Reads the records of the hits, and returns the response.
     pub(super) async fn response(
         self,
         replica: &Replica,
         found: &PartitionSearchResult,
     ) -> Result<shard::SearchResponse, ApiError> {
-        let records = replica.hit_records(found, self.offset, self.parts).await?;
+        let records = replica.hit_records(found, self.query.records.offset as usize, self.parts).await?;
         let grouped: usize = found.answer.groups.iter().map(|group| group.hits.len()).sum();
         schedule::prepare((found.answer.hits.len() + grouped) * HIT_WORK).await;
-        let mut response = search_result_to_wire(replica.id(), found, records, self.explain);
-        if replica.spec().embeddings.contains_key(&self.vector_name)
-            && let pending @ 1.. = Box::pin(replica.pending_vectors(&self.vector_name)).await
+        let mut response = search_result_to_wire(replica.id(), found, records, self.query.explain);
+        if let Ranking::Nearest { name, .. } = &self.query.ranking
+            && replica.spec().embeddings.contains_key(name)
+            && let pending @ 1.. = Box::pin(replica.pending_vectors(name)).await
         {
             response.plan.get_or_insert_default().pending_vectors = pending;
         }
@@ -73,29 +63,39 @@ impl SearchOutput {
     }
 }
 
+/// A search that a replica can run.
+pub(super) struct CheckedSearch {
+    pub(super) search: Arc<PartitionSearch>,
+    pub(super) cache_key: CacheKey,
+    pub(super) output: SearchOutput,
+}
+
 /// Empties `request`. It is borrowed, because each enclosing future would contain two copies of it.
-pub(super) async fn search_with_cache_key(
+pub(super) async fn check_search(
     request: &mut shard::SearchRequest,
     replica: &Replica,
     other_partitions: u32,
     memory: &mut Reservation,
-) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
+) -> Result<CheckedSearch, ApiError> {
     let spec = replica.spec();
     let shared_filters = request.shared_filter.iter().chain(&request.shared_statistics_filter);
     let encoded_bytes = request.encoded_len()
         + shared_filters.map(SharedFilter::message_bytes).sum::<usize>()
-        + request.shared_terms.as_ref().map_or(0, SharedTerms::message_bytes);
-    let search = request.search.as_mut().ok_or_else(|| Violation::new("search", "is missing"))?;
-    let filter = compiled(search.filter.take(), request.shared_filter.take(), &spec, memory).await?;
-    let statistics = if request.counts_terms || request.unweighted.is_some() {
-        let shared = request.shared_statistics_filter.take();
-        Statistics::Local(compiled(search.statistics_filter.take(), shared, &spec, memory).await?)
+        + request.shared_query.as_ref().map_or(0, |shared| shared.0.message_bytes());
+    let message = request.search.as_mut().and_then(|search| search.filter.take());
+    let filter = compiled(message, request.shared_filter.take(), &spec, memory).await?;
+    schedule::prepare(5 * encoded_bytes).await;
+    let query = NodeQuery::take(request, &spec)?;
+    let HitRecords { with_payload, with_vectors, fields, .. } = &query.records;
+    let parts = parts_from_wire(*with_payload, fields, *with_vectors)?;
+    let statistics = if query.counts_locally {
+        let message = request.search.as_mut().and_then(|search| search.statistics_filter.take());
+        Statistics::Local(compiled(message, request.shared_statistics_filter.take(), &spec, memory).await?)
     } else {
         Statistics::Given
     };
-    schedule::prepare(5 * encoded_bytes).await;
     let search =
-        PartitionSearch { filter, statistics, other_partitions, ..search_from_wire(take(request), &spec)? };
+        PartitionSearch { filter, statistics, other_partitions, ..partition_search(&query, request, &spec)? };
     if other_partitions > 0 && (search.grouping.is_some() || search.statistics != Statistics::Given) {
         return Err(Violation::new(
             "other_targets",
@@ -104,7 +104,8 @@ pub(super) async fn search_with_cache_key(
         .into());
     }
     let search = Arc::new(PartitionSearch { extra_effort: replica.extra_effort(&search), ..search });
-    Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
+    let cache_key = CacheKey::new(replica.id(), search.clone(), encoded_bytes, spec);
+    Ok(CheckedSearch { search, cache_key, output: SearchOutput { query, parts } })
 }
 
 pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
@@ -143,69 +144,57 @@ pub(super) async fn compiled(
     Ok(Some(compiled))
 }
 
-/// Converts everything except the filters.
-fn search_from_wire(
-    request: shard::SearchRequest,
+/// Applies the limits and the schema to everything except the filters.
+fn partition_search(
+    query: &NodeQuery,
+    request: &mut shard::SearchRequest,
     spec: &CollectionSpec,
 ) -> Result<PartitionSearch, Violation> {
-    let search = request.search.ok_or_else(|| Violation::new("search", "is missing"))?;
-    if search.recommend.is_some() {
-        return Err(Violation::new("search.recommend", "is only supported by routers"));
-    }
-    check_search_effort(&search)?;
-    let limit = search.limit.unwrap_or(LIMIT_DEFAULT);
+    let NodeQuery { limit, score_threshold, .. } = *query;
     if limit == 0 || limit > LIMIT_MAX {
         return Err(Violation::range("limit", 1, LIMIT_MAX, limit));
     }
-    check_max("without", "keys", EXAMPLES_MAX, request.without.len())?;
-    let without = request.without.into_iter().map(|key| key_from_wire("without", Some(key)));
-    let grouping = match search.group_by.as_str() {
+    check_max("without", "keys", EXAMPLES_MAX, query.without.len())?;
+    let grouping = match query.group_by.as_str() {
         "" => None,
-        field => Some(grouping_from_wire(field, search.group_size, limit, request.groups, spec)?),
+        field => Some(grouping_from_wire(field, query.group_size, limit, take(&mut request.groups), spec)?),
     };
-    let mut partition_search = PartitionSearch {
+    let mut search = PartitionSearch {
         limit: limit as usize,
-        target_recall: search.target_recall,
-        oversampling: search.oversampling,
-        exact: search.exact,
-        excluded: without.collect::<Result<_, _>>()?,
+        excluded: query.without.clone(),
         grouping,
+        // Without a vector, the distance of a hit is its negated score.
+        max_distance: score_threshold.map(|score| -score),
         ..PartitionSearch::default()
     };
-    let shared_terms = request.shared_terms.map(|terms| terms.for_schema(spec));
-    let decoded_terms = request.terms.map(|terms| term_query_from_wire(terms, spec).map(Arc::new));
-    if let Some(terms) = shared_terms.or(decoded_terms) {
-        // The distance of a text match is its negated score, so the minimum score becomes a maximum.
-        partition_search.text = Some(terms?);
-        partition_search.max_distance = search.score_threshold.map(|score| -score);
-        return Ok(partition_search);
+    let mut requested_ef = None;
+    match query.effort {
+        Effort::Candidates { ef, oversampling } => {
+            requested_ef = Some(ef).filter(|ef| *ef > 0);
+            search.oversampling = oversampling;
+        }
+        Effort::TargetRecall(share) => search.target_recall = Some(share),
+        Effort::Exact => search.exact = true,
     }
-    if search.sample_seed.is_some() {
-        partition_search.sample_seed = search.sample_seed;
-        partition_search.max_distance = search.score_threshold.map(|score| -score);
-        return Ok(partition_search);
+    match &query.ranking {
+        Ranking::Terms(terms) => search.text = Some(terms.clone()),
+        Ranking::Sample(seed) => search.sample_seed = Some(*seed),
+        Ranking::Nearest { name, vector, sums_squares } => {
+            let (name, field) = spec.vector(name)?;
+            field.check_stored_vector("vector", vector)?;
+            search.vector = name.to_owned();
+            search.column = Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned);
+            search.query = vectors::into_query(field, vector.clone().pooled());
+            search.sums_squares = *sums_squares && field.can_sum_squares();
+            search.ef = requested_ef
+                .unwrap_or_else(|| field.index.hnsw().copied().unwrap_or_default().ef_search)
+                as usize;
+            search.is_share = request.is_share && search.grouping.is_none();
+            search.recall_goal = if requested_ef.is_some() { RecallGoal::Ef } else { RecallGoal::Collection };
+            search.max_distance = score_threshold.map(|score| field.max_distance(score));
+        }
     }
-    let (name, vector) = spec.vector(&search.vector_name)?;
-    partition_search.sums_squares = request.sum_squares.is_some() && vector.can_sum_squares();
-    let query = vector_from_wire("vector", request.unweighted.or(request.sum_squares).or(search.vector))?;
-    // The query can be the vector of a record.
-    vector.check_stored_vector("vector", &query)?;
-    // On the wire, 0 means that the request does not set `ef`.
-    let ef = match (search.ef, vector.index.hnsw()) {
-        (0, Some(hnsw)) => hnsw.ef_search,
-        (0, None) => Hnsw::default().ef_search,
-        (ef, _) => ef,
-    };
-    Ok(PartitionSearch {
-        vector: name.to_owned(),
-        column: Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned),
-        query: vectors::into_query(vector, query.pooled()),
-        ef: ef as usize,
-        is_share: request.is_share && partition_search.grouping.is_none(),
-        recall_goal: if search.ef == 0 { RecallGoal::Collection } else { RecallGoal::Ef },
-        max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
-        ..partition_search
-    })
+    Ok(search)
 }
 
 /// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest

@@ -27,7 +27,7 @@ use tonic::{Request, Response};
 use super::fulltext::term_stats;
 use super::history;
 use super::read_request::{
-    SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key, start_from_wire,
+    CheckedSearch, check_search, compiled, keys_from_wire, parts_from_wire, start_from_wire,
     unknown_fields_to_wire,
 };
 use super::request_timer::RequestTimer;
@@ -178,7 +178,6 @@ impl ShardService {
             if view == 0 { JOINT_PARTITIONS_MAX - 1 } else { 0 },
             others,
         )?;
-        let outputs: Vec<SearchOutput> = searches.iter().map(SearchOutput::of).collect::<Result<_, _>>()?;
         let wait_max = if others == 0 { timeout } else { JOINT_WAIT_MAX.min(timeout / 8) };
         let mut timers = Vec::new();
         let mut targets = Vec::with_capacity(1 + others);
@@ -194,8 +193,11 @@ impl ShardService {
         }
         let mut memory = Reservation::empty();
         let mut converted = Vec::with_capacity(searches.len());
+        let mut outputs = Vec::with_capacity(searches.len());
         for mut request in searches {
-            converted.push(search_with_cache_key(&mut request, first, others as u32, &mut memory).await?);
+            let checked = check_search(&mut request, first, others as u32, &mut memory).await?;
+            converted.push((checked.search, checked.cache_key));
+            outputs.push(checked.output);
         }
         targets[0].1.check_vector_names(&first.spec())?;
         let partitions: Vec<_> = targets
@@ -330,14 +332,14 @@ impl shard_server::Shard for ShardService {
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer(target.as_ref());
         let view = request.view;
-        let output = SearchOutput::of(&request).map_err(invalid)?;
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut memory = Reservation::empty();
-            let (search, key) = search_with_cache_key(&mut request, &replica, 0, &mut memory).await?;
+            let CheckedSearch { search, cache_key, output } =
+                check_search(&mut request, &replica, 0, &mut memory).await?;
             ownership.check_vector_names(&replica.spec())?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
-            let found = replica.search(search, Some(key), read_terms).await?;
+            let found = replica.search(search, Some(cache_key), read_terms).await?;
             output.response(&replica, &found).await
         })
         .await?;

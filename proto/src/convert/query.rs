@@ -25,7 +25,7 @@ use prost::Message as _;
 
 pub use self::draft::{QueryDraft, StageDraft};
 use self::rerank::{complete_reranker, full_texts, reranker_from_wire};
-pub use self::search::check_search_effort;
+pub(super) use self::search::check_search_effort;
 pub use self::source::check_model_query;
 use self::source::{examples_from_wire, nearest_from_wire, scan_from_wire, stored_vector_name};
 use super::filter::filter_to_wire;

@@ -1,4 +1,4 @@
-//! The filters and the words of a read on their way from a router to a node.
+//! The filters and the query of a read on their way from a router to a node.
 //!
 //! The router puts them into the request in their decoded form. The node of the same process uses them as
 //! they are, in all partitions. Only a request that leaves the process needs the form of the wire: see
@@ -7,21 +7,17 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
-use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
-use flotilla_model::fulltext::{QueryField, TermQuery};
 use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::query::text::TextQuery;
 use flotilla_model::record::Key;
-use flotilla_model::schema::CollectionSpec;
 use prost::DecodeError;
 use prost::encoding::{self, DecodeContext, WireType};
 
 use super::filter::filter_to_wire;
-use super::term_query::{term_query_from_wire, term_query_to_wire};
+use super::node_query::NodeQuery;
+use super::term_query::{expansion_to_wire, word_to_wire};
 use crate::{shard, v1};
-
-/// The usual size of a clause or of a field in a message, without its word or name, in bytes.
-const WORD_OVERHEAD_BYTES: usize = 36;
 
 /// A checked filter. It cannot be sent: a decoded one matches no record.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,38 +61,13 @@ impl Default for SharedFilter {
     }
 }
 
-/// The analyzed words of a search. They cannot be sent: a node rejects decoded ones.
+/// The other parts of a search. They cannot be sent: a node rejects the limit of decoded ones.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SharedTerms(pub Arc<TermQuery>);
+pub struct SharedQuery(pub Arc<NodeQuery>);
 
-impl SharedTerms {
-    /// Returns the query that a partition with this schema would decode from its message. The router has
-    /// applied the limits, so only the fields are checked again.
-    ///
-    /// # Errors
-    /// If a field of the query is not a text field of the schema.
-    pub fn for_schema(self, spec: &CollectionSpec) -> Result<Arc<TermQuery>, Violation> {
-        let query = self.0;
-        let decoded = || term_query_from_wire(term_query_to_wire(&query), spec);
-        let is_current = |field: &QueryField| spec.text_analyzer(&field.name) == Ok(&field.analyzer);
-        if query.fields.is_empty() || !query.fields.iter().all(is_current) {
-            return decoded().map(Arc::new);
-        }
-        debug_assert_eq!(
-            decoded().as_ref(),
-            Ok(&*query),
-            "a node of another process receives the same query"
-        );
-        Ok(query)
-    }
-
-    /// Returns about the size of its message, in bytes.
-    pub fn message_bytes(&self) -> usize {
-        let words = self.0.patterns().flat_map(|pattern| &pattern.slots).flatten();
-        let names = self.0.fields.iter().map(|field| &field.name);
-        words.map(|word| &word.text).chain(names).map(|text| text.len() + WORD_OVERHEAD_BYTES).sum()
-    }
-}
+/// The text for which a partition counts and expands words. It cannot be sent: a decoded one is `None`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SharedText(pub Option<Arc<TextQuery>>);
 
 /// Lets a message contain these types. Only their default values can be encoded.
 macro_rules! local_messages {
@@ -127,12 +98,11 @@ macro_rules! local_messages {
         }
     )*};
 }
-local_messages!(SharedFilter, SharedTerms);
+local_messages!(SharedFilter, SharedQuery, SharedText);
 
 /// A request to a node.
 pub trait EncodeShared {
-    /// Replaces each [`SharedFilter`] and [`SharedTerms`] by its message. This must precede the encoding of
-    /// the request.
+    /// Replaces each shared part by its message. This must precede the encoding of the request.
     fn encode_shared(&mut self) {}
 }
 
@@ -147,18 +117,35 @@ macro_rules! with_filter {
         }
     )*};
 }
-with_filter!(AggregateRequest, CountRequest, ScanRequest, TextStatsRequest);
+with_filter!(AggregateRequest, CountRequest, ScanRequest);
+
+impl EncodeShared for shard::TextStatsRequest {
+    fn encode_shared(&mut self) {
+        if let Some(shared) = self.shared_filter.take() {
+            self.filter = Some(shared.to_wire());
+        }
+        if let Some(SharedText(Some(query))) = self.shared_text.take() {
+            let sources = query.terms.fields.iter().enumerate().map(|(position, field)| shard::StatsSource {
+                name: field.name.clone(),
+                words: query.terms.words(position).map(word_to_wire).collect(),
+                expand: query.expansions(position).map(expansion_to_wire).collect(),
+                ..Default::default()
+            });
+            self.sources = sources.collect();
+        }
+    }
+}
 
 impl EncodeShared for shard::SearchRequest {
     fn encode_shared(&mut self) {
+        if let Some(SharedQuery(query)) = self.shared_query.take() {
+            Arc::unwrap_or_clone(query).write_message(self);
+        }
         if let Some(shared) = self.shared_filter.take() {
             self.search.get_or_insert_default().filter = Some(shared.to_wire());
         }
         if let Some(shared) = self.shared_statistics_filter.take() {
             self.search.get_or_insert_default().statistics_filter = Some(shared.to_wire());
-        }
-        if let Some(SharedTerms(terms)) = self.shared_terms.take() {
-            self.terms = Some(term_query_to_wire(&terms));
         }
     }
 }
@@ -180,13 +167,12 @@ impl EncodeShared for shard::WriteRequest {}
 #[cfg(test)]
 mod tests {
     use flotilla_model::filter::text::parse;
-    use flotilla_model::fulltext::{Analyzer, Language};
-    use flotilla_model::schema::FieldType;
+    use flotilla_model::schema::{CollectionSpec, FieldType};
     use prost::Message as _;
 
     use super::*;
     use crate::convert::filter::filter_from_wire;
-    use crate::convert::text_query_from_wire;
+    use crate::convert::{expansions_from_wire, text_query_from_wire, words_from_wire};
 
     #[test]
     fn other_process_receives_the_filter_of_each_search() {
@@ -208,29 +194,21 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_of_words_have_the_same_result_in_each_schema() {
-        let schema = |kind| CollectionSpec { fields: [("t".to_owned(), kind)].into(), ..Default::default() };
-        let spec = schema(FieldType::Text(Analyzer::default()));
-        let text = v1::TextQuery { field: "t".into(), query: "slow disk".into(), ..Default::default() };
-        let terms = text_query_from_wire(&text, &spec, false).unwrap().terms;
-        let shared = SharedTerms(terms.clone());
-        assert!(Arc::ptr_eq(&shared.clone().for_schema(&spec).unwrap(), &terms));
-
-        let mut request = shard::SearchRequest { shared_terms: Some(shared.clone()), ..Default::default() };
+    fn other_process_receives_the_words_and_expansions_of_a_text() {
+        let fields = ["a", "b"].map(|name| (name.to_owned(), FieldType::TEXT)).into();
+        let spec = CollectionSpec { fields, ..Default::default() };
+        let text = v1::TextQuery { query: "slow a:dis* b:cach~1".into(), syntax: true, ..Default::default() };
+        let query = Arc::new(text_query_from_wire(&text, &spec, false).unwrap());
+        let shared_text = Some(SharedText(Some(query.clone())));
+        let mut request = shard::TextStatsRequest { shared_text, ..Default::default() };
         request.encode_shared();
-        let received = shard::SearchRequest::decode(&request.encode_to_vec()[..]).unwrap().terms.unwrap();
-        let ratio = shared.message_bytes() as f64 / received.encoded_len() as f64;
-        assert!((0.9..=2.0).contains(&ratio), "{ratio}");
-        let other_analyzer = Analyzer::from(Language::English);
-        for spec in [spec, schema(FieldType::Text(other_analyzer)), schema(FieldType::Keyword)] {
-            let decoded = term_query_from_wire(received.clone(), &spec);
-            assert_eq!(shared.clone().for_schema(&spec), decoded.map(Arc::new));
+        let received = shard::TextStatsRequest::decode(&request.encode_to_vec()[..]).unwrap();
+        assert_eq!(received.sources.len(), 2);
+        for (field, source) in received.sources.into_iter().enumerate() {
+            assert!(words_from_wire(source.words).unwrap().iter().eq(query.terms.words(field)));
+            let expansions = expansions_from_wire("", source.expand).unwrap();
+            assert!(!expansions.is_empty() && expansions.iter().eq(query.expansions(field)));
         }
-    }
-
-    #[test]
-    fn decoded_words_are_rejected() {
-        assert!(SharedTerms::decode(&[][..]).unwrap().for_schema(&CollectionSpec::default()).is_err());
     }
 
     #[test]

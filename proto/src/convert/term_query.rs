@@ -181,7 +181,7 @@ pub fn expansions_from_wire(
 }
 
 /// Converts a word to expand to a message.
-pub fn expansion_to_wire(expansion: &TermExpansion) -> shard::TextExpansion {
+pub(super) fn expansion_to_wire(expansion: &TermExpansion) -> shard::TextExpansion {
     shard::TextExpansion {
         word: expansion.word().to_owned(),
         prefix: expansion.is_prefix(),

@@ -689,7 +689,7 @@ pub struct SearchRequest {
         crate::shared_query::SharedFilter,
     >,
     #[prost(message, optional, tag = "14")]
-    pub shared_terms: ::core::option::Option<crate::shared_query::SharedTerms>,
+    pub shared_query: ::core::option::Option<crate::shared_query::SharedQuery>,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -892,6 +892,8 @@ pub struct TextStatsRequest {
     pub filter: ::core::option::Option<super::super::v1::Filter>,
     #[prost(message, optional, tag = "10")]
     pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
+    #[prost(message, optional, tag = "11")]
+    pub shared_text: ::core::option::Option<crate::shared_query::SharedText>,
 }
 /// A text field or a sparse vector, and the entries of its dictionary to count. A sparse vector is the only source of its request.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -121,11 +121,7 @@ pub(crate) fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
 }
 
 fn small_search(search: &shard::SearchRequest) -> bool {
-    search
-        .search
-        .as_ref()
-        .and_then(|search| search.limit)
-        .is_none_or(|limit| limit as usize <= BATCHED_RECORDS_MAX)
+    search.shared_query.as_ref().is_some_and(|query| query.0.limit as usize <= BATCHED_RECORDS_MAX)
 }
 
 /// Returns the queue for a read that can share a message. A read of an exported trace has its own call.

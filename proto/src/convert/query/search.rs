@@ -126,7 +126,7 @@ fn with_reranking(
 }
 
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.
-pub fn check_search_effort(request: &v1::SearchRequest) -> Result<Effort, Violation> {
+pub(crate) fn check_search_effort(request: &v1::SearchRequest) -> Result<Effort, Violation> {
     let candidates = checked_candidates(request.ef, request.oversampling)?;
     if request.exact && request.oversampling.is_some() {
         return Err(Violation::new("oversampling", "cannot be combined with exact"));

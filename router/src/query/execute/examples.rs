@@ -11,7 +11,6 @@ use flotilla_model::schema::{VectorForm, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::shard;
 use tonic::Status;
 
@@ -157,7 +156,7 @@ async fn search_each(
         let mut searches = Vec::with_capacity(vectors.len());
         for vector in vectors {
             let mut search = NodeSearch::nearest(execution, field, vector.clone()).await?;
-            search.without = examples.keys().iter().map(key_to_wire).collect();
+            search.query_mut().without = examples.keys().to_vec();
             search.set_scope(scope.clone());
             search.set_limit(limit);
             searches.push(search);

@@ -106,8 +106,8 @@ async fn group_in_nodes<'a>(
     let timer = execution.begin_stage(root.kind());
     let scope = stage::scope_of(execution, root).await?;
     let mut search = stage::prepare(execution, root, scope, group_count).await?;
-    search.search.group_by.clone_from(&grouping.field);
-    search.search.group_size = grouping.size as u32;
+    search.query_mut().group_by.clone_from(&grouping.field);
+    search.query_mut().group_size = grouping.size as u32;
     let mut requests = execution.views.for_each_partition(&search);
     requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = search_groups(execution, &requests, grouping).await?;

@@ -9,7 +9,9 @@ use std::sync::{Arc, OnceLock};
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::JOINT_PARTITIONS_MAX;
 use flotilla_port::schedule;
+use flotilla_proto::convert::node_query::HitRecords;
 use flotilla_proto::shard;
+use flotilla_proto::shared_query::SharedQuery;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -145,9 +147,9 @@ impl<'a> JointSearch<'a> {
 
 /// Most hits of a part of the collection do not reach the response.
 fn omit_records(request: &mut shard::SearchRequest) {
-    if let Some(search) = &mut request.search {
-        search.with_payload = false;
-        search.with_vectors = false;
-        search.fields.clear();
+    if let Some(SharedQuery(query)) = &mut request.shared_query
+        && query.records != HitRecords::default()
+    {
+        Arc::make_mut(query).records = HitRecords::default();
     }
 }

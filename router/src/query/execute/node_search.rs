@@ -10,13 +10,13 @@ use std::sync::Arc;
 use flotilla_meter as meter;
 use flotilla_model::charged_sort;
 use flotilla_model::filter::Filter;
-use flotilla_model::fulltext::TermQuery;
 use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
-use flotilla_proto::convert::{key_from_wire, vector_to_wire};
-use flotilla_proto::shared_query::{SharedFilter, SharedTerms};
+use flotilla_proto::convert::key_from_wire;
+use flotilla_proto::convert::node_query::{NodeQuery, Ranking};
+use flotilla_proto::shared_query::{SharedFilter, SharedQuery};
 use flotilla_proto::{shard, v1};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -78,56 +78,50 @@ impl RecordScope {
 }
 
 /// A search that is ready to be sent to the partitions.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct NodeSearch {
-    /// Without the filter.
-    pub(super) search: v1::SearchRequest,
+    query: Arc<NodeQuery>,
     pub(super) scope: RecordScope,
-    /// Records to exclude.
-    pub(super) without: Vec<v1::Key>,
-    /// Only these groups; empty: the best ones.
+    /// Only these groups, from earlier responses; empty: the best ones.
     pub(super) groups: Vec<v1::Value>,
-    terms: Option<Arc<TermQuery>>,
-    /// Whether the partition counts the statistics of the words or of the sparse vector.
-    counts_locally: bool,
-    /// The records that it then counts.
+    /// The records that count if the partition counts the statistics.
     statistics_filter: Option<Arc<Filter>>,
     /// The searched vector; `None` for words and samples.
     vector: Option<VectorSpec>,
-    /// See [`VectorField::sums_squares`].
-    sums_squares: bool,
 }
 
 impl NodeSearch {
+    fn new(
+        execution: &Execution<'_>,
+        query: NodeQuery,
+        statistics_filter: Option<&Arc<Filter>>,
+    ) -> NodeSearch {
+        NodeSearch {
+            statistics_filter: statistics_filter.filter(|_| query.counts_locally).cloned(),
+            query: Arc::new(NodeQuery { explain: execution.output.explain, ..query }),
+            scope: RecordScope::default(),
+            groups: Vec::new(),
+            vector: None,
+        }
+    }
+
     pub(super) async fn nearest(
         execution: &mut Execution<'_>,
         field: &VectorField,
-        vector: Vector,
+        mut vector: Vector,
     ) -> Result<NodeSearch, Interruption> {
-        let mut vector = vector_to_wire(vector);
         let has_idf = execution.views.context.placement.spec.idf_vectors.contains(&field.name);
         let counts_locally = has_idf && execution.views.can_count_locally();
-        if has_idf && !counts_locally {
-            Box::pin(weigh_sparse_query(&mut execution.views, field, &mut vector)).await?;
+        if has_idf
+            && !counts_locally
+            && let Vector::Sparse(pairs) = &mut vector
+        {
+            Box::pin(weigh_sparse_query(&mut execution.views, field, pairs)).await?;
         }
-        let mut search =
-            v1::SearchRequest { vector_name: field.name.clone(), vector: Some(vector), ..Default::default() };
-        match field.effort {
-            Effort::Candidates { ef, oversampling } => {
-                search.ef = ef;
-                search.oversampling = oversampling;
-            }
-            Effort::TargetRecall(share) => search.target_recall = Some(share),
-            Effort::Exact => search.exact = true,
-        }
-        Ok(NodeSearch {
-            search,
-            vector: Some(field.spec),
-            sums_squares: field.sums_squares,
-            counts_locally,
-            statistics_filter: field.statistics_filter.clone(),
-            ..NodeSearch::default()
-        })
+        let ranking = Ranking::Nearest { name: field.name.clone(), vector, sums_squares: field.sums_squares };
+        let query = NodeQuery { ranking, effort: field.effort, counts_locally, ..NodeQuery::default() };
+        let search = NodeSearch::new(execution, query, field.statistics_filter.as_ref());
+        Ok(NodeSearch { vector: Some(field.spec), ..search })
     }
 
     pub(super) async fn text<'a>(
@@ -141,39 +135,34 @@ impl NodeSearch {
         } else {
             Box::pin(execution.word_weights(text)).await?
         };
-        Ok(NodeSearch {
-            terms: Some(terms),
-            counts_locally,
-            statistics_filter: text.statistics_filter.clone(),
-            ..NodeSearch::default()
-        })
+        let query = NodeQuery { ranking: Ranking::Terms(terms), counts_locally, ..NodeQuery::default() };
+        Ok(NodeSearch::new(execution, query, text.statistics_filter.as_ref()))
     }
 
-    pub(super) fn sample(seed: u64) -> NodeSearch {
-        NodeSearch {
-            search: v1::SearchRequest { sample_seed: Some(seed), ..Default::default() },
-            ..NodeSearch::default()
-        }
+    pub(super) fn sample(execution: &Execution<'_>, seed: u64) -> NodeSearch {
+        NodeSearch::new(execution, NodeQuery { ranking: Ranking::Sample(seed), ..NodeQuery::default() }, None)
+    }
+
+    /// Copies the query if a request or a clone still shares it.
+    pub(super) fn query_mut(&mut self) -> &mut NodeQuery {
+        Arc::make_mut(&mut self.query)
     }
 
     /// Sets the records to consider. Listed records are compared exactly.
     pub(super) fn set_scope(&mut self, scope: RecordScope) {
         if scope.keys.is_some() && self.vector.is_some() {
-            self.search.exact = true;
-            self.search.ef = 0;
-            self.search.target_recall = None;
-            self.search.oversampling = None;
+            self.query_mut().effort = Effort::Exact;
         }
         self.scope = scope;
     }
 
     pub(super) fn limit(&self) -> usize {
-        self.search.limit.unwrap_or(0) as usize
+        self.query.limit as usize
     }
 
     pub(super) fn set_limit(&mut self, limit: usize) {
         debug_assert!((1..=LIMIT_MAX as usize).contains(&limit), "a node rejects the limit {limit}");
-        self.search.limit = Some(limit as u32);
+        self.query_mut().limit = limit as u32;
     }
 
     /// Whether the cost grows with the limit, so that it pays to request only shares.
@@ -181,32 +170,24 @@ impl NodeSearch {
         let has_index = |vector: VectorSpec| {
             matches!(vector.form.of_query(), VectorForm::Dense(_)) && vector.index != IndexKind::Flat
         };
-        self.vector.is_some_and(has_index) && !self.search.exact && self.scope.keys.is_none()
+        self.vector.is_some_and(has_index) && self.query.effort != Effort::Exact && self.scope.keys.is_none()
     }
 
     fn plan_goal(&self) -> PlanGoal {
-        match &self.search.vector {
-            Some(vector) if self.uses_vector_index() => {
-                PlanGoal::SameGroups(vector.values.iter().map(|value| u64::from(value.to_bits())).sum())
-            }
-            Some(vector) if vector.indices.is_empty() => PlanGoal::Spread,
-            _ => PlanGoal::FewestNodes,
+        let Ranking::Nearest { vector, .. } = &self.query.ranking else { return PlanGoal::FewestNodes };
+        if self.uses_vector_index() {
+            let values = vector.dense().unwrap_or_default();
+            return PlanGoal::SameGroups(values.iter().map(|value| u64::from(value.to_bits())).sum());
         }
+        if matches!(vector, Vector::Sparse(_)) { PlanGoal::FewestNodes } else { PlanGoal::Spread }
     }
 
     /// Returns the request to a partition, without target and view.
-    fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
-        let mut search = v1::SearchRequest { explain, ..self.search.clone() };
-        let statistics_filter = self.statistics_filter.as_ref().filter(|_| self.counts_locally);
+    fn request(&self, partition: usize) -> shard::SearchRequest {
         shard::SearchRequest {
-            shared_terms: self.terms.clone().map(SharedTerms),
-            shared_statistics_filter: statistics_filter.cloned().map(SharedFilter),
-            counts_terms: self.counts_locally && self.terms.is_some(),
-            unweighted: search.vector.take_if(|_| self.counts_locally),
-            sum_squares: search.vector.take_if(|_| self.sums_squares),
-            search: Some(search),
+            shared_query: Some(SharedQuery(self.query.clone())),
             shared_filter: self.scope.filter_for(partition),
-            without: self.without.clone(),
+            shared_statistics_filter: self.statistics_filter.clone().map(SharedFilter),
             groups: self.groups.clone(),
             ..Default::default()
         }
@@ -261,7 +242,7 @@ fn take_hits(
     response: shard::SearchResponse,
 ) -> Result<Vec<CandidateHit>, Status> {
     let hits = partition_hits(partition, response.hits)?;
-    let with_records = hits.iter().skip(search.search.offset as usize).zip(response.records);
+    let with_records = hits.iter().skip(search.query.records.offset as usize).zip(response.records);
     execution.records.extend(with_records.map(|(hit, record)| (hit.key.clone(), record)));
     Ok(hits)
 }
@@ -307,7 +288,7 @@ async fn request_shares(
     // A missing node would enlarge the shares of the others, and leave no time to call them again.
     let is_share = !execution.views.context.options.allows_partial;
     let growth = MemoryGrowth::start();
-    let request = shard::SearchRequest { is_share, ..search.request(0, execution.output.explain) };
+    let request = shard::SearchRequest { is_share, ..search.request(0) };
     let _memory = growth.reserve()?;
     let joint = JointSearch::new(&mut execution.views, search.plan_goal(), request);
     let requests: Vec<_> = (0..execution.views.partition_count()).enumerate().collect();
@@ -324,13 +305,12 @@ pub(super) async fn call_partitions(
     execution: &mut Execution<'_>,
     requests: &[(usize, &NodeSearch)],
 ) -> Result<Vec<(usize, shard::SearchResponse)>, Interruption> {
-    let explain = execution.output.explain;
     let batch = execution.views.batch;
     let requests: Vec<_> =
         requests.iter().map(|&(partition, search)| (partition, (partition, search))).collect();
     let responses =
         execution.views.call("search", &requests, |(partition, search), view, shard, mut call| {
-            let mut request = search.request(*partition, explain);
+            let mut request = search.request(*partition);
             async move {
                 if let Some(batch) = batch.filter(|_| view == 0) {
                     let started = Instant::now();
@@ -390,13 +370,12 @@ async fn search_batch(
     execution: &mut Execution<'_>,
     batch: &[NodeSearch],
 ) -> Result<Vec<Vec<Candidate>>, Interruption> {
-    let explain = execution.output.explain;
     let mut requests: Vec<_> =
         (0..execution.views.partition_count()).map(|partition| (partition, partition)).collect();
     requests.retain(|(partition, _)| batch.iter().any(|search| search.scope.includes(*partition)));
     let responses = execution.views.call("search", &requests, |partition, view, shard, call| {
         let included = batch.iter().filter(|search| search.scope.includes(*partition));
-        let searches = included.map(|search| search.request(*partition, explain)).collect();
+        let searches = included.map(|search| search.request(*partition)).collect();
         shard.search_batch(call, shard::SearchBatchRequest { searches, view, ..Default::default() })
     });
     let responses = responses.await?;

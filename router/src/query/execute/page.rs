@@ -8,6 +8,8 @@
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::{Candidate, Effort, Operation, Source};
 use flotilla_model::schema::IndexKind;
+use flotilla_proto::convert::node_query::HitRecords;
+use flotilla_proto::shard;
 
 use super::examples::ESTIMATED_HITS_MIN;
 use super::execution::Execution;
@@ -34,11 +36,10 @@ pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
     } else {
         // If one call searches the whole collection, all its hits count, so it also returns the records.
         if execution.views.partition_count() == 1 || offset == 0 && search.uses_vector_index() {
-            let parts = execution.output.record_parts();
-            search.search.offset = offset as u32;
-            search.search.with_payload = parts.with_payload;
-            search.search.with_vectors = parts.with_vectors;
-            search.search.fields = parts.fields;
+            let shard::GetRequest { with_payload, with_vectors, fields, .. } =
+                execution.output.record_parts();
+            search.query_mut().records =
+                HitRecords { offset: offset as u32, with_payload, with_vectors, fields };
         }
         skip(node_search::search(execution, &search).await?, offset)
     };

@@ -12,7 +12,6 @@ use flotilla_model::query::fuse::RankedList;
 use flotilla_model::query::{Candidate, Operation, Source, Stage};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
-use flotilla_proto::convert::key_to_wire;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -111,7 +110,7 @@ pub(super) async fn prepare<'a>(
             NodeSearch::nearest(execution, field, vector).await?
         }
         Some(Source::Text(text)) => Box::pin(NodeSearch::text(execution, text)).await?,
-        Some(Source::Sample(seed)) => NodeSearch::sample(*seed),
+        Some(Source::Sample(seed)) => NodeSearch::sample(execution, *seed),
         Some(Source::Examples(
             field,
             examples @ Examples { objective: Objective::Average(positive), .. },
@@ -121,12 +120,12 @@ pub(super) async fn prepare<'a>(
             let vector = vector.map_err(|violation| violation.with_prefix(&examples.path))?;
             execution.reserve(size_of::<f32>() * vector.value_count())?;
             let mut search = NodeSearch::nearest(execution, field, vector).await?;
-            search.without = examples.keys().iter().map(key_to_wire).collect();
+            search.query_mut().without = examples.keys().to_vec();
             search
         }
         _ => return Err(tonic::Status::internal("the stage is not a search").into()),
     };
-    search.search.score_threshold = stage.threshold;
+    search.query_mut().score_threshold = stage.threshold;
     search.set_scope(scope);
     search.set_limit(count);
     Ok(search)

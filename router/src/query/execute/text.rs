@@ -16,11 +16,10 @@ use std::sync::Arc;
 use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::{Clause, FieldTotals, TermQuery, bm25};
-use flotilla_model::query::text::FieldCounts;
+use flotilla_model::query::text::{FieldCounts, TextQuery};
 use flotilla_model::query::{Text, VectorField};
 use flotilla_model::restriction::Restriction;
-use flotilla_proto::convert::{expansion_to_wire, word_to_wire};
-use flotilla_proto::shared_query::SharedFilter;
+use flotilla_proto::shared_query::{SharedFilter, SharedText};
 use flotilla_proto::{shard, v1};
 
 use super::views::{Interruption, PinnedViews};
@@ -31,22 +30,15 @@ pub(super) async fn count_words(
     text: &Text,
 ) -> Result<(TermQuery, bool), Interruption> {
     let query = &text.query;
-    let sources = query.terms.fields.iter().enumerate().map(|(position, field)| shard::StatsSource {
-        name: field.name.clone(),
-        words: query.terms.words(position).map(word_to_wire).collect(),
-        expand: query.expansions(position).map(expansion_to_wire).collect(),
-        ..Default::default()
-    });
-    let sources: Vec<_> = sources.collect();
     let (mut counts, mut has_cut_list) =
-        call_partitions(views, sources.clone(), text.statistics_filter.clone()).await?;
+        count_in_fields(views, query, text.statistics_filter.clone()).await?;
     let restriction = views.context.options.row_restriction();
     if let Some(rows) = restriction.and_then(Restriction::filter)
         && query.has_expansions()
         && text.statistics_filter.as_ref() != Some(rows)
     {
         // The statistics cover fewer records than the caller may find, and the lists lack the other words.
-        let (permitted, is_cut) = call_partitions(views, sources.clone(), Some(rows.clone())).await?;
+        let (permitted, is_cut) = count_in_fields(views, query, Some(rows.clone())).await?;
         has_cut_list |= is_cut;
         let lists = counts.iter_mut().flat_map(|counts| &mut counts.expansions);
         for (list, words) in lists.zip(permitted.into_iter().flat_map(|counts| counts.expansions)) {
@@ -65,7 +57,7 @@ pub(super) async fn count_words(
     if let Some(restriction) = restriction {
         filter = restriction.and(filter);
     }
-    let (selected, has_cut_list) = call_partitions(views, sources, filter).await?;
+    let (selected, has_cut_list) = count_in_fields(views, query, filter).await?;
     counts.iter_mut().zip(selected).for_each(|(counts, selected)| counts.narrow_expansions(selected));
     let (terms, is_cut) = query.with_counts(counts);
     Ok((terms, is_cut || has_cut_list))
@@ -76,9 +68,9 @@ pub(super) async fn count_words(
 pub(super) async fn weigh_sparse_query(
     views: &mut PinnedViews<'_>,
     field: &VectorField,
-    query: &mut v1::Vector,
+    query: &mut [(u32, f32)],
 ) -> Result<(), Interruption> {
-    let mut indices = query.indices.clone();
+    let mut indices: Vec<u32> = query.iter().map(|(index, _)| *index).collect();
     indices.sort_unstable();
     let source = shard::StatsSource {
         name: field.name.clone(),
@@ -86,28 +78,43 @@ pub(super) async fn weigh_sparse_query(
         indices: indices.clone(),
         ..Default::default()
     };
-    let (counts, _) = call_partitions(views, vec![source], field.statistics_filter.clone()).await?;
-    for (index, value) in query.indices.iter().zip(&mut query.values) {
+    let shared_filter = field.statistics_filter.clone().map(SharedFilter);
+    let request = shard::TextStatsRequest { sources: vec![source], shared_filter, ..Default::default() };
+    let (counts, _) = call_partitions(views, request, vec![zero_counts(indices.len(), 0)]).await?;
+    for (index, value) in query {
         let containing = indices.binary_search(index).map_or(0, |position| counts[0].containing[position]);
         *value *= bm25::weight(counts[0].totals.records, containing) as f32;
     }
     Ok(())
 }
 
-/// Returns the sums for each source, and whether a partition has cut a list of expansions.
-async fn call_partitions(
+/// Returns the counts for each field of the query, and whether a partition has cut a list of expansions.
+async fn count_in_fields(
     views: &mut PinnedViews<'_>,
-    sources: Vec<shard::StatsSource>,
+    query: &Arc<TextQuery>,
     filter: Option<Arc<Filter>>,
 ) -> Result<(Vec<FieldCounts>, bool), Interruption> {
-    let request =
-        shard::TextStatsRequest { sources, shared_filter: filter.map(SharedFilter), ..Default::default() };
+    let request = shard::TextStatsRequest {
+        shared_text: Some(SharedText(Some(query.clone()))),
+        shared_filter: filter.map(SharedFilter),
+        ..Default::default()
+    };
+    let zeros = (0..query.terms.fields.len())
+        .map(|field| zero_counts(query.terms.words(field).count(), query.expansions(field).count()));
+    call_partitions(views, request, zeros.collect()).await
+}
+
+/// Adds the counts of all partitions to `sums`, which has one element for each source.
+async fn call_partitions(
+    views: &mut PinnedViews<'_>,
+    request: shard::TextStatsRequest,
+    mut sums: Vec<FieldCounts>,
+) -> Result<(Vec<FieldCounts>, bool), Interruption> {
     let has_row_filter = views.context.options.row_restriction().is_some();
     let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, shard, call| {
         shard.text_stats(call, shard::TextStatsRequest { view, ..(*request).clone() })
     });
-    let mut sums: Vec<FieldCounts> = request.sources.iter().map(zero_counts).collect();
     let mut is_cut = false;
     for response in responses.await?.into_iter().flatten() {
         for (sum, mut stats) in sums.iter_mut().zip(response.sources) {
@@ -129,11 +136,11 @@ fn keep_counted_words(list: &mut shard::ExpandedTerms) {
     list.truncated &= list.words.len() == listed;
 }
 
-fn zero_counts(source: &shard::StatsSource) -> FieldCounts {
+fn zero_counts(entries: usize, expansions: usize) -> FieldCounts {
     FieldCounts {
         totals: FieldTotals::default(),
-        containing: vec![0; source.words.len() + source.indices.len()],
-        expansions: vec![BTreeMap::new(); source.expand.len()],
+        containing: vec![0; entries],
+        expansions: vec![BTreeMap::new(); expansions],
     }
 }
 
