@@ -10,17 +10,19 @@ use crate::distance::vectorized::vectorized;
 pub struct Bitset {
     words: Vec<u64>,
     len: usize,
+    /// Number of set bits. A search needs it several times, and a large set can have few members.
+    count: usize,
 }
 
 impl Bitset {
     /// Creates an empty set for rows `0..len`.
     pub fn new(len: usize) -> Self {
-        Self { words: vec![0; len.div_ceil(64)], len }
+        Self { words: vec![0; len.div_ceil(64)], len, count: 0 }
     }
 
     /// Creates the set of all rows `0..len`.
     pub fn full(len: usize) -> Self {
-        let mut set = Self { words: vec![u64::MAX; len.div_ceil(64)], len };
+        let mut set = Self { words: vec![u64::MAX; len.div_ceil(64)], len, count: len.next_multiple_of(64) };
         set.trim();
         set
     }
@@ -54,6 +56,7 @@ impl Bitset {
         let bit = 1 << (row % 64);
         let is_new = *word & bit == 0;
         *word |= bit;
+        self.count += usize::from(is_new);
         is_new
     }
 
@@ -63,6 +66,7 @@ impl Bitset {
         let bit = 1 << (row % 64);
         let was_present = *word & bit != 0;
         *word &= !bit;
+        self.count -= usize::from(was_present);
         was_present
     }
 
@@ -74,10 +78,7 @@ impl Bitset {
 
     /// Number of members.
     pub fn count(&self) -> usize {
-        vectorized(
-            #[inline(always)]
-            || self.words.iter().map(|word| word.count_ones() as usize).sum(),
-        )
+        self.count
     }
 
     /// The words of the set. Each contains 64 rows, the lowest row in the lowest bit. Bits after
@@ -88,19 +89,39 @@ impl Bitset {
 
     /// Keeps only the rows that `other` contains too. The range does not change.
     pub fn and(&mut self, other: &Self) {
-        let other_words = other.words.iter().copied().chain(std::iter::repeat(0));
-        self.words.iter_mut().zip(other_words).for_each(|(word, other_word)| *word &= other_word);
+        self.combine(other, |word, other_word| word & other_word);
     }
 
     /// Removes all rows that `other` contains. The range does not change.
     pub fn and_not(&mut self, other: &Self) {
-        self.words.iter_mut().zip(&other.words).for_each(|(word, other_word)| *word &= !other_word);
+        self.combine(other, |word, other_word| word & !other_word);
     }
 
     /// Adds all rows of `other` within the range of this set.
     pub fn or(&mut self, other: &Self) {
-        self.words.iter_mut().zip(&other.words).for_each(|(word, other_word)| *word |= other_word);
+        self.combine(other, |word, other_word| word | other_word);
         self.trim();
+    }
+
+    /// Changes and counts the words in one pass. The missing words of `other` are zero.
+    fn combine(&mut self, other: &Self, operation: impl Fn(u64, u64) -> u64) {
+        let common_len = self.words.len().min(other.words.len());
+        let (common, rest) = self.words.split_at_mut(common_len);
+        self.count = vectorized(
+            #[inline(always)]
+            || {
+                let mut count = 0;
+                for (word, other_word) in common.iter_mut().zip(&other.words) {
+                    *word = operation(*word, *other_word);
+                    count += word.count_ones() as usize;
+                }
+                for word in rest {
+                    *word = operation(*word, 0);
+                    count += word.count_ones() as usize;
+                }
+                count
+            },
+        );
     }
 
     /// Returns the members in ascending order.
@@ -139,6 +160,7 @@ impl Bitset {
     fn trim(&mut self) {
         let used_bits = self.len % 64;
         if let (1.., Some(last)) = (used_bits, self.words.last_mut()) {
+            self.count -= (*last >> used_bits).count_ones() as usize;
             *last &= (1 << used_bits) - 1;
         }
     }
@@ -195,6 +217,13 @@ mod tests {
             difference.and_not(&right);
             prop_assert_eq!(intersection.iter().collect::<BTreeSet<_>>(), &a & &b);
             prop_assert_eq!(difference.iter().collect::<BTreeSet<_>>(), &a - &b);
+            let mut union = right.clone();
+            union.or(&left);
+            let mut rest = Bitset::full(150);
+            a.iter().for_each(|row| _ = rest.remove(*row));
+            for set in [&intersection, &difference, &union, &rest] {
+                prop_assert_eq!(set.count(), set.iter().count());
+            }
             prop_assert_eq!(left.count(), a.len());
             prop_assert!((0..310).all(|row| left.contains(row) == a.contains(&row)));
         }
