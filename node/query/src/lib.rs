@@ -337,7 +337,7 @@ fn search_segments(
         let plan = PlanReport::of_round(&vec![PlanReport::default(); segments.len()]);
         return Ok(SearchResult { plan, ..SearchResult::default() });
     };
-    running.search_clusters(segments)?;
+    clusters::search_clusters(&mut [&mut running], segments)?;
     for (number, segment) in segments.iter().enumerate() {
         if !running.is_searched(number) {
             running.search_segment(number, *segment)?;

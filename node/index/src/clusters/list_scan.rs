@@ -170,12 +170,16 @@ impl ListCandidates {
 }
 
 impl<'a> ListScan<'a> {
-    pub fn new(index: &'a Clusters, query: VectorQuery<'a>, base: u32) -> ListScan<'a> {
-        let point = index.space.map_query(query.vector);
-        meter::charge(10 * point.values.len());
+    pub fn new(
+        index: &'a Clusters,
+        query: VectorQuery<'a>,
+        point: QueryPoint,
+        tables: Tables,
+        base: u32,
+    ) -> ListScan<'a> {
         ListScan {
             body: index.body(),
-            tables: Tables::new(&point.values),
+            tables,
             point,
             stats: Stats::default(),
             duplicates: index.duplicates(),

@@ -1,6 +1,7 @@
 //! Measures the recall of planned searches over real stores: with filters of different selectivity and
 //! correlation with the query, and after many deletions.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -323,6 +324,38 @@ fn batch_returns_the_results_of_single_searches() {
         assert_eq!(results[1].plan.step_names(), "graph,exact");
         assert_eq!(results, searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn searches_of_clusters_share_reads_and_keep_their_results() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Binary)));
+    // A selective filter scans the codes of the smaller segment, so the plans have different indexes.
+    for keys in [0..6_000, 6_000..26_000] {
+        fixture.write(keys);
+        fixture.settle();
+    }
+    let filters = [0.9, 0.3, 0.01].map(|share| fixture.below("anywhere", share));
+    let searches = queries(0..100).into_iter().enumerate().map(|(n, query)| PartitionSearch {
+        limit: 1 + n,
+        ef: 16,
+        ..new_search(&query, filters.get(n % 5))
+    });
+    let searches: Vec<PartitionSearch> = searches.collect();
+    let view = fixture.store.view();
+    let segments: Vec<&dyn SegmentView> = view.segments().collect();
+    let alone = || searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>();
+    // Repeated filters have other plans than new ones.
+    drop(alone());
+    let start = flotilla_meter::usage().bytes_read;
+    let expected = alone();
+    let middle = flotilla_meter::usage().bytes_read;
+    let batch: Vec<&PartitionSearch> = searches.iter().collect();
+    let results = crate::search_batch(&segments, &fixture.spec, &batch, &flotilla_index::Processor).unwrap();
+    assert!(flotilla_meter::usage().bytes_read - middle < middle - start);
+    assert_eq!(results, expected);
+    let plans: BTreeSet<String> = results.iter().map(|result| result.plan.step_names()).collect();
+    assert!(plans.contains("clusters") && plans.len() > 2, "{plans:?}");
 }
 
 #[test]
