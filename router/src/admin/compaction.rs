@@ -77,7 +77,7 @@ pub(super) async fn erase_removed(router: &Router, deadline: Deadline) -> Result
         let map = super::cluster::current_map(router, deadline).await?;
         let pending =
             erase(router, &map, &[CollectionId::nil().to_string()], BTreeMap::new(), deadline).await?.pending;
-        if pending.is_empty() || last_call.remaining().is_zero() {
+        if pending.is_empty() || last_call.has_passed() {
             return Ok(pending);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

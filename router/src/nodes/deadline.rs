@@ -35,6 +35,11 @@ impl Deadline {
         self.0.saturating_duration_since(recent_time())
     }
 
+    /// Reads the clock, in contrast to [`Deadline::remaining`].
+    pub fn has_passed(self) -> bool {
+        self.0 <= precise_time()
+    }
+
     /// Returns the timeout for the next hop: the remaining time less the margin.
     pub fn next_hop_timeout(self) -> Duration {
         subtract_margin(self.remaining())

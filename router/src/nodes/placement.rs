@@ -176,7 +176,7 @@ impl Placement {
             let attempt_deadline = deadline.capped(backoff.next_pause(&self.random));
             match self.wait_until(attempt_deadline, &condition).await {
                 Ok(_) => return Ok(()),
-                Err(status) if deadline.remaining().is_zero() => return Err(status),
+                Err(status) if deadline.has_passed() => return Err(status),
                 Err(_) => self.refresh(deadline).await.unwrap_or_else(|e| {
                     tracing::debug!(error = %e.message(), "failed to request the placement map");
                 }),

@@ -377,7 +377,7 @@ pub(crate) async fn next_page(
                 Err(CallError::StalePlacement) => continue 'placements,
                 Err(CallError::Failed(status)) => return Err(status),
             }
-            if page_deadline.remaining().is_zero() {
+            if page_deadline.has_passed() {
                 break;
             }
         }

@@ -152,7 +152,7 @@ pub(crate) async fn complete(
         if response.pending.is_empty() {
             return Ok(warnings);
         }
-        if last_call.remaining().is_zero() {
+        if last_call.has_passed() {
             break response.pending.join("; ");
         }
         request.log_indexes = response.log_indexes;

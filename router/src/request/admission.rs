@@ -186,7 +186,7 @@ impl Admission {
         class: Class,
         deadline: Deadline,
     ) -> Result<Permit<'_>, Status> {
-        if deadline.remaining().is_zero() {
+        if deadline.has_passed() {
             return Err(deadline_exceeded("deadline exceeded before the request started"));
         }
         let owner = RequestAccount::current_owner();
@@ -212,7 +212,7 @@ impl Admission {
         let queued = QueuedRequest { admission: self, class, owner, position };
         let is_timed_out = tokio::time::timeout_at(deadline.at(), permit_rx).await.is_err();
         // A permit may have arrived at the same moment as the timeout: then dropping `queued` releases it.
-        if is_timed_out || deadline.remaining().is_zero() {
+        if is_timed_out || deadline.has_passed() {
             return Err(deadline_exceeded("deadline exceeded in the request queue"));
         }
         std::mem::forget(queued);

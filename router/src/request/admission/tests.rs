@@ -25,6 +25,17 @@ fn waiting_count(metrics: &Metrics) -> i64 {
     Class::ALL.iter().map(|class| metrics.queues.waiting.with_label_values(&[class.name()]).get()).sum()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn deadline_that_passes_within_one_poll_refuses_the_request() {
+    let request = flotilla_port::schedule::run(RequestAccount::current_or_background(), async {
+        let (admission, _) = new_admission(1, 1, 0);
+        let deadline = Deadline::after(Duration::from_micros(1));
+        while tokio::time::Instant::now() < deadline.at() {}
+        admission.acquire(Class::Write, deadline).await.err().map(|status| status.code())
+    });
+    assert_eq!(request.await.unwrap(), Some(Code::DeadlineExceeded));
+}
+
 #[tokio::test(start_paused = true)]
 async fn full_queue_rejects_with_retry_delay() {
     let (admission, metrics) = new_admission(1, 1, 0);
