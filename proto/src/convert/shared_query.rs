@@ -197,7 +197,8 @@ mod tests {
     fn other_process_receives_the_words_and_expansions_of_a_text() {
         let fields = ["a", "b"].map(|name| (name.to_owned(), FieldType::TEXT)).into();
         let spec = CollectionSpec { fields, ..Default::default() };
-        let text = v1::TextQuery { query: "slow a:dis* b:cach~1".into(), syntax: true, ..Default::default() };
+        let query = "slow a:dis* b:cach*".to_owned();
+        let text = v1::TextQuery { query, syntax: true, fuzzy_edits: 1, ..Default::default() };
         let query = Arc::new(text_query_from_wire(&text, &spec, false).unwrap());
         let shared_text = Some(SharedText(Some(query.clone())));
         let mut request = shard::TextStatsRequest { shared_text, ..Default::default() };

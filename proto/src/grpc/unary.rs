@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn result_does_not_depend_on_the_parts_of_a_request() {
-        let cases: [(&[u8], Result<&[u8], Code>); _] = [
-            (b"\0\0\0\0\x03abc", Ok(b"abc")),
+        let cases = [
+            (&b"\0\0\0\0\x03abc"[..], Ok(&b"abc"[..])),
             (b"\0\0\0\0\0", Ok(b"")),
             (b"", Err(Code::Internal)),
             (b"\0\0\0\0", Err(Code::Internal)),

@@ -328,34 +328,36 @@ fn batch_returns_the_results_of_single_searches() {
 
 #[test]
 fn searches_of_clusters_share_reads_and_keep_their_results() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Binary)));
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut fixtures =
+        dirs.each_ref().map(|dir| RecallFixture::new(dir.path(), graph(Some(Quantization::Binary))));
     // A selective filter scans the codes of the smaller segment, so the plans have different indexes.
-    for keys in [0..6_000, 6_000..26_000] {
+    for (fixture, keys) in fixtures.iter_mut().zip([0..2_000, 2_000..22_000]) {
         fixture.write(keys);
         fixture.settle();
     }
-    let filters = [0.9, 0.3, 0.01].map(|share| fixture.below("anywhere", share));
+    let filters = [0.9, 0.3, 0.01].map(|share| fixtures[0].below("anywhere", share));
     let searches = queries(0..100).into_iter().enumerate().map(|(n, query)| PartitionSearch {
         limit: 1 + n,
         ef: 16,
         ..new_search(&query, filters.get(n % 5))
     });
     let searches: Vec<PartitionSearch> = searches.collect();
-    let view = fixture.store.view();
-    let segments: Vec<&dyn SegmentView> = view.segments().collect();
-    let alone = || searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>();
+    let views = fixtures.each_ref().map(|fixture| fixture.store.view());
+    let segments: Vec<&dyn SegmentView> = views.iter().flat_map(View::segments).collect();
+    let spec = &fixtures[0].spec;
+    let alone = || Vec::from_iter(searches.iter().map(|request| search(&segments, spec, request).unwrap()));
     // Repeated filters have other plans than new ones.
     drop(alone());
     let start = flotilla_meter::usage().bytes_read;
     let expected = alone();
     let middle = flotilla_meter::usage().bytes_read;
     let batch: Vec<&PartitionSearch> = searches.iter().collect();
-    let results = crate::search_batch(&segments, &fixture.spec, &batch, &flotilla_index::Processor).unwrap();
+    let results = crate::search_batch(&segments, spec, &batch, &flotilla_index::Processor).unwrap();
     assert!(flotilla_meter::usage().bytes_read - middle < middle - start);
     assert_eq!(results, expected);
     let plans: BTreeSet<String> = results.iter().map(|result| result.plan.step_names()).collect();
-    assert!(plans.contains("clusters") && plans.len() > 2, "{plans:?}");
+    assert_eq!(Vec::from_iter(plans), ["clusters,clusters", "codes,clusters", "exact,codes"]);
 }
 
 #[test]
