@@ -123,7 +123,7 @@ def measure_edge(deployment, workload, queries, folder, vectors, payloads):
 def measure_callers(deployment, workload, queries, folder, vectors, payloads):
     column = pyarrow.FixedSizeListArray.from_arrays(vectors.ravel(), workload.dims)
     table = lancedb.connect(folder / "lance").create_table("c", pyarrow.Table.from_pylist(payloads).append_column("vector", column))
-    table.create_index(metric="dot", index_type="IVF_HNSW_SQ", num_partitions=1, m=16, ef_construction=100)
+    table.create_index("vector", config=lancedb.index.IvfHnswSq(distance_type="dot", num_partitions=1, m=16, ef_construction=100))
     qdrant = qdrant_client.QdrantClient("127.0.0.1", grpc_port=deployment.port, prefer_grpc=True, check_compatibility=False)
     with flotilla_db.connect(f"127.0.0.1:{deployment.port}") as db:
         callers = {
