@@ -35,7 +35,7 @@ use super::{SHORT_SEARCH_MAX, ViewSearch};
 const COLD_READ_TIME: Duration = Duration::from_millis(5);
 /// With this backoff, one of 65 passes is attempted on the runtime.
 const BACKOFF_MAX: u32 = 128;
-/// Two short searches may take this long together. Otherwise those of a large index would never share a pass.
+/// A single search and one further call may take this long together. So searches of up to 0.75 ms form pairs.
 const PAIR_TIME_MAX: Duration = Duration::from_micros(1_500);
 
 type Results = Vec<Arc<SearchResult>>;
@@ -118,7 +118,7 @@ impl SearchQueue {
     }
 
     /// Returns this call and those that can share its pass. Returns none if another pass has taken it.
-    /// `is_contended` keeps the pass short for the sake of other owners.
+    /// `is_contended` keeps the pass short, because requests of other owners can be waiting.
     fn take(&self, number: u64, is_contended: bool) -> Vec<Call> {
         let Some(first) = self.remove(number) else { return Vec::new() };
         let owner = |call: &Call| call.request.as_ref().map(|(_, owner)| *owner);
