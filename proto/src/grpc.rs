@@ -23,12 +23,14 @@ use tower::service_fn;
 
 use self::codec::{BoxedMessage, SizedCodec, boxed, decode};
 use self::unary::Encoder;
+pub use self::unary::PREFIX_BYTES;
 
 /// The default of tonic for the size of a received message, in bytes.
 const DECODED_BYTES_DEFAULT: usize = 4 << 20;
 
 pub(crate) type CallResult<R> = Result<Response<R>, Status>;
-pub(crate) type HttpFuture = BoxFuture<http::Response<Body>, !>;
+/// The response of a gRPC service.
+pub type HttpFuture = BoxFuture<http::Response<Body>, !>;
 /// A method of the service `T`.
 type Method<T, M, R> = fn(&T, Request<M>) -> Pin<Box<dyn Future<Output = CallResult<R>> + Send + '_>>;
 type Handler<R> = Box<dyn Fn(Request<Bytes>) -> BoxFuture<Response<R>, Status> + Send + Sync>;

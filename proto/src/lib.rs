@@ -45,6 +45,7 @@ mod wire {
 }
 
 pub use flotilla_macros::async_service;
+pub use grpc::{HttpFuture, PREFIX_BYTES};
 /// Internal protocol between nodes, `flotilla.peer.v1`.
 pub use wire::peer::v1 as peer;
 /// Internal protocol between routers and shard nodes, `flotilla.shard.v1`.

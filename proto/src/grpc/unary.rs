@@ -15,8 +15,8 @@ use tonic::codegen::http::{self, HeaderMap, HeaderValue};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Response, Status};
 
-/// Size of the prefix of a message: the compression flag and the length.
-const PREFIX_BYTES: usize = 5;
+/// Size of the prefix of a gRPC message: the compression flag and the length.
+pub const PREFIX_BYTES: usize = 5;
 /// A response up to this size is encoded at once. A larger one is encoded when its body is read, which a port
 /// can move to another thread.
 const EAGER_BYTES_MAX: usize = 64 << 10;

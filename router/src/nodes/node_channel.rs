@@ -16,6 +16,7 @@ use flotilla_model::ids::NodeId;
 use flotilla_model::placement::PlacementMap;
 use flotilla_port::budget::Reservation;
 use flotilla_port::{OwnerConnections, node_call, schedule};
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
@@ -187,8 +188,6 @@ impl hyper::body::Body for ReservedFrames {
     }
 }
 
-/// Size of the gRPC frame header before a message: a flag and the length.
-const HEADER_BYTES: usize = 5;
 /// Shorter messages fit into the buffer that the reader already has.
 const SPLIT_MIN_BYTES: usize = 4 << 10;
 
@@ -231,7 +230,7 @@ fn split_header(mut bytes: Bytes, rest: &mut Option<Bytes>) -> Bytes {
     if bytes.len() < SPLIT_MIN_BYTES {
         return bytes;
     }
-    let header = bytes.split_to(HEADER_BYTES);
+    let header = bytes.split_to(PREFIX_BYTES);
     *rest = Some(bytes);
     header
 }

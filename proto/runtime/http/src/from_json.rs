@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::similar_names::most_similar;
 use flotilla_port::budget::Reservation;
-use flotilla_port::messages::PREFIX_BYTES;
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::api_error::invalid;
 use prost::encoding::WireType;
 use serde::de::{DeserializeSeed as _, Error, MapAccess, SeqAccess};

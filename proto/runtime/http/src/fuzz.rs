@@ -1,6 +1,6 @@
 //! The fuzz target of the translation. Compiled only for tests and with the feature `fuzz`.
 
-use flotilla_port::messages::PREFIX_BYTES;
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::v1;
 use tonic::Code;
 

@@ -8,10 +8,11 @@ use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_port::messages::{PREFIX_BYTES, Translated};
+use flotilla_port::messages::Translated;
 use flotilla_port::pages::accepts_gzip;
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 use flotilla_port::schedule;
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::api_error::invalid;
 use futures::stream;
 use tonic::Status;

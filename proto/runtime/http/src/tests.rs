@@ -1,7 +1,7 @@
 //! Tests of the translation, with prost as the reference for the binary form. The process tests cover the
 //! HTTP side.
 
-use flotilla_port::messages::PREFIX_BYTES;
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::access::RULES;
 use flotilla_proto::v1;
 use flotilla_tests::api;

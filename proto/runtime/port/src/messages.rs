@@ -9,6 +9,7 @@ use axum::http::{HeaderName, Request};
 use bytes::{Buf as _, Bytes};
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::PREFIX_BYTES;
 use flotilla_proto::api_error::{self, ApiError};
 use futures::stream;
 use tonic::Status;
@@ -18,8 +19,6 @@ use crate::decoded_size::{MethodLayout, ServiceLayouts};
 use crate::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 use crate::schedule;
 
-/// Size of the prefix of a message: the compression flag and the length.
-pub const PREFIX_BYTES: usize = 5;
 /// Maximum size of a message for a method without a layout. These are the methods for health and reflection.
 const UNKNOWN_MESSAGE_BYTES_MAX: usize = 16 << 10;
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");

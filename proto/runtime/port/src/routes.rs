@@ -5,16 +5,14 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use futures::future::BoxFuture;
+use flotilla_proto::HttpFuture;
 use tower::ServiceExt as _;
 
 /// The start of the paths of all public gRPC methods.
 pub const PUBLIC_PREFIX: &str = "/flotilla.v1.";
 
-/// The response of a gRPC service.
-pub type CallFuture = BoxFuture<'static, Result<Response<tonic::body::Body>, !>>;
 /// Starts a gRPC call, including the check of its caller.
-pub type CallHandler = Arc<dyn Fn(Request) -> CallFuture + Send + Sync>;
+pub type CallHandler = Arc<dyn Fn(Request) -> HttpFuture + Send + Sync>;
 
 /// The handlers of a port.
 #[derive(Clone)]
