@@ -106,17 +106,21 @@ def measure_edge(deployment, workload, queries, folder, vectors, payloads):
         shard.update(edge.UpdateOperation.upsert_points([edge.Point(key, vectors[key].tolist(), payloads[key]) for key in keys.tolist()]))
     shard.optimize()
     quantization = edge.QuantizationSearchParams(ignore=False, rescore=True, oversampling=2.0)
-    for ef in (32, 64, 100, 160):
+    efforts, measurements, recalls = (32, 64, 100, 160), [], []
+    for ef in efforts:
         params = edge.SearchParams(hnsw_ef=ef, quantization=quantization)
         requests = [edge.SearchRequest(edge.Query.Nearest(query.tolist()), limit=10, params=params, with_payload=True) for query in queries]
         fields = {"collection": "c", "limit": 10, "with_payload": True, "ef": ef}
         messages = [search_pb2.SearchRequest(vector=record_pb2.Vector(values=query), **fields).SerializeToString() for query in queries]
         served = functools.partial(deployment.call, SEARCH, messages)
-        embedded = lambda: [shard.search(request) for request in requests]
-        ours, theirs = in_turns([(clock_of(deployment), served), (time.process_time, embedded)], len(queries))
+        embedded = lambda requests=requests: [shard.search(request) for request in requests]
+        measurements += [(clock_of(deployment), served), (time.process_time, embedded)]
         found = [[hit.record.key.number for hit in search_pb2.SearchResponse.FromString(response).hits] for response in served()]
-        edge_recall = recall([[hit.id for hit in hits] for hits in embedded()], workload)
-        report(ef=ef, server=ours, recall=str(recall(found, workload)), edge=theirs, edge_recall=str(edge_recall))
+        recalls.append((recall(found, workload), recall([[hit.id for hit in hits] for hits in embedded()], workload)))
+    # Equal recalls need different efforts, so all efforts take turns.
+    micros = in_turns(measurements, len(queries))
+    for ef, ours, theirs, (our_recall, edge_recall) in zip(efforts, micros[::2], micros[1::2], recalls):
+        report(ef=ef, server=ours, recall=str(our_recall), edge=theirs, edge_recall=str(edge_recall))
     shard.close()
 
 
