@@ -60,7 +60,7 @@ class Server:
 
 
 def load(args, server):
-    """Imports the rows. Returns the duration, and the disk usage after all background work."""
+    """Imports the rows. Returns the duration."""
     to = f"http://{server.address}"
     fields = [word for name, kind in FIELDS.items() for word in ("--field", f"{name}:{kind}")]
     subprocess.run([args.bin, "collections", "create", "t", "--to", to, "--partitions", str(args.partitions), *fields], check=True)
@@ -74,12 +74,17 @@ def load(args, server):
         time.sleep(1)
         if cpu(server.process.pid) - before < 20_000_000:
             break
+    return dict(load_s_wall=wall, load_s_cpu=cpu_s)
+
+
+def disk_usage(server):
+    """Call it after the queries: the server writes the last records to segments only after a pause."""
     # The log is counted separately, as for PostgreSQL, because log files are preallocated and reused.
     sizes = {True: 0, False: 0}
     for path, _, names in os.walk(server.folder):
         is_log = os.path.relpath(path, server.folder).split(os.sep)[0] == "log"
         sizes[is_log] += sum(os.stat(os.path.join(path, name)).st_blocks * 512 for name in names)
-    return dict(load_s_wall=wall, load_s_cpu=cpu_s, disk_bytes=sizes[False], log_bytes=sizes[True])
+    return dict(disk_bytes=sizes[False], log_bytes=sizes[True])
 
 
 def queries(pb):
@@ -248,6 +253,7 @@ def main():
             loaded = load(args, server)
             measure_server = lambda *peer: measure(server, pb, params, *peer)
             peer, results = ({}, measure_server()) if args.skip_peer else measure_with_postgres(args, bench, measure_server)
+            loaded |= disk_usage(server)
         finally:
             server.close()
     rows = bench.N
