@@ -10,7 +10,7 @@ use flotilla_meta::catalogue::Change;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::limits::{
-    JOINT_PARTITIONS_MAX, LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX,
+    JOINT_PARTITIONS_MAX, LAG_MS_MAX, LIMIT_MAX, PARTITION_BATCH_MAX, UNKNOWN_FIELDS_MAX,
 };
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::{check_max, check_path};
@@ -171,7 +171,7 @@ impl ShardService {
     ) -> Result<Vec<shard::SearchResponse>, ApiError> {
         let shard::SearchBatchRequest { target, searches, view, other_targets } = request;
         let others = other_targets.len();
-        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len())?;
+        check_max("searches", "searches", PARTITION_BATCH_MAX, searches.len())?;
         check_max(
             "other_targets",
             "partitions",

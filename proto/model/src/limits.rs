@@ -55,8 +55,10 @@ pub const EXPIRES_AT_MS_MAX: u64 = 253_402_300_799_999;
 pub const TTL_MS_MAX: u64 = 3_155_760_000_000;
 /// Maximum number of searches of a batch.
 pub const SEARCHES_MAX: usize = 1_000;
-/// Searches in one call from a router to a partition.
+/// Searches of one query in one call from a router to a partition, and short searches in one pass.
 pub const PARTITION_SEARCHES_MAX: usize = 8;
+/// Searches of a batch in one such call, and scans in one pass. Larger matrix products are hardly faster.
+pub const PARTITION_BATCH_MAX: usize = 64;
 /// Maximum number of partitions that a node searches together.
 pub const JOINT_PARTITIONS_MAX: usize = 64;
 /// Maximum `limit` of a search, and maximum `offset + limit`.

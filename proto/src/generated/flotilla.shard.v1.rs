@@ -691,7 +691,7 @@ pub struct SearchRequest {
     #[prost(message, optional, tag = "14")]
     pub shared_query: ::core::option::Option<crate::shared_query::SharedQuery>,
 }
-/// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
+/// Up to 64 searches of the same partition, which all use one view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchRequest {
     #[prost(message, optional, tag = "1")]

@@ -250,18 +250,7 @@ impl Router {
         collection: Option<&str>,
         deadline: Deadline,
     ) -> Result<(Permit<'_>, Option<ForecastEntry<'_>>), Status> {
-        let mut pending = None;
-        let mut arrival = Arrival::New;
-        if let Some(steps) = scope.steps() {
-            // The first step holds the lock until it has a result, so that the others wait for it.
-            let admission = steps.admission.lock().await;
-            match admission.clone() {
-                None => pending = Some(admission),
-                Some(Ok(())) => arrival = Arrival::Admitted,
-                Some(Err(status)) => return Err(status),
-            }
-        }
-        let permit = async {
+        let acquire = |arrival| async move {
             if let member @ Some(_) = scope.member() {
                 self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
             }
@@ -272,11 +261,20 @@ impl Router {
             let forecast = forecast.transpose()?;
             Ok((self.admission.acquire_as(arrival, operation.class, deadline).await?, forecast))
         };
-        let permit: Result<_, Status> = permit.await;
-        if let Some(mut pending) = pending {
-            *pending = Some(permit.as_ref().map(|_| ()).map_err(Status::clone));
+        let Some(steps) = scope.steps() else { return acquire(Arrival::New).await };
+        // The other steps wait for the result of the first one, and then continue together.
+        let mut first_permit = None;
+        let admission = steps.admission.get_or_init(|| {
+            Box::pin(async {
+                first_permit = Some(acquire(Arrival::New).await?);
+                Ok(())
+            })
+        });
+        admission.await.clone()?;
+        match first_permit {
+            Some(permit) => Ok(permit),
+            None => acquire(Arrival::Admitted).await,
         }
-        permit
     }
 
     /// Binds a step to the collection that its name had at the start of the request. Does nothing for a

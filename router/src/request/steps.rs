@@ -11,15 +11,15 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::ApiError;
-use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
 use tonic::Status;
 
 /// The state that the steps of one request share. A call is a step if its extensions contain an
 /// `Arc<RequestSteps>`.
 #[derive(Debug, Default)]
 pub struct RequestSteps {
-    /// The result of the admission; `None` before the first step has one.
-    pub(super) admission: Mutex<Option<Result<(), Status>>>,
+    /// The result of the admission, once the first step has one.
+    pub(super) admission: OnceCell<Result<(), Status>>,
     /// The estimated tokens of all calls to models.
     pub(super) model_tokens: AtomicU64,
     /// The same with a minimum for each reranked hit.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use flotilla_model::Violation;
 use flotilla_model::limits::{
-    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, RERANKED_HIT_TOKENS_MIN,
-    RERANKED_HITS_DEFAULT, RERANKED_HITS_MAX, SEARCHES_MAX,
+    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_BATCH_MAX, PARTITION_SEARCHES_MAX,
+    RERANKED_HIT_TOKENS_MIN, RERANKED_HITS_DEFAULT, RERANKED_HITS_MAX, SEARCHES_MAX,
 };
 use flotilla_proto::api_error::{invalid, rewrite_status};
 use flotilla_proto::convert::check_model_query;
@@ -25,15 +25,13 @@ use super::queries::search_with;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
-use crate::query::batch_calls::BatchCalls;
+use crate::query::batch_calls::{BatchCalls, StartLine};
 use crate::query::model_results::QueryVectors;
 use crate::query::search::SharedWork;
 use crate::request::model_budget::check_request_tokens;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
-/// Number of searches that run together on the same task. Several tasks use several threads.
-const SEARCHES_PER_TASK: usize = PARTITION_SEARCHES_MAX;
 /// Maximum number of tasks of one call that run at once. Each of their searches has its own admission permit.
 const CONCURRENT_TASKS_MAX: usize = 4;
 
@@ -71,10 +69,12 @@ pub(crate) async fn search_batch(
     let scope = Arc::new(scope.for_steps());
     let vectors = Arc::new(collect_texts(&searches));
     let count = searches.len();
+    // Several tasks use several threads, and the searches of one task share a matrix product.
+    let per_task = count.div_ceil(CONCURRENT_TASKS_MAX).clamp(PARTITION_SEARCHES_MAX, PARTITION_BATCH_MAX);
     let mut searches = searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
-    for _ in 0..count.div_ceil(SEARCHES_PER_TASK) {
-        let group: Vec<(usize, SearchMessage)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
+    for _ in 0..count.div_ceil(per_task) {
+        let group: Vec<(usize, SearchMessage)> = searches.by_ref().take(per_task).collect();
         let responses = run_searches(router.clone(), scope.clone(), vectors.clone(), group, deadline);
         // A new task would not belong to the trace of the call.
         groups.push(if flotilla_trace::is_traced() {
@@ -101,12 +101,16 @@ async fn run_searches(
     let shared = BatchCalls::default();
     let vectors = &*vectors;
     let calls = (searches.len() > 1).then_some(&shared);
+    let start_line = &StartLine::new(searches.len());
     let running = searches.into_iter().map(|(n, message)| async move {
         let vectors = vectors
             .get(&message.options.collection)
             .and_then(|vectors| vectors.get(&message.options.vector_name));
         let shared = SharedWork { calls, vectors };
-        let search = |router, request, deadline| search_with(router, request, deadline, shared);
+        let search = |router, request, deadline| async move {
+            start_line.arrive().await;
+            search_with(router, request, deadline, shared).await
+        };
         let result = router.run_as(Operation::read("search"), scope, message, deadline, accept, search).await;
         result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
