@@ -15,9 +15,6 @@ pub(super) struct GpuArgs {
     /// A part of the name of the device; default: the best device that is not software
     #[arg(long)]
     device: Option<String>,
-    /// Maximum size of all buffers on the device, in MiB
-    #[arg(long, default_value_t = 1_024)]
-    memory_mb: u32,
     /// File with the vectors; default: random vectors with 384 dimensions
     #[arg(long, requires = "queries")]
     vectors: Option<PathBuf>,
@@ -30,8 +27,8 @@ pub(super) struct GpuArgs {
     /// Maximum number of queries
     #[arg(long, default_value = "64")]
     query_count: NonZeroUsize,
-    /// Queries per call; a server uses up to 8
-    #[arg(long, default_value = "8")]
+    /// Queries per call; a server combines up to 64 of one request
+    #[arg(long, default_value = "64")]
     batch: NonZeroUsize,
     /// Hits per query
     #[arg(long, default_value_t = 10)]

@@ -41,6 +41,7 @@ mod file_check;
 mod folding;
 mod offloading;
 mod permits;
+mod preloading;
 mod reclaim;
 mod releasing;
 mod sealing;
@@ -501,6 +502,7 @@ impl WorkerState {
         while self.step(Track::Merging, WorkerState::merge_next).await? {
             self.notify_progress();
         }
+        self.preload().await?;
         self.verify_if_due().await
     }
 

@@ -12,6 +12,8 @@ const ROWS: u64 = 1_000;
 const DIMS: usize = 131;
 /// The first records have the same vector.
 const COPIES: u64 = 70;
+/// A code is padded to 64 values, and has 16 bytes of terms.
+const CODE_BYTES: u64 = 192 + 16;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const SCANS: &str = r#"gpu_operations_total{kind="scan"}"#;
 
@@ -91,28 +93,29 @@ async fn results_equal_those_without_a_gpu() {
     let gpu = Database::start("device: llvmpipe, force: true").await;
     let plain = Database::start("device: none").await;
     assert_eq!(gpu.metric("gpu_active"), 1, "the test needs mesa-vulkan-drivers: {}", gpu.server.log());
-    assert!(gpu.metric(r#"gpu_operations_total{kind="product"}"#) > 0, "the index build uses the device");
+    let segment_bytes = (1_024 + 512) * CODE_BYTES;
+    let loaded = eventually("both vectors are on the device before any search", TIMEOUT, async || {
+        (gpu.transferred() == [segment_bytes, 0, 0]).then_some(())
+    });
+    loaded.await.unwrap();
 
     let batch: Vec<Search> = (0..20).map(|seed| search(seed).exact()).collect();
-    let vector_bytes = 4 * DIMS as u64;
     for queries in [20, 40] {
         assert_eq!(gpu.hits(&batch, "gpu").await, plain.hits(&batch, "exact").await);
-        let [segment_bytes, query_bytes, finalist_bytes] = gpu.transferred();
-        assert_eq!(segment_bytes, 8 + ROWS * vector_bytes, "uploaded once");
-        assert!(query_bytes < queries * (32 + vector_bytes), "queries share calls: {query_bytes}");
-        assert_eq!(finalist_bytes, queries * (8 + 4 * (2 * 10 + 32)));
+        assert_eq!(gpu.transferred(), [segment_bytes, queries * CODE_BYTES, queries * (8 + 64 * 12)]);
     }
-    for tier in ["hot", "warm"] {
-        assert!(gpu.metric(&format!(r#"vector_tier_bytes{{tier="{tier}"}}"#)) >= ROWS * vector_bytes);
-    }
+    assert!(gpu.metric(r#"gpu_operations_total{kind="submission"}"#) < 20, "searches share submissions");
+    assert_eq!(gpu.metric(r#"vector_tier_bytes{tier="hot"}"#), segment_bytes);
+    let warm = |database: &Database| database.metric(r#"vector_tier_bytes{tier="warm"}"#);
+    assert_eq!(warm(&plain), warm(&gpu) + 1_024 * CODE_BYTES, "the processor has its own codes");
 
-    // A single search uses the index, and its reference for the recall uses the device.
-    gpu.client.search("c", search(0)).await.unwrap();
+    // A search without options is exact on the device. Its reference for the recall uses the device too.
+    assert_eq!(gpu.hits(&[search(0)], "gpu").await, plain.hits(&batch[..1], "exact").await);
     let measured = eventually("the recall is measured", TIMEOUT, async || {
         (gpu.metric("recall_samples") == 1).then_some(())
     });
     measured.await.unwrap();
-    assert_eq!(gpu.metric(SCANS), 41);
+    assert_eq!(gpu.metric(SCANS), 42);
 
     let deleted = plain.hits(&batch[..2], "exact").await;
     for database in [&gpu, &plain] {
@@ -130,9 +133,12 @@ async fn results_equal_those_without_a_gpu() {
     assert_eq!(gpu.hits(&mixed, "gpu").await, plain.hits(&mixed, "exact").await);
     assert_eq!(gpu.hits(&mixed[..1], "gpu").await, plain.hits(&mixed[..1], "exact").await);
 
-    let tied = [Search::new(unit_vector(COPIES, DIMS)).vector_name("default").exact().explain()];
-    assert_eq!(gpu.hits(&tied, "exact").await, plain.hits(&tied, "exact").await);
-    assert_eq!(gpu.metric(r#"gpu_fallbacks_total{reason="ties"}"#), 1);
+    // These have more ties than the first attempt has finalists.
+    let tied =
+        [unit_vector(COPIES, DIMS), vec![0.0; DIMS]].map(|vector| Search::new(vector).exact().explain());
+    let tied = tied.into_iter().zip(["default", "some"]).map(|(search, name)| search.vector_name(name));
+    let tied: Vec<Search> = tied.collect();
+    assert_eq!(gpu.hits(&tied, "gpu").await, plain.hits(&tied, "exact").await);
 
     gpu.client.clone().with_permanent_deletes(true).delete_collection("c").await.unwrap();
     let freed = eventually("the segment has left the device", TIMEOUT, async || {
@@ -145,13 +151,10 @@ async fn results_equal_those_without_a_gpu() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_works_without_its_device() {
-    for (settings, reason) in [("device: absent", "no_device"), ("device: llvmpipe, memory_mb: 0", "memory")]
-    {
-        let database = Database::start(settings).await;
-        assert_eq!(database.hits(&[search(0).exact()], "exact").await.len(), 10);
-        assert_eq!(database.metric("gpu_active"), 0);
-        assert_eq!(database.metric(&format!(r#"gpu_fallbacks_total{{reason="{reason}"}}"#)), 1);
-        let log = database.server.terminate().unwrap();
-        assert_eq!(log.matches("using the processor").count(), 1, "{log}");
-    }
+    let database = Database::start("device: absent").await;
+    assert_eq!(database.hits(&[search(0).exact()], "exact").await.len(), 10);
+    assert_eq!(database.metric("gpu_active"), 0);
+    assert_eq!(database.metric(r#"gpu_fallbacks_total{reason="no_device"}"#), 1);
+    let log = database.server.terminate().unwrap();
+    assert_eq!(log.matches("using the processor").count(), 1, "{log}");
 }

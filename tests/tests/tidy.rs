@@ -230,6 +230,8 @@ fn unsafe_code_is_confined() {
         "node/index/src/distance/",
         "node/env/src/segment_file.rs",
         "proto/runtime/platform/",
+        // wgpu declares cooperative matrices and shaders without checks of their positions as unsafe.
+        "node/gpu/src/kernels.rs",
         // `GlobalAlloc` is an unsafe trait. The implementation only counts and forwards.
         "proto/meter/src/allocator.rs",
         // Declares one function of the allocator.

@@ -71,7 +71,7 @@ async fn serve(config: &Config, port: u16) -> anyhow::Result<()> {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         threads => threads,
     };
-    let device = crate::gpu::open(&config.gpu);
+    let device = crate::gpu::open(&config.gpu, config.memory_limit());
     device.log_selection();
     let service = BuilderService::new(threads, config.memory_limit(), device);
     let routes =

@@ -96,7 +96,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) -> 
         node.threads = config.performance.threads;
         node.store.index_threads = config.performance.threads;
     }
-    node.device = crate::gpu::open(&config.gpu);
+    node.device = crate::gpu::open(&config.gpu, config.memory_limit());
     node.builders = config.builder_addresses();
     node.log.sync = config.storage.sync;
     node.log.lanes = config.log.lanes;

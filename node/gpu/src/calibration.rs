@@ -1,56 +1,29 @@
-//! Measures the speed of the device and of one core at the start, including all transfers.
+//! Measures the [`Speed`] of the device and of one core at the start. The content of the rows does not matter
+//! for it, so they are zeros, which need no upload.
 
 use std::hint::black_box;
 use std::time::Instant;
 
+use flotilla_index::byte_vectors::{BoundTerms, ByteVectors};
 use flotilla_index::distance::matrix::PackedMatrix;
-use flotilla_index::{Device as _, Processor};
+use flotilla_index::residency::{CHUNK_ROWS, code_bytes};
 
-use crate::Hardware;
 use crate::fallback::Fallback;
-use crate::metric::Format;
-use crate::sample::{Sample, random_bytes};
-use crate::scan::TILE_QUERIES;
+use crate::hardware::Hardware;
+use crate::pages::Page;
+use crate::scan::finalist_count;
+use crate::speed::Speed;
+use crate::task::Task;
 
-const DIMS: usize = 384;
-/// The duration of a call with this number of rows is the latency.
-const FEW_ROWS: usize = 64;
-const SCAN_ROWS: usize = 16_384;
-/// The sizes of a large product in an index build.
-const LEFT_ROWS: usize = 2_048;
-const RIGHT_ROWS: usize = 256;
-/// The first run includes the upload, and the fastest one counts.
-const RUNS: usize = 3;
-
-/// Linear models of the duration of a call, in seconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Speed {
-    pub latency: f64,
-    pub device_per_unit: f64,
-    pub processor_per_unit: f64,
-}
-
-impl Speed {
-    fn new(latency: f64, device_seconds: f64, processor_seconds: f64, units: usize) -> Speed {
-        // The difference is mostly noise on a fast device, so it has a lower limit.
-        let device_per_unit = (device_seconds - latency).max(device_seconds / 8.0) / units as f64;
-        Speed { latency, device_per_unit, processor_per_unit: processor_seconds / units as f64 }
-    }
-
-    /// Whether the device finishes first, if it must run `calls_ahead` similar calls before.
-    pub fn is_faster(&self, device_units: f64, processor_units: f64, calls_ahead: usize) -> bool {
-        let seconds = self.latency + self.device_per_unit * device_units;
-        seconds * ((calls_ahead + 1) as f64) < self.processor_per_unit * processor_units
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Calibration {
-    /// By format. The unit is one word of a row for one query.
-    pub scans: [Speed; 3],
-    /// The unit is one multiplication.
-    pub product: Speed,
-}
+const WIDTH: usize = 768;
+const QUERIES: usize = 256;
+const FEW_ROWS: usize = 256;
+const PAGES: usize = 5;
+/// A page grows until a batch takes this long, or until it has [`ROWS_MAX`] rows. It then exceeds the caches.
+const SECONDS_MIN: f64 = 0.004;
+const ROWS_MAX: usize = 1 << 19;
+/// The first run clears the buffers, and the fastest one counts.
+const RUNS: usize = 4;
 
 pub(crate) struct Calibrator<'a> {
     pub hardware: &'a Hardware,
@@ -58,12 +31,34 @@ pub(crate) struct Calibrator<'a> {
 }
 
 impl Calibrator<'_> {
-    pub fn run(&self) -> Result<Calibration, Fallback> {
-        let mut scans = [Speed::default(); 3];
-        for format in Format::ALL {
-            scans[format as usize] = self.scan_speed(format)?;
+    pub fn run(&self) -> Result<Speed, Fallback> {
+        let lone = self.device_seconds(1, FEW_ROWS, 1)?;
+        // A difference is mostly noise on a fast device, so it has a lower limit.
+        let beyond = |seconds: f64, base: f64| (seconds - base).max(seconds / 16.0);
+        let page = beyond(self.device_seconds(PAGES, FEW_ROWS, 1)?, lone) / (PAGES - 1) as f64;
+        let small_batch = self.device_seconds(1, FEW_ROWS, QUERIES)?;
+        let rows_max = ROWS_MAX.min(Page::rows_max(&self.hardware.driver, WIDTH));
+        let mut rows = FEW_ROWS;
+        let mut batch = small_batch;
+        while batch < SECONDS_MIN + small_batch
+            && 2 * rows <= rows_max
+            && code_bytes(2 * rows, WIDTH) <= self.hardware.resident_bytes_max
+        {
+            match self.device_seconds(1, 2 * rows, QUERIES) {
+                Err(Fallback::OverBudget) => break,
+                seconds => batch = seconds?,
+            }
+            rows *= 2;
         }
-        Ok(Calibration { scans, product: self.product_speed()? })
+        let bytes = (rows * WIDTH) as f64;
+        Ok(Speed {
+            latency: beyond(lone, page),
+            page,
+            query: beyond(small_batch, lone) / QUERIES as f64,
+            byte: beyond(self.device_seconds(1, rows, 1)?, lone) / bytes,
+            multiplication: beyond(batch, small_batch) / (bytes * QUERIES as f64),
+            processor_multiplication: self.processor_multiplication()?,
+        })
     }
 
     fn seconds<T>(&self, mut work: impl FnMut() -> Result<T, Fallback>) -> Result<f64, Fallback> {
@@ -76,35 +71,32 @@ impl Calibrator<'_> {
         Ok(fastest)
     }
 
-    fn scan_speed(&self, format: Format) -> Result<Speed, Fallback> {
-        let fitting_rows = self.hardware.pool.resident_bytes_max() as usize / 2 / (DIMS * size_of::<f32>());
-        let [vectors, few, many] = [TILE_QUERIES, FEW_ROWS, SCAN_ROWS.min(fitting_rows)]
-            .map(|rows| Sample::random(rows, DIMS, format.dot_product(), rows as u64));
-        let few = few.block().map_err(|_| Fallback::Unsupported)?;
-        let many = many.block().map_err(|_| Fallback::Unsupported)?;
-        let queries = vectors.queries(26);
-        Ok(Speed::new(
-            self.seconds(|| self.hardware.scan(few, &queries))?,
-            self.seconds(|| self.hardware.scan(many, &queries))?,
-            self.seconds(|| Ok(Processor.scan(many, &queries)))?,
-            many.rows.len() * many.rows.dims() * queries.len(),
-        ))
+    fn device_seconds(&self, pages: usize, rows: usize, queries: usize) -> Result<f64, Fallback> {
+        let zeros = ByteVectors {
+            width: WIDTH,
+            bytes: vec![0; queries * WIDTH],
+            terms: vec![BoundTerms::default(); queries],
+        };
+        let mut tasks = Vec::new();
+        for _ in 0..pages {
+            let page = Page::allocate(&self.hardware.driver, 0..rows, WIDTH)?;
+            tasks.extend(Task::for_each_query(&page, zeros.clone(), finalist_count(10)));
+        }
+        if !self.hardware.fits(&tasks[0]) {
+            return Err(Fallback::OverBudget);
+        }
+        self.seconds(|| self.hardware.select(&tasks))
     }
 
-    fn product_speed(&self) -> Result<Speed, Fallback> {
-        let bytes = random_bytes(LEFT_ROWS * DIMS, 1);
-        let matrix = PackedMatrix::new(&bytes[..RIGHT_ROWS * DIMS], DIMS);
-        let left: Vec<&[i8]> = bytes.chunks(DIMS).collect();
+    fn processor_multiplication(&self) -> Result<f64, Fallback> {
+        let bytes = vec![1; CHUNK_ROWS * WIDTH];
+        let matrix = PackedMatrix::new(&bytes, WIDTH);
+        let left: Vec<&[i8]> = bytes.chunks(WIDTH).take(64).collect();
         let mut products = Vec::new();
-        Ok(Speed::new(
-            self.seconds(|| self.hardware.multiply(&matrix, &left[..1], &mut products))?,
-            self.seconds(|| self.hardware.multiply(&matrix, &left, &mut products))?,
-            self.seconds(|| {
-                // Builds multiply few rows at a time, so that their products stay in the cache.
-                left.chunks(FEW_ROWS).for_each(|left| Processor.multiply(&matrix, left, &mut products));
-                Ok(())
-            })?,
-            LEFT_ROWS * RIGHT_ROWS * DIMS,
-        ))
+        let seconds = self.seconds(|| {
+            matrix.multiply(&left, black_box(&mut products));
+            Ok(())
+        })?;
+        Ok(seconds / (left.len() * bytes.len()) as f64)
     }
 }

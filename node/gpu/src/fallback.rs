@@ -11,14 +11,12 @@ pub(crate) enum Fallback {
     WrongResult(String),
     #[error("the GPU was lost: {0}")]
     Lost(String),
-    #[error("the GPU has less free memory than gpu.memory_mb")]
+    #[error("the GPU has no free memory for a submission")]
     OutOfMemory,
-    #[error("the data does not fit into gpu.memory_mb")]
+    #[error("the data does not fit into the free memory of the GPU, or into gpu.memory_mb")]
     OverBudget,
     #[error("the upload of the segment is not complete")]
     Uploading,
-    #[error("other calls occupy the GPU")]
-    Busy,
     #[error("the kernels do not support the vectors")]
     Unsupported,
     #[error("rows beyond the finalists may be tied with the hits")]
@@ -34,7 +32,6 @@ impl Fallback {
             Self::Lost(_) => "lost",
             Self::OutOfMemory | Self::OverBudget => "memory",
             Self::Uploading => "uploading",
-            Self::Busy => "busy",
             Self::Unsupported => "unsupported",
             Self::Ties => "ties",
         }
@@ -43,6 +40,10 @@ impl Fallback {
     /// Whether the device must not be used again.
     pub fn is_permanent(&self) -> bool {
         matches!(self, Self::WrongResult(_) | Self::Lost(_) | Self::OutOfMemory)
+    }
+
+    pub fn wrong_scan() -> Fallback {
+        Fallback::WrongResult("a scan".to_owned())
     }
 
     /// Joins the lines of a message of wgpu, for the log.

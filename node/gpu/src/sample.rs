@@ -1,6 +1,6 @@
-//! Vectors for the self-test, the calibration and benchmarks.
+//! Vectors for the self-test and for benchmarks.
 
-use flotilla_index::{BlockQuery, DeviceSlot, Distance, InvalidShape, PackedMetric, Rows, VectorBlock};
+use flotilla_index::{CodeSlots, Distance, InvalidShape, PackedMetric, Rows, ScanQuery, VectorBlock};
 use half::f16;
 
 /// The distances that the kernels support.
@@ -37,7 +37,7 @@ pub struct Sample {
     words: Vec<f32>,
     row_words: usize,
     distance: Distance,
-    slot: DeviceSlot,
+    slots: CodeSlots,
 }
 
 impl Sample {
@@ -57,7 +57,7 @@ impl Sample {
                 _ => packed.copy_from_slice(row),
             }
         }
-        Sample { words, row_words, distance, slot: DeviceSlot::new() }
+        Sample { words, row_words, distance, slots: CodeSlots::default() }
     }
 
     /// Packs [`random_values`].
@@ -73,15 +73,15 @@ impl Sample {
         Ok(VectorBlock {
             rows: Rows::new(&self.words, self.row_words)?,
             distance: self.distance,
-            slot: &self.slot,
+            slots: &self.slots,
         })
     }
 
-    /// Returns the vectors as queries without a filter.
-    pub fn queries(&self, k: usize) -> Vec<BlockQuery<'_>> {
+    /// Returns the vectors as queries of one block, without a filter.
+    pub fn queries(&self, k: usize) -> Vec<ScanQuery<'_>> {
         self.words
             .chunks_exact(self.row_words)
-            .map(|vector| BlockQuery { vector, k, accepted: None })
+            .map(|vector| ScanQuery { vector, k, accepted: vec![None] })
             .collect()
     }
 }

@@ -1,206 +1,181 @@
-//! Exact search of a resident block.
+//! Exact search of resident blocks.
 //!
-//! The device computes all distances, and returns the rows below a **threshold**: at most `2 * k`
-//! **finalists**. The processor scores them again. If the threshold minus the [error bound](crate::metric)
-//! exceeds the distance of the last hit, no other row can be a hit or tied with one.
+//! The device returns the finalists of each page, and the processor scores the most promising ones exactly.
+//! The hits are certain if they are nearer than the threshold of each page. Otherwise the search is repeated
+//! with more finalists.
 
-use flotilla_index::neighbor::from_ordered;
-use flotilla_index::{Bitset, BlockQuery, Neighbor, PackedMetric, Stats, VectorBlock, VectorQuery};
+use std::sync::Arc;
 
-use crate::Hardware;
+use flotilla_index::block_scan::ScanShortlist;
+use flotilla_index::byte_vectors::{ByteVectors, Finalists};
+use flotilla_index::quantizer::QueryBounds;
+use flotilla_index::residency::BlockCodes;
+use flotilla_index::{Bitset, ScanHits, ScanQuery, VectorBlock};
+
 use crate::fallback::Fallback;
-use crate::metric::Metric;
-use crate::pool::Purpose;
-use crate::residency::{BlockCopy, Residency};
+use crate::hardware::Hardware;
+use crate::pages::Pages;
+use crate::task::Task;
 
-// The shaders define the same sizes.
-pub(crate) const TILE_QUERIES: usize = 8;
-const TILE_ROWS: usize = 64;
-const GROUP_KEYS: usize = 4_096;
-const BATCH_HEADER_WORDS: usize = 4;
-const QUERY_FIELDS: usize = 4;
-const SELECTION_WORDS: usize = 3 + 256;
-const RESULT_HEADER_WORDS: usize = 2;
-const REJECTED: u32 = u32::MAX;
+/// The factors of [`finalist_count`] in the first and in the second attempt.
+const ATTEMPT_FACTORS: [usize; 2] = [1, 16];
 
-/// These limits keep a submission short, because drivers reset a device that is busy for seconds.
-const PASS_QUERIES_MAX: usize = 32;
-const SUBMISSION_PAGES_MAX: usize = 4;
+/// Returns the number of finalists per page for `k` hits. Only searches with equal numbers share a pass.
+pub(crate) fn finalist_count(k: usize) -> usize {
+    (2 * k.min(1 << 24) + 32).next_power_of_two()
+}
 
-/// The answer of the device to one query.
-pub(crate) struct Finalists {
-    rows: Vec<u32>,
-    /// The lowest key of all other rows.
-    threshold: u32,
-    row_norm_max: f32,
+/// The queries of a call, encoded for one block.
+struct EncodedQueries {
+    codes: Arc<BlockCodes<Pages>>,
+    bytes: Arc<ByteVectors>,
+    bounds: Vec<Option<QueryBounds>>,
 }
 
 pub(crate) struct BlockScan<'a> {
-    pub hardware: &'a Hardware,
-    pub block: VectorBlock<'a>,
-    pub metric: Metric,
+    hardware: &'a Hardware,
+    blocks: &'a [VectorBlock<'a>],
+    queries: &'a [ScanQuery<'a>],
+    /// By block.
+    encoded: Vec<EncodedQueries>,
 }
 
-impl BlockScan<'_> {
-    /// Returns the finalists of each query, in as many passes as the memory requires.
-    pub fn select(
+impl<'a> BlockScan<'a> {
+    pub fn new(
+        hardware: &'a Hardware,
+        blocks: &'a [VectorBlock<'a>],
+        queries: &'a [ScanQuery<'a>],
+    ) -> Result<BlockScan<'a>, Fallback> {
+        let encoded = blocks.iter().map(|block| {
+            let codes = hardware.residency.codes(*block).ok_or(Fallback::Uploading)?;
+            let (bytes, bounds) = codes.quantizer.queries(queries.iter().map(|query| query.vector));
+            Ok(EncodedQueries { codes, bytes: Arc::new(bytes), bounds })
+        });
+        Ok(BlockScan { hardware, blocks, queries, encoded: encoded.collect::<Result<_, _>>()? })
+    }
+
+    /// Returns the hits of each query, or the reason why it has none. Fails if the device has failed.
+    pub fn run(&self) -> Result<Vec<Result<ScanHits, Fallback>>, Fallback> {
+        let mut results = vec![Err(Fallback::Ties); self.queries.len()];
+        for factor in ATTEMPT_FACTORS {
+            let mut filters = Vec::new();
+            let mut tasks = Vec::new();
+            // Each query with the block of each of its tasks.
+            let mut open = Vec::new();
+            for (query, result) in results.iter_mut().enumerate() {
+                if *result == Err(Fallback::Ties) {
+                    match self.tasks(query, factor, &mut filters) {
+                        Ok(own) => open.push((
+                            query,
+                            Vec::from_iter(own.into_iter().map(|(block, task)| {
+                                tasks.push(task);
+                                block
+                            })),
+                        )),
+                        Err(fallback) => *result = Err(fallback),
+                    }
+                }
+            }
+            let mut finalists = self.hardware.select(&tasks)?.into_iter();
+            let mut stats = self.hardware.driver.stats.lock();
+            stats.query_bytes += transferred_bytes(&tasks, &filters);
+            stats.finalist_bytes += tasks.iter().map(|task| 4 * task.result_words() as u64).sum::<u64>();
+            drop(stats);
+            for (query, blocks) in open {
+                let pages: Vec<_> = blocks.into_iter().zip(&mut finalists).collect();
+                results[query] = self.hits(query, &pages)?;
+            }
+        }
+        let answered = results.iter().flatten().count();
+        self.hardware.driver.stats.lock().scans += (answered * self.blocks.len()) as u64;
+        Ok(results)
+    }
+
+    /// Returns the tasks of a query, each with its block. Equal sets share their entry in `filters`.
+    fn tasks(
         &self,
-        residency: &mut Residency,
-        queries: &[BlockQuery<'_>],
-    ) -> Result<Vec<Finalists>, Fallback> {
-        let result_words = queries.iter().map(|query| self.result_words(query)).max().unwrap_or(0);
-        let input_words = BATCH_HEADER_WORDS + QUERY_FIELDS + self.block.rows.dims() + self.bitmap_words();
-        let query_words = input_words + self.block.rows.len() + SELECTION_WORDS + 2 * result_words;
-        let pass_len = (self.hardware.pool.call_words_max() / query_words).min(PASS_QUERIES_MAX);
-        if pass_len == 0 {
-            return Err(Fallback::OverBudget);
-        }
-        let state = residency.load(self.hardware, self.block, self.metric)?;
-        let copy = state.copy.lock();
-        let mut finalists = Vec::with_capacity(queries.len());
-        for pass in queries.chunks(pass_len) {
-            let results = self.run_pass(&copy, pass)?;
-            let mut start = 0;
-            for query in pass {
-                let result = &results[start..][..self.result_words(query)];
-                let rows = result[RESULT_HEADER_WORDS..].get(..result[1] as usize).ok_or_else(wrong_scan)?;
-                finalists.push(Finalists {
-                    rows: rows.to_vec(),
-                    threshold: result[0],
-                    row_norm_max: copy.norm_max,
-                });
-                start += result.len();
+        query: usize,
+        factor: usize,
+        filters: &mut Vec<BlockFilter<'a>>,
+    ) -> Result<Vec<(usize, Task)>, Fallback> {
+        let ScanQuery { k, accepted, .. } = &self.queries[query];
+        let mut tasks = Vec::new();
+        for (block, (encoded, accepted)) in self.encoded.iter().zip(accepted).enumerate() {
+            encoded.bounds[query].ok_or(Fallback::Unsupported)?;
+            let pages = &encoded.codes.store.list;
+            if accepted.is_some_and(|accepted| accepted.count() == 0) {
+                continue;
             }
-        }
-        Ok(finalists)
-    }
-
-    fn finalists_max(&self, query: &BlockQuery<'_>) -> usize {
-        query.k.saturating_mul(2).min(self.block.rows.len())
-    }
-
-    fn result_words(&self, query: &BlockQuery<'_>) -> usize {
-        RESULT_HEADER_WORDS + self.finalists_max(query)
-    }
-
-    fn bitmap_words(&self) -> usize {
-        self.block.rows.len().div_ceil(32)
-    }
-
-    /// Returns the structure of `batch.wgsl`. Queries with equal filters share one bitmap.
-    fn encode(&self, queries: &[BlockQuery<'_>]) -> Vec<u32> {
-        let rows = self.block.rows;
-        let is_angle = self.metric.function == PackedMetric::Angle;
-        let mut words =
-            vec![rows.dims() as u32, rows.len() as u32, queries.len() as u32, u32::from(is_angle)];
-        let mut bitmaps: Vec<&[u64]> = Vec::new();
-        let mut result_start = 0;
-        for query in queries {
-            let bitmap_start = query.accepted.map(Bitset::words).map_or(0, |bitmap| {
-                let position = bitmaps.iter().position(|other| *other == bitmap).unwrap_or_else(|| {
-                    bitmaps.push(bitmap);
-                    bitmaps.len() - 1
-                });
-                queries.len() * (QUERY_FIELDS + rows.dims()) + position * self.bitmap_words()
+            let filter = accepted.map(|accepted| {
+                filters.iter().position(|other| other.is(block, accepted)).unwrap_or_else(|| {
+                    let pages = pages.iter().map(|page| page.filter(accepted)).collect();
+                    filters.push(BlockFilter { block, accepted, pages });
+                    filters.len() - 1
+                })
             });
-            words.extend([self.finalists_max(query), result_start, bitmap_start].map(|field| field as u32));
-            words.push(self.metric.norm(query.vector).map_or(0.0, f32::recip).to_bits());
-            result_start += self.result_words(query);
+            for (number, page) in pages.iter().enumerate() {
+                let task = Task {
+                    page: page.clone(),
+                    queries: encoded.bytes.clone(),
+                    query,
+                    count: (factor * finalist_count(*k)).min(page.rows.len()),
+                    filter: filter.map(|filter| filters[filter].pages[number].clone()),
+                };
+                if !self.hardware.fits(&task) {
+                    return Err(Fallback::OverBudget);
+                }
+                tasks.push((block, task));
+            }
         }
-        for query in queries {
-            append_resized(&mut words, bytemuck::cast_slice(query.vector), rows.dims());
-        }
-        for bitmap in bitmaps {
-            append_resized(&mut words, bytemuck::cast_slice(bitmap), self.bitmap_words());
-        }
-        words
+        Ok(tasks)
     }
 
-    /// Returns the results of `select.wgsl`.
-    fn run_pass(&self, copy: &BlockCopy, queries: &[BlockQuery<'_>]) -> Result<Vec<u32>, Fallback> {
-        let Hardware { driver, pool, stats, .. } = self.hardware;
-        let input = self.encode(queries);
-        let mut output = vec![0_u32; queries.iter().map(|query| self.result_words(query)).sum()];
-        let batch = pool.acquire(Purpose::Scratch, input.len())?;
-        let keys = pool.acquire(Purpose::Scratch, queries.len() * self.block.rows.len())?;
-        let selections = pool.acquire(Purpose::Scratch, queries.len() * SELECTION_WORDS)?;
-        let results = pool.acquire(Purpose::Scratch, output.len())?;
-        let readback = pool.acquire(Purpose::Readback, output.len())?;
-        driver.queue.write_buffer(&batch, 0, bytemuck::cast_slice(&input));
-
-        let mut commands = driver.commands();
-        for (number, page) in (1_usize..).zip(&copy.pages) {
-            let tiles = [page.rows.len().div_ceil(TILE_ROWS), queries.len().div_ceil(TILE_QUERIES)];
-            driver.dispatch(
-                &mut commands,
-                driver.distances(self.metric),
-                &[&batch, &page.buffer, &keys],
-                tiles,
-            );
-            if number.is_multiple_of(SUBMISSION_PAGES_MAX) {
-                driver.run(std::mem::replace(&mut commands, driver.commands()))?;
-            }
+    /// Returns the hits among the finalists of these pages, each with its block. The outer error is a failure
+    /// of the device.
+    fn hits(
+        &self,
+        query: usize,
+        pages: &[(usize, Finalists)],
+    ) -> Result<Result<ScanHits, Fallback>, Fallback> {
+        let Some(mut list) = ScanShortlist::new(self.blocks, &self.queries[query]) else {
+            return Ok(Err(Fallback::Unsupported));
+        };
+        let bounds = |block: usize| self.encoded[block].bounds[query].as_ref();
+        for (block, Finalists { rows, threshold }) in pages {
+            let bounds = bounds(*block).ok_or(Fallback::Unsupported)?;
+            rows.iter().for_each(|finalist| list.offer(*block, finalist.row, bounds.distances(finalist)));
+            threshold.inspect(|threshold| list.omit_from(bounds.distance_min(*threshold)));
         }
-        commands.clear_buffer(&selections, 0, None);
-        commands.clear_buffer(&results, 0, None);
-        let groups = [self.block.rows.len().div_ceil(GROUP_KEYS), queries.len()];
-        for _ in 0..size_of::<u32>() {
-            driver.dispatch(&mut commands, &driver.count, &[&batch, &selections, &keys], groups);
-            driver.dispatch(&mut commands, &driver.narrow, &[&batch, &selections], [1, queries.len()]);
-        }
-        driver.dispatch(&mut commands, &driver.gather, &[&batch, &selections, &keys, &results], groups);
-        driver.download(commands, &results, &readback, bytemuck::cast_slice_mut(&mut output))?;
-
-        let mut stats = stats.lock();
-        stats.query_bytes += size_of_val(&input[..]) as u64;
-        stats.finalist_bytes += size_of_val(&output[..]) as u64;
-        Ok(output)
-    }
-
-    /// Returns the hits among the finalists, if they are certainly those of the whole block.
-    pub fn rescore(&self, query: &BlockQuery<'_>, finalists: Finalists) -> Result<Vec<Neighbor>, Fallback> {
-        let query_norm = self.metric.norm(query.vector).ok_or(Fallback::Unsupported)?;
-        let Finalists { mut rows, threshold, row_norm_max } = finalists;
-        let len = self.block.rows.len();
-        rows.sort_unstable();
-        // Even a defective device must not reveal a row that the filter rejects.
-        let are_accepted = rows
-            .iter()
-            .all(|row| (*row as usize) < len && query.accepted.is_none_or(|bits| bits.contains(*row)));
-        if !are_accepted || !rows.is_sorted_by(|a, b| a < b) {
-            return Err(wrong_scan());
-        }
-        let exact = VectorQuery::new(self.block.rows, self.block.distance, query.vector);
-        let mut hits = exact.rescore(rows.len(), rows.into_iter(), &mut Stats::default());
-        if threshold == REJECTED {
-            let accepted = query
-                .accepted
-                .map_or(len, |bits| bits.iter().take_while(|row| (*row as usize) < len).count());
-            if hits.len() != accepted {
-                return Err(wrong_scan());
-            }
-        } else {
-            let border = self.metric.distance_range(from_ordered(threshold), query_norm, row_norm_max);
-            if !hits.iter().all(|hit| f64::from(hit.distance) <= border.end) {
-                return Err(wrong_scan());
-            }
-            if hits.partition_point(|hit| f64::from(hit.distance) < border.start) < query.k {
-                return Err(Fallback::Ties);
-            }
-        }
-        hits.truncate(query.k);
-        self.hardware.stats.lock().scans += 1;
-        Ok(hits)
+        let mut is_confirmed = true;
+        let hits = list.finish(|block, found| {
+            let mut own_pages = pages.iter().filter(|(other, _)| *other == block);
+            let finalist = own_pages.find_map(|(_, Finalists { rows, .. })| {
+                rows.binary_search_by_key(&found.row, |finalist| finalist.row).ok().map(|at| &rows[at])
+            });
+            let range = bounds(block).zip(finalist).map(|(bounds, finalist)| bounds.distances(finalist));
+            // A row without a bound can have any distance, also NaN.
+            is_confirmed &=
+                range.is_some_and(|range| range.contains(&found.distance) || *range.end() == f32::INFINITY);
+        });
+        if is_confirmed { Ok(hits.ok_or(Fallback::Ties)) } else { Err(Fallback::wrong_scan()) }
     }
 }
 
-fn wrong_scan() -> Fallback {
-    Fallback::WrongResult("a scan".to_owned())
+/// A set of rows of one block, converted for each of its pages.
+struct BlockFilter<'a> {
+    block: usize,
+    accepted: &'a Bitset,
+    pages: Vec<Arc<[u32]>>,
 }
 
-/// Appends `values`, cut or padded with zeros to `len` words.
-fn append_resized(words: &mut Vec<u32>, values: &[u32], len: usize) {
-    let end = words.len() + len;
-    words.extend_from_slice(values);
-    words.resize(end, 0);
+impl BlockFilter<'_> {
+    fn is(&self, block: usize, accepted: &Bitset) -> bool {
+        self.block == block
+            && (std::ptr::eq(self.accepted, accepted) || self.accepted.words() == accepted.words())
+    }
+}
+
+fn transferred_bytes(tasks: &[Task], filters: &[BlockFilter<'_>]) -> u64 {
+    let bitmaps = filters.iter().flat_map(|filter| &filter.pages).map(|words| size_of_val(&words[..]));
+    tasks.iter().map(|task| task.page.width + 16).chain(bitmaps).sum::<usize>() as u64
 }

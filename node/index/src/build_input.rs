@@ -4,10 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{BuildThreads, Cancelled, Distance, Progress, Rows};
+use crate::{BuildThreads, Cancelled, Distance, Progress, Rows, VectorBlock};
 
 /// Maximum number of items that a thread of [`BuildInput::map_chunks`] processes together.
 const CHUNK_LEN_MAX: usize = 2048;
+/// Rows that one task of [`BuildInput::load_codes`] encodes.
+const LOAD_TASK_ROWS: usize = 8_192;
 
 /// The rows to index, and the resources of the build.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +28,21 @@ impl<'a> BuildInput<'a> {
     /// Creates the input of a build on the calling thread.
     pub fn new(rows: Rows<'a>, distance: Distance, progress: &'a Progress) -> BuildInput<'a> {
         BuildInput { rows, distance, threads: 1, progress }
+    }
+
+    /// Lets the device of the progress encode a block with these rows, as far as it has free memory.
+    ///
+    /// # Errors
+    /// [`Cancelled`] if the progress was cancelled.
+    pub fn load_codes(self, block: VectorBlock<'_>) -> Result<(), Cancelled> {
+        let load = |rows_max| self.progress.device().load(block, 0, rows_max);
+        if load(0) {
+            return Ok(());
+        }
+        self.run(self.rows.len().div_ceil(LOAD_TASK_ROWS), &|_| {
+            load(LOAD_TASK_ROWS);
+            self.progress.advance(0)
+        })
     }
 
     /// Returns the result of `work` for each task, in the order of the tasks.

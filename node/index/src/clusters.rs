@@ -15,12 +15,14 @@
 //! the lists of its largest source ([`update`]).
 
 mod build;
+mod centroids;
 mod checksums;
 mod copies;
 mod format;
 mod kmeans;
 mod list_scan;
 mod list_writer;
+mod points;
 mod routing;
 mod search;
 mod space;

@@ -70,28 +70,6 @@ impl VectorQuery<'_> {
         top.into_sorted()
     }
 
-    /// Returns the result of [`VectorQuery::exact`] for several queries of the same rows, each with its `k`.
-    /// All of them scan a group of rows while it is in the processor's cache.
-    pub(crate) fn exact_together(queries: &[(VectorQuery<'_>, usize)]) -> Vec<Vec<Neighbor>> {
-        let Some((first @ VectorQuery { rows, .. }, _)) = queries.first() else { return Vec::new() };
-        let mut tops: Vec<TopK> = queries.iter().map(|(_, k)| TopK::new(*k)).collect();
-        let group_len = CHARGED_BYTES.div_ceil(first.row_bytes());
-        let batch_len = group_len * (BATCH_BYTES / CHARGED_BYTES);
-        rows.will_read(0..batch_len);
-        for batch in (0..rows.len()).step_by(batch_len) {
-            let end = rows.len().min(batch + batch_len);
-            rows.will_read(end..end + batch_len);
-            for start in (batch..end).step_by(group_len) {
-                let group = start as u32..end.min(start + group_len) as u32;
-                for ((query, _), top) in queries.iter().zip(&mut tops) {
-                    query.offer_in_place(group.clone().filter(|row| query.filter.contains(*row)), 0, top);
-                }
-            }
-            rows.release(batch..end);
-        }
-        tops.into_iter().map(TopK::into_sorted).collect()
-    }
-
     /// Computes the distances of `row_ids`, which must exist and ascend, and adds them to `top`.
     fn offer(&self, mut row_ids: impl Iterator<Item = u32>, base_row: u32, top: &mut TopK) -> u64 {
         if top.k() == 0 {
@@ -136,8 +114,20 @@ impl VectorQuery<'_> {
         batch
     }
 
-    /// Like [`VectorQuery::offer`], for rows in memory. Computes four distances at a time.
+    /// Like [`VectorQuery::offer`], for rows in memory.
     fn offer_in_place(&self, row_ids: impl Iterator<Item = u32>, base_row: u32, top: &mut TopK) -> u64 {
+        self.measure_in_place(row_ids, |row, distance| {
+            top.push(Neighbor { row: base_row.saturating_add(row), distance });
+        })
+    }
+
+    /// Passes each of these rows with its distance to `found`, and returns their number. Computes four
+    /// distances at a time.
+    pub(crate) fn measure_in_place(
+        &self,
+        row_ids: impl Iterator<Item = u32>,
+        mut found: impl FnMut(u32, f32),
+    ) -> u64 {
         let VectorQuery { rows, distance, vector, .. } = *self;
         let mut count = 0_u64;
         let kernel = distance.kernel();
@@ -152,7 +142,7 @@ impl VectorQuery<'_> {
             if batch_len == 4 {
                 let distances = kernel.four(vector, &rows.four(batch));
                 for (row, distance) in batch.into_iter().zip(distances) {
-                    top.push(Neighbor { row: base_row.saturating_add(row), distance });
+                    found(row, distance);
                 }
                 batch_len = 0;
                 if count as usize & (charged_rows - 1) == 0 {
@@ -165,7 +155,7 @@ impl VectorQuery<'_> {
             // The kernel for one row rounds differently, so a score would depend on the position of its row.
             batch[batch_len..].fill(last);
             for (row, distance) in batch[..batch_len].iter().zip(kernel.four(vector, &rows.four(batch))) {
-                top.push(Neighbor { row: base_row.saturating_add(*row), distance });
+                found(*row, distance);
             }
         }
         count

@@ -18,7 +18,7 @@
 //!   approximate search.
 //! * [`lsh`] is approximate: hash buckets, which are small and fast to build but less exact at the same
 //!   speed.
-//! * [`device`] is the interface through which a GPU computes scans and the matrix products of builds.
+//! * [`device`] scans many queries together, exactly, as a matrix product on the processor or on a GPU.
 //! * [`VectorIndex`] is the common interface, and `index::conformance` is the conformance suite of its
 //!   implementations.
 //!
@@ -39,9 +39,11 @@ use bytes::Bytes;
 
 pub mod any_index;
 pub mod bitset;
+pub mod block_scan;
 mod build_input;
 mod build_job;
 mod build_threads;
+pub mod byte_vectors;
 pub mod calibration;
 pub mod clusters;
 pub mod codes;
@@ -59,15 +61,19 @@ pub mod lsh;
 pub mod metered;
 pub mod neighbor;
 pub mod postings;
+pub mod processor;
 pub mod progress;
 pub mod pruning;
 pub mod quantized_graph;
+pub mod quantizer;
+pub mod residency;
 pub mod rotation;
 pub mod row_filter;
 pub mod row_lists;
 pub mod rows;
 pub mod shortlist;
 pub mod vector_query;
+mod widened;
 
 #[cfg(test)]
 mod conformance;
@@ -77,6 +83,7 @@ mod test_vectors;
 
 pub use any_index::AnyIndex;
 pub use bitset::Bitset;
+pub use block_scan::{CodeSlots, ScanHits, ScanQuery, VectorBlock};
 pub use build_input::BuildInput;
 pub use build_job::{BuildDispatcher, BuildJob, BuildMethod};
 pub use build_threads::BuildThreads;
@@ -84,7 +91,7 @@ pub use calibration::Calibration;
 pub use clusters::Clusters;
 pub use codes::Codes;
 pub use codes::packed::PackedCodes;
-pub use device::{BlockQuery, Device, DeviceSlot, DeviceStats, DeviceWork, Processor, VectorBlock};
+pub use device::{Device, DeviceStats, ScanWork};
 pub use distance::{Distance, Kernel, PackedMetric};
 pub use duplicates::Duplicates;
 pub use error::IndexError;
@@ -93,8 +100,10 @@ pub use hnsw::Graph;
 pub use inverted::InvertedIndex;
 pub use lsh::Lsh;
 pub use neighbor::{Neighbor, TopK};
+pub use processor::Processor;
 pub use progress::{Cancelled, Progress};
 pub use quantized_graph::{Quantization, QuantizedGraph};
+pub use quantizer::Quantizer;
 pub use row_filter::RowFilter;
 pub use row_lists::RowLists;
 pub use rows::{InvalidShape, MAX_ROWS, Rows};

@@ -43,7 +43,8 @@ impl Progress {
         Self { dispatcher: Some(dispatcher), ..self }
     }
 
-    pub(super) fn device(&self) -> &dyn Device {
+    /// Returns the device of [`Progress::on_device`], or else the processor.
+    pub fn device(&self) -> &dyn Device {
         self.device.as_deref().unwrap_or(&Processor)
     }
 

@@ -5,6 +5,8 @@
 //! few more than `k` rows to re-rank with their full vectors, and codes that are too coarse for the data
 //! leave many. The result is correct in both cases.
 
+use std::ops::RangeInclusive;
+
 use flotilla_meter as meter;
 
 use super::neighbor::to_ordered;
@@ -79,6 +81,24 @@ impl Shortlist {
         if lower_bound <= self.bound() {
             self.insert(ShortlistEntry { row, estimate, lower_bound }, estimate + error);
         }
+    }
+
+    /// Like [`Shortlist::offer`], for a row with a distance in this range.
+    #[inline]
+    pub(crate) fn offer_range(&mut self, row: u32, distances: RangeInclusive<f32>) {
+        let (lower_bound, upper_bound) = distances.into_inner();
+        let lower_bound = lower_bound.max(f32::NEG_INFINITY);
+        if lower_bound <= self.bound() {
+            self.insert(
+                ShortlistEntry { row, estimate: lower_bound.midpoint(upper_bound), lower_bound },
+                upper_bound,
+            );
+        }
+    }
+
+    /// Returns at most twice the number of rows that the bound does not exclude, or a few hundred.
+    pub(crate) fn candidate_count(&self) -> usize {
+        self.candidates.len()
     }
 
     fn insert(&mut self, candidate: ShortlistEntry, upper_bound: f32) {

@@ -6,12 +6,12 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
 use super::clusters::search_clusters;
-use super::device_scan::DeviceScan;
+use super::device_scan::scan_together;
 use super::plan::SegmentPlan;
 use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute, layers};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment
-/// before any searches the next one, exact scans read each vector once, searches of clusters share a pass
+/// before any searches the next one, exact scans are one matrix product, searches of clusters share a pass
 /// over the centroids, and the graph searches without a filter overlap their memory accesses. Searches with
 /// groups, local statistics or layers run alone. The call may wait for `device`.
 ///
@@ -32,10 +32,7 @@ pub fn search_batch(
         RunningRound::start(segments, spec, round)
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
-    for (number, segment) in segments.iter().enumerate() {
-        let scan = DeviceScan { number, segment: *segment, device };
-        scan.run(rounds.iter_mut().flatten().collect())?;
-    }
+    scan_together(&mut Vec::from_iter(rounds.iter_mut().flatten()), segments, device)?;
     search_clusters(&mut Vec::from_iter(rounds.iter_mut().flatten()), segments)?;
     for (number, segment) in segments.iter().enumerate() {
         let unanswered = rounds.iter_mut().flatten().filter(|running| !running.is_searched(number));

@@ -17,9 +17,9 @@ use super::plan::{PROBE_ROWS, PlanInput, SegmentPlan, choose, is_worth_a_probe};
 use super::{PlanReport, RoundFilter, RunningRound, SearchRound};
 
 /// An exact search requests this many rows in addition to the limit, to detect ties with the last hit.
-pub const TIES_CHECKED: usize = 16;
+const TIES_CHECKED: usize = 16;
 /// Number of additional rows if there are such ties.
-const TIES_MAX: usize = 4_096;
+pub(super) const TIES_MAX: usize = 4_096;
 /// A graph is searched again if it kept this many times fewer candidates per hit than requested.
 const DENSITY_MIN: f64 = 1.5;
 /// Each further search of multivectors keeps this many times as many candidates.
@@ -358,7 +358,7 @@ impl SegmentSearch<'_> {
 }
 
 /// Whether all [`TIES_CHECKED`] rows after the limit are tied with the last hit, so that others may be too.
-pub(super) fn has_more_ties(found: &[Neighbor], limit: usize) -> bool {
+fn has_more_ties(found: &[Neighbor], limit: usize) -> bool {
     let last = limit.checked_sub(1).and_then(|last| found.get(last));
     let furthest = found.get(limit.saturating_add(TIES_CHECKED - 1));
     last.zip(furthest).is_some_and(|(last, furthest)| are_tied(last, furthest))

@@ -53,7 +53,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_index::metered;
+use flotilla_index::{Processor, metered};
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::fulltext::TermQuery;
@@ -63,9 +63,8 @@ use flotilla_model::schema::{CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
 pub use self::batch::search_batch;
-pub use self::device_scan::{can_share_scan, prefers_device};
+pub use self::device_scan::{can_share_scan, prefers_device, preload};
 pub use self::effort::RecallGoal;
-pub use self::execute::TIES_CHECKED;
 pub use self::group::{Group, Grouping};
 pub use self::key_mask::KeyMask;
 pub use self::merge::PartialHit;
@@ -337,6 +336,7 @@ fn search_segments(
         let plan = PlanReport::of_round(&vec![PlanReport::default(); segments.len()]);
         return Ok(SearchResult { plan, ..SearchResult::default() });
     };
+    device_scan::scan_together(&mut [&mut running], segments, &Processor)?;
     clusters::search_clusters(&mut [&mut running], segments)?;
     for (number, segment) in segments.iter().enumerate() {
         if !running.is_searched(number) {

@@ -257,9 +257,13 @@ impl ViewSearch {
         if let Some(time) = self.short_time() {
             return PassKind::Short(time);
         }
+        // A filter can accept few rows. Such a search must not wait for the scans of other calls.
+        if self.search.filter.is_none() && self.can_share_scan() { PassKind::Scan } else { PassKind::Long }
+    }
+
+    fn can_share_scan(&self) -> bool {
         let segments: Vec<&dyn SegmentView> = self.read.segments().collect();
-        let is_scan = flotilla_query::can_share_scan(&segments, &self.spec, &self.search);
-        if is_scan { PassKind::Scan } else { PassKind::Long }
+        flotilla_query::can_share_scan(&segments, &self.spec, &self.search)
     }
 
     /// Returns the estimated duration in these partitions if the search is short. A request may search all

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_env::objects::{ObjectClient, ObjectCounters};
 use flotilla_env::usage::{MemoryUsage, PURPOSES};
+use flotilla_index::Processor;
 use flotilla_log::Lanes;
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::scaling;
@@ -325,9 +326,9 @@ impl NodeMetrics {
         let device = self.registry.device();
         let stats = device.stats();
         let stores: Vec<_> = self.registry.serving().iter().map(|replica| replica.status()).collect();
-        let warm = stores.iter().map(|status| status.warm_bytes).sum();
+        let warm = stores.iter().map(|status| status.warm_bytes).sum::<u64>() + Processor::code_bytes();
         let cold = stores.iter().map(|status| status.cold_bytes).sum();
-        let help = "Vectors and indexes of sealed segments: hot (copies on the GPU), warm (searched in RAM), cold (stay on disk)";
+        let help = "Vectors and indexes of sealed segments: hot (codes on the GPU), warm (searched in RAM), cold (stay on disk)";
         for (tier, bytes) in [("hot", stats.resident_bytes), ("warm", warm), ("cold", cold)] {
             scrape.gauge("vector_tier_bytes", help, &[("tier", tier)], bytes as f64);
         }
@@ -341,9 +342,10 @@ impl NodeMetrics {
         scrape.counter("gpu_transfer_bytes_total", help, ("content", "queries"), stats.query_bytes);
         scrape.counter("gpu_transfer_bytes_total", help, ("content", "finalists"), stats.finalist_bytes);
         scrape.counter("gpu_transfer_bytes_total", help, ("content", "matrices"), stats.matrix_bytes);
-        let help = "Searches of one segment (scan) and matrix products (product) that the GPU computed";
+        let help = "Searches of one segment (scan), assignments to centroids (product), and the batches of both (submission) on the GPU";
         scrape.counter("gpu_operations_total", help, ("kind", "scan"), stats.scans);
         scrape.counter("gpu_operations_total", help, ("kind", "product"), stats.products);
+        scrape.counter("gpu_operations_total", help, ("kind", "submission"), stats.submissions);
         let help = "Times that the processor replaced the GPU";
         // Alerts need the series before the first failure.
         for (reason, count) in stats.fallbacks.into_iter().chain([("lost", 0)]) {

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_index::Processor;
 use flotilla_port::schedule::CORES;
 use flotilla_storage::vector_cache::VectorCache;
 
@@ -64,6 +65,7 @@ impl PressureController {
             if let Some(vectors) = VectorCache::existing() {
                 vectors.set_memory_limit(limit);
             }
+            Processor::set_memory_limit(limit);
             self.log_change(before, now);
             if before.max(now) >= PressureStep::RefuseWrites {
                 self.renew_allowances();
@@ -109,6 +111,7 @@ impl PressureController {
         if now >= PressureStep::DropCaches {
             self.registry.query_cache().clear();
             VectorCache::existing().into_iter().for_each(VectorCache::clear);
+            Processor::drop_codes();
             replicas.iter().for_each(|replica| replica.store.drop_caches());
         }
         if now >= PressureStep::DropCaches && before < PressureStep::DropCaches {

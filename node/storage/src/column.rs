@@ -6,10 +6,13 @@
 //! the end of each list. So does a slot with passages. Their indexes contain these rows, and a search keeps
 //! the nearest one of each slot.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 
-use flotilla_index::{Bitset, Distance, Neighbor, RowFilter, RowLists, Rows, Stats, TopK, VectorQuery};
+use flotilla_index::{
+    Bitset, CodeSlots, Distance, Neighbor, RowFilter, RowLists, Rows, Stats, TopK, VectorBlock, VectorQuery,
+};
 use flotilla_meter as meter;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::VectorForm;
@@ -45,6 +48,44 @@ pub(super) struct VectorColumn<'a> {
     pub checksums: Option<&'a [u32]>,
     /// The codes of the slots for searches without a graph.
     pub codes: &'a LazyCodes,
+    /// The codes of the slots for exact scans.
+    pub code_slots: &'a CodeSlots,
+}
+
+/// Consecutive rows of a segment with at most one dense vector each, which a device can scan.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentBlock<'a> {
+    column: VectorColumn<'a>,
+    /// Position of the block's first row in the segment.
+    base: u32,
+}
+
+impl<'a> SegmentBlock<'a> {
+    /// Returns `None` if a slot of the column contains a list.
+    pub(super) fn new(column: VectorColumn<'a>, base: u32) -> Option<SegmentBlock<'a>> {
+        column.lists().is_none().then_some(SegmentBlock { column, base })
+    }
+
+    /// Returns the vectors, one row for each slot.
+    pub fn vectors(&self) -> VectorBlock<'a> {
+        VectorBlock { rows: self.column.rows, distance: self.column.distance, slots: self.column.code_slots }
+    }
+
+    /// Converts a set of rows of the segment to rows of [`SegmentBlock::vectors`].
+    pub fn slots<'b>(&self, rows: &'b Bitset) -> Cow<'b, Bitset> {
+        if self.base == 0 && self.column.is_aligned() {
+            return Cow::Borrowed(rows);
+        }
+        let len = self.column.len();
+        meter::charge(len);
+        let slots = (0..len as u32).filter(|slot| rows.contains(self.base + self.column.row_of(*slot)));
+        Cow::Owned(Bitset::with_rows(len, slots))
+    }
+
+    /// Converts a row of [`SegmentBlock::vectors`] to a row of the segment.
+    pub fn in_segment(&self, neighbor: Neighbor) -> Neighbor {
+        self.column.in_segment(neighbor, self.base)
+    }
 }
 
 /// Returns the checksum of a slot: CRC-32 of its words and its norm.

@@ -58,12 +58,12 @@ pub mod vector_cache;
 pub mod vectors;
 mod view;
 
-pub use column::{AcceptedVectors, FIRST_PASSAGES_PER_HIT, PASSAGES_GROWTH};
+pub use column::{AcceptedVectors, FIRST_PASSAGES_PER_HIT, PASSAGES_GROWTH, SegmentBlock};
 pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
-use flotilla_index::{Calibration, Clusters, Device, Neighbor, Stats, VectorBlock};
+use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
@@ -317,14 +317,14 @@ pub trait SegmentView: Send + Sync {
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         nearest_each(self, requests)
     }
-    /// Returns the values of a vector that a device can scan: one dense vector per row of a sealed segment.
-    fn vector_block(&self, _vector: &str) -> Option<VectorBlock<'_>> {
-        None
+    /// Returns all values of a vector for a scan on a device; none if the caller must use
+    /// [`SegmentView::nearest`].
+    fn vector_blocks(&self, _vector: &str) -> Vec<SegmentBlock<'_>> {
+        Vec::new()
     }
-    /// Scans the [block](SegmentView::vector_block) of the vector that all requests search. Returns the exact
-    /// result of each request, or `None` if the caller must use [`SegmentView::nearest`].
-    fn scan_on(&self, _device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
-        vec![None; requests.len()]
+    /// Returns [`SegmentView::live_rows`] as a set.
+    fn live_set(&self) -> Bitset {
+        Bitset::with_rows(self.rows() as usize, self.live_rows())
     }
     /// Returns the index of a sparse vector; `None` if a search must scan.
     fn sparse_index(&self, _vector: &str) -> Option<SparseIndex<'_>> {

@@ -1,77 +1,122 @@
-// Radix selection (Alabi et al., 2012). Four rounds of `count` and `narrow` find the threshold byte by byte:
-// the lowest key after the finalists. `gather` returns the rows below it. The work does not depend on k.
+// Selects at most `job.count` of the lowest keys of a query, by two histograms of their highest 22 bits.
 
-const DIGITS = 256u;
-const GROUP_KEYS = 4096u;
+const LANES = 256u;
+const BINS = 2048u;
+const LANE_BINS = BINS / LANES;
+// Keys that a lane loads together, so that it waits for the memory only once.
+const LOADS = 8u;
 
-struct Selection {
-    // The known bytes of the threshold, and their mask.
-    threshold: u32,
-    known: u32,
-    // Number of keys below the known bytes.
-    below: u32,
-    counts: array<atomic<u32>, DIGITS>,
+var<workgroup> bins: array<atomic<u32>, BINS>;
+var<workgroup> lane_counts: array<u32, LANES>;
+// The selected keys are those below this one, and this is their number.
+var<workgroup> threshold: u32;
+var<workgroup> below: u32;
+var<workgroup> written: atomic<u32>;
+
+fn load_keys(start: u32, first: u32, len: u32) -> array<u32, LOADS> {
+    var keys: array<u32, LOADS>;
+    for (var i = 0u; i < LOADS; i++) {
+        let position = first + i * LANES;
+        keys[i] = select(REJECTED, work[start + min(position, len - 1u)], position < len);
+    }
+    return keys;
 }
 
-@group(0) @binding(1) var<storage, read_write> selections: array<Selection>;
-@group(0) @binding(2) var<storage> keys: array<u32>;
-// For each query: the threshold, the number of finalists, and their rows in any order.
-@group(0) @binding(3) var<storage, read_write> results: array<atomic<u32>>;
-
-var<workgroup> counts: array<atomic<u32>, DIGITS>;
-
-@compute @workgroup_size(DIGITS)
-fn count(@builtin(workgroup_id) group: vec3u, @builtin(local_invocation_index) lane: u32) {
-    let query = group.y;
-    let known = selections[query].known;
-    let threshold = selections[query].threshold;
-    let shift = 24u - countOneBits(known);
-    let end = min(batch.rows, (group.x + 1u) * GROUP_KEYS);
-    atomicStore(&counts[lane], 0u);
-    workgroupBarrier();
-    for (var row = group.x * GROUP_KEYS + lane; row < end; row += DIGITS) {
-        let key = keys[query * batch.rows + row];
-        if (key & known) == threshold {
-            atomicAdd(&counts[(key >> shift) % DIGITS], 1u);
-        }
+// Determines the 11 bits of the threshold from the bit `shift` on.
+fn narrow(start: u32, len: u32, lane: u32, shift: u32) {
+    let prefix = threshold;
+    let room = job.count - below;
+    for (var i = 0u; i < LANE_BINS; i++) {
+        atomicStore(&bins[i * LANES + lane], 0u);
     }
     workgroupBarrier();
-    atomicAdd(&selections[query].counts[lane], atomicLoad(&counts[lane]));
-}
-
-@compute @workgroup_size(1)
-fn narrow(@builtin(workgroup_id) group: vec3u) {
-    let query = group.y;
-    let finalists = field(query, FINALISTS);
-    var below = selections[query].below;
-    var chosen = 0u;
-    for (var digit = 0u; digit < DIGITS; digit++) {
-        let found = atomicExchange(&selections[query].counts[digit], 0u);
-        // If all rows are finalists, each round chooses the last digit, and the threshold is `REJECTED`.
-        if chosen == digit && digit < DIGITS - 1u && below + found <= finalists {
-            below += found;
-            chosen++;
+    for (var first = lane; first < len; first += LOADS * LANES) {
+        var keys = load_keys(start, first, len);
+        for (var i = 0u; i < LOADS; i++) {
+            let bin = (keys[i] - prefix) >> shift;
+            if keys[i] != REJECTED && keys[i] >= prefix && bin < BINS {
+                atomicAdd(&bins[bin], 1u);
+            }
         }
     }
-    let shift = 24u - countOneBits(selections[query].known);
-    selections[query].threshold |= chosen << shift;
-    selections[query].known |= (DIGITS - 1u) << shift;
-    selections[query].below = below;
+    workgroupBarrier();
+    var own = 0u;
+    for (var i = 0u; i < LANE_BINS; i++) {
+        own += atomicLoad(&bins[lane * LANE_BINS + i]);
+    }
+    lane_counts[lane] = own;
+    workgroupBarrier();
+    // Only one lane has the first bin that does not fit. If all fit, the last lane takes the last bin.
+    if own > 0u || lane == LANES - 1u {
+        var sum = 0u;
+        for (var other = 0u; other < lane; other++) {
+            sum += lane_counts[other];
+        }
+        if sum <= room && (sum + own > room || lane == LANES - 1u) {
+            var bin = lane * LANE_BINS;
+            while bin < BINS - 1u && sum + atomicLoad(&bins[bin]) <= room {
+                sum += atomicLoad(&bins[bin]);
+                bin++;
+            }
+            threshold = prefix + (bin << shift);
+            below += sum;
+        }
+    }
+    workgroupBarrier();
 }
 
-@compute @workgroup_size(DIGITS)
-fn gather(@builtin(workgroup_id) group: vec3u, @builtin(local_invocation_index) lane: u32) {
-    let query = group.y;
-    let threshold = selections[query].threshold;
-    let start = field(query, RESULT_START);
-    if group.x == 0u && lane == 0u {
-        atomicStore(&results[start], threshold);
+fn find_threshold(start: u32, len: u32, lane: u32) {
+    if lane == 0u {
+        threshold = 0u;
+        below = 0u;
+        atomicStore(&written, 0u);
     }
-    let end = min(batch.rows, (group.x + 1u) * GROUP_KEYS);
-    for (var row = group.x * GROUP_KEYS + lane; row < end; row += DIGITS) {
-        if keys[query * batch.rows + row] < threshold {
-            let position = atomicAdd(&results[start + 1u], 1u);
-            atomicStore(&results[start + 2u + position], row);
+    workgroupBarrier();
+    narrow(start, len, lane, 21u);
+    narrow(start, len, lane, 10u);
+}
+
+// Selects the groups with the lowest keys.
+@compute @workgroup_size(LANES)
+fn groups(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lane: u32) {
+    let start = keys_of(tile.x);
+    let selection = selection_of(tile.x);
+    find_threshold(start, job.groups, lane);
+    for (var first = lane; first < job.groups; first += LOADS * LANES) {
+        var keys = load_keys(start, first, job.groups);
+        for (var i = 0u; i < LOADS; i++) {
+            if keys[i] < threshold {
+                work[selection + 2u + atomicAdd(&written, 1u)] = first + i * LANES;
+            }
         }
+    }
+    if lane == 0u {
+        work[selection] = threshold;
+        work[selection + 1u] = below;
+    }
+}
+
+// Selects the rows with the lowest keys in these groups.
+@compute @workgroup_size(LANES)
+fn rows(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lane: u32) {
+    let start = keys_of(tile.x);
+    let selection = selection_of(tile.x);
+    let len = work[selection + 1u] * GROUP;
+    let result = tile.x * (2u + 3u * job.count);
+    find_threshold(start, len, lane);
+    let query = bitcast<vec4f>(job.data[cell(tile.x, job.cells)]);
+    for (var position = lane; position < len; position += LANES) {
+        let key = work[start + position];
+        if key < threshold {
+            let row = work[selection + 2u + position / GROUP] * GROUP + position % GROUP;
+            let at = result + 2u + 3u * atomicAdd(&written, 1u);
+            results[at] = row;
+            results[at + 1u] = key;
+            results[at + 2u] = bitcast<u32>(error_with(query, bitcast<vec4f>(page[cell(row, job.cells)])));
+        }
+    }
+    if lane == 0u {
+        results[result] = min(threshold, work[selection]);
+        results[result + 1u] = below;
     }
 }

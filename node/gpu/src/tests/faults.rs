@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 use std::ops::Range;
-use std::time::Duration;
 
+use flotilla_index::byte_vectors::BoundTerms;
 use flotilla_index::rows::RowReader;
 use tracing::span::{Attributes, Id, Record};
 
@@ -31,18 +31,20 @@ impl tracing::Subscriber for WarningCounter {
     fn exit(&self, _: &Id) {}
 }
 
-/// Checks the device that `fail` returns. `fail` receives a block of 1 MB.
+/// Checks the device that `fail` returns. `fail` receives a block with 4 MB of codes.
 fn assert_fallback(reason: &str, fail: impl FnOnce(VectorBlock<'_>) -> Gpu) -> Gpu {
     static COUNTER: std::sync::Once = std::sync::Once::new();
     COUNTER.call_once(|| tracing::subscriber::set_global_default(WarningCounter).unwrap());
     WARNINGS.set(0);
-    let sample = Sample::random(4_000, 64, Distance::Dot, 1);
+    let sample = Sample::random(50_000, 8, Distance::Dot, 1);
     let block = sample.block().unwrap();
     let gpu = fail(block);
     gpu.log_selection();
     assert!(!answers(&gpu, block) && !answers(&gpu, block));
-    assert!(!gpu.is_faster(DeviceWork::Scan { block, queries: 1, processor_rows: u64::MAX }));
-    assert_multiplies(&gpu);
+    let work =
+        ScanWork { rows: 50_000, width: 64, queries: 1, other_time: Duration::MAX, ..ScanWork::default() };
+    assert_eq!(gpu.is_faster(&[work]), [false]);
+    assert_eq!(assigns(&gpu), gpu.accelerator().is_some());
     let stats = gpu.stats();
     assert!(
         matches!(stats.fallbacks[..], [(label, 1..)] if label == reason),
@@ -54,10 +56,13 @@ fn assert_fallback(reason: &str, fail: impl FnOnce(VectorBlock<'_>) -> Gpu) -> G
     gpu
 }
 
-fn assert_multiplies(gpu: &Gpu) {
-    let mut products = Vec::new();
-    gpu.multiply(&PackedMatrix::new(&[2; 32], 32), &[&[-3; 32]], &mut products);
-    assert_eq!(products[..2], [-192, 0]);
+/// Whether the device finds the nearest centroid of a point.
+fn assigns(gpu: &Gpu) -> bool {
+    let terms = vec![BoundTerms { unit: 1.0, ..BoundTerms::default() }];
+    let [centroids, points] =
+        [2, -3].map(|byte| ByteVectors { width: 64, bytes: vec![byte; 64], terms: terms.clone() });
+    let found = gpu.finalists(&centroids, points, 1);
+    found.inspect(|found| assert_eq!(found[0].rows[0].lower_bound, 384.0)).is_some()
 }
 
 #[test]
@@ -69,7 +74,7 @@ fn no_device() {
 #[test]
 fn too_little_memory() {
     assert_eq!(assert_fallback("memory", |_| Gpu::open(&options(0))).accelerator(), None);
-    let gpu = assert_fallback("memory", |_| open(1));
+    let gpu = assert_fallback("memory", |_| open(4));
     assert!(answers(&gpu, Sample::random(100, 64, Distance::Dot, 1).block().unwrap()), "small blocks fit");
     assert_fallback("memory", |_| {
         gpu.working().unwrap().driver.record(&Fallback::OutOfMemory);
@@ -79,21 +84,27 @@ fn too_little_memory() {
 
 #[test]
 fn wrong_result_in_the_self_test() {
-    let distances = &SHADERS.distances.replace("high += ", "high -= ");
-    let product = &SHADERS.product.replace("var sum = 0", "var sum = 1");
-    for shaders in [Shaders { distances, ..SHADERS }, Shaders { product, ..SHADERS }] {
+    let packed = &SHADERS.packed.replace("sums[i] += ", "sums[i] -= ");
+    // Each distance of the finalists confirms its bounds, but the best groups are missing.
+    let select =
+        &SHADERS.select.replace("= first + i * LANES;\n            }", "= (first + i * LANES) ^ 1u;\n}");
+    for shaders in [Shaders { packed, ..SHADERS }, Shaders { select, ..SHADERS }] {
         assert_fallback("wrong_result", |_| Gpu::with_shaders(&options(8), shaders));
     }
 }
 
 #[test]
 fn wrong_result_after_the_self_test() {
-    let select = &SHADERS.select.replace("position], row)", "position], row % 1000u)");
-    assert_fallback("wrong_result", |_| {
-        let gpu = Gpu::with_shaders(&options(8), Shaders { select, ..SHADERS });
-        assert_eq!(gpu.failure(), None);
-        gpu
-    });
+    // The self-test has fewer rows.
+    let wrong_row = &SHADERS.select.replace("results[at] = row;", "results[at] = row % 10000u;");
+    let wrong_bound = &SHADERS.packed.replace("f32(sums[i])", "f32(sums[i] + select(0, 9999, row > 9999u))");
+    for shaders in [Shaders { select: wrong_row, ..SHADERS }, Shaders { packed: wrong_bound, ..SHADERS }] {
+        assert_fallback("wrong_result", |_| {
+            let gpu = Gpu::with_shaders(&options(8), shaders);
+            assert_eq!(gpu.failure(), None);
+            gpu
+        });
+    }
 }
 
 /// Destroys the device while a call reads the rows.
@@ -128,7 +139,7 @@ fn device_lost_with_a_resident_block() {
             assert!(answers(&gpu, block));
             gpu.working().unwrap().driver.device.destroy();
             if starts_with_product {
-                assert_multiplies(&gpu);
+                assert!(!assigns(&gpu));
             }
             gpu
         });
@@ -137,28 +148,19 @@ fn device_lost_with_a_resident_block() {
 
 #[test]
 fn panic_in_a_call() {
+    let result = catch_panic::<()>(|| panic!("Error in Device::poll"));
     assert_fallback("lost", |_| {
         let gpu = open(8);
-        assert!(gpu.working().unwrap().call::<()>(|_| panic!("Error in Device::poll")).is_err());
+        gpu.working().unwrap().driver.record(&result.unwrap_err());
         gpu
     });
-}
-
-#[test]
-fn call_does_not_wait_for_an_occupied_device_forever() {
-    let mut gpu = open(8);
-    gpu.hardware.as_mut().unwrap().driver.timeout = Duration::from_millis(1);
-    let _running = gpu.working().unwrap().residency.lock();
-    assert_multiplies(&gpu);
-    assert_eq!(gpu.stats().fallbacks, [("busy", 1)]);
 }
 
 #[test]
 fn device_that_does_not_answer_in_time_is_lost() {
     assert_fallback("lost", |block| {
         let mut gpu = open(8);
-        assert!(answers(&gpu, block));
-        gpu.hardware.as_mut().unwrap().driver.timeout = Duration::ZERO;
+        Arc::get_mut(&mut gpu.hardware.as_mut().unwrap().driver).unwrap().timeout = Duration::ZERO;
         // The device can finish a call before its wait begins.
         assert!((0..1_000).any(|_| !answers(&gpu, block)));
         gpu

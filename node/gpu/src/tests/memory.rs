@@ -3,41 +3,69 @@
 use super::*;
 
 #[test]
-fn batch_transfers_only_queries_filter_and_finalists() {
+fn batch_is_one_submission_of_queries_filter_and_finalists() {
     let gpu = open(16);
-    let sample = Sample::random(6_400, 50, Distance::Dot, 1);
+    let samples = [6_400, 1_000].map(|rows| Sample::random(rows, 50, Distance::Dot, rows as u64));
+    let blocks = samples.each_ref().map(|sample| sample.block().unwrap());
     let vectors = Sample::random(8, 50, Distance::Dot, 2);
-    let even = Bitset::with_rows(6_400, (0..6_400).step_by(2));
-    // The planner adds 16 rows to the limit of 10, to detect ties.
-    let mut queries = vectors.queries(10 + 16);
-    queries.iter_mut().for_each(|query| query.accepted = Some(&even));
-    let mut allocated_bytes = None;
+    let even = [(); 8].map(|()| Bitset::with_rows(6_400, (0..6_400).step_by(2)));
+    let mut queries = vectors.queries(10);
+    queries.iter_mut().zip(&even).for_each(|(query, even)| query.accepted = vec![Some(even), None]);
     for calls in 1..=3 {
-        gpu.scan(sample.block().unwrap(), &queries);
+        assert!(blocks.iter().all(|block| gpu.load(*block, 8, usize::MAX)));
+        gpu.scan(&blocks, &queries);
         let stats = gpu.stats();
-        assert_eq!(stats.scans, calls * 8);
-        assert_eq!(stats.block_bytes, 8 + 6_400 * 50 * 4, "uploaded once");
-        assert_eq!(stats.query_bytes, calls * (16 + 8 * (16 + 50 * 4) + 6_400 / 8));
-        assert_eq!(stats.finalist_bytes, calls * 8 * (8 + (2 * 10 + 32) * 4));
-        assert_eq!(*allocated_bytes.get_or_insert(stats.allocated_bytes), stats.allocated_bytes, "pooled");
+        assert_eq!((stats.scans, stats.submissions), (calls * 16, calls));
+        assert_eq!(stats.block_bytes, (6_400 + 1_024) * (64 + 16), "uploaded once");
+        assert_eq!(stats.query_bytes, calls * (16 * (64 + 16) + 6_400 / 8));
+        assert_eq!(stats.finalist_bytes, calls * 16 * (8 + 64 * 12));
     }
 }
 
 #[test]
+fn searches_continue_an_upload() {
+    let gpu = open(16);
+    let sample = Sample::random(3_000, 64, Distance::Dot, 1);
+    let block = sample.block().unwrap();
+    assert!(!gpu.load(block, 1, 1_000));
+    assert_eq!(gpu.scan(&[block], &sample.queries(1)[..1]), [None]);
+    assert!(gpu.load(block, 1, 1_000) && answers(&gpu, block));
+    assert_eq!(gpu.stats().block_bytes, 3_072 * (64 + 16));
+}
+
+#[test]
 fn most_used_blocks_stay_within_the_budget() {
-    let gpu = open(1);
+    let gpu = open(4);
     // Two of them fit.
-    let samples = [1_100, 1_200, 1_300].map(|rows| Sample::random(rows, 64, Distance::Dot, 1));
+    let samples = [15_000, 16_000, 17_000].map(|rows| Sample::random(rows, 64, Distance::Dot, 1));
     let blocks = samples.each_ref().map(|sample| sample.block().unwrap());
-    for _ in 0..40 {
-        assert_eq!(blocks.map(|block| answers(&gpu, block)), [true, true, false], "no thrashing");
+    let is_loaded = |block| gpu.load(block, 1, usize::MAX);
+    for _ in 0..200 {
+        assert_eq!(blocks.map(is_loaded), [true, true, false], "no thrashing");
     }
-    assert_eq!(gpu.stats().block_bytes, 2 * 8 + 2_300 * 64 * 4);
-    assert!((0..100).any(|_| answers(&gpu, blocks[0]) && answers(&gpu, blocks[2])));
+    assert!(!gpu.load(blocks[2], 0, usize::MAX), "a block without searches evicts none");
+    assert_eq!(gpu.stats().block_bytes, (15_104 + 16_128) * (64 + 16));
+    assert!((0..200).any(|_| is_loaded(blocks[0]) && is_loaded(blocks[2])));
     assert_eq!(blocks.map(|block| answers(&gpu, block)), [true, false, true]);
-    let many = gpu.scan(blocks[0], &samples[1].queries(400)[..32]);
-    assert!(many.iter().all(Option::is_some), "several passes");
-    assert!(gpu.stats().allocated_bytes <= 1 << 20);
+    let submissions = gpu.stats().submissions;
+    let queries = &samples[1].queries(400)[..9];
+    let expected: Vec<_> = queries.iter().map(|query| Some(naive(&blocks[..1], query))).collect();
+    assert_eq!(gpu.scan(&blocks[..1], queries), expected);
+    assert!(gpu.stats().submissions > submissions + 1, "the buffers hold only some of the queries");
+    assert!(gpu.stats().allocated_bytes <= 4 << 20);
     drop(samples);
     assert_eq!(gpu.stats().resident_bytes, 0);
+}
+
+#[test]
+fn refused_allocation_does_not_harm_the_device() {
+    let gpu = Gpu::open(&Options { memory_bytes: None, shared_memory_bytes: 1 << 30, ..options(0) });
+    let hardware = gpu.working().unwrap();
+    let samples = [1, 2].map(|seed| Sample::random(1_000, 64, Distance::Dot, seed));
+    let [first, second] = samples.each_ref().map(|sample| sample.block().unwrap());
+    assert!(answers(&gpu, first));
+    let admission = flotilla_index::residency::Admission { queries: 1, queries_min: 0, bytes_max: u64::MAX };
+    assert!(hardware.residency.admit(second, admission, |_| None).is_none());
+    assert!(!answers(&gpu, second) && answers(&gpu, first), "the memory of that moment is the limit");
+    assert!((0..10).any(|_| answers(&gpu, second)), "a block with more searches takes the place");
 }

@@ -5,15 +5,16 @@ use parking_lot::Mutex;
 use super::Clusters;
 use super::copies::second_list;
 use super::format::{ClustersHeader, REVISION};
-use super::kmeans::BytePoints;
 use super::list_writer::{EncodedRow, ListWriter, Placement};
-use super::space::{Space, squared_length};
+use super::points::BytePoints;
+use super::space::Space;
 use super::tree::{CentroidTree, SEED, request_rows};
 use crate::codes::sketch;
 use crate::codes::sketch_writer::SketchWriter;
 use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
 use crate::file_format::{LINE, aligned_zeros};
+use crate::widened::squared_length;
 use crate::{BuildInput, Calibration, Cancelled, Distance, duplicates};
 
 /// Number of values that one task of a thread encodes.

@@ -9,7 +9,7 @@
 //! * The link of a copy has the bit [`COPY`], so older versions take it for an empty slot.
 //! * The copies of a list follow its own rows.
 
-use super::kmeans::Means;
+use super::points::Means;
 use super::tree::NearestLists;
 use crate::{Distance, MAX_ROWS};
 

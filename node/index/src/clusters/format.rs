@@ -100,7 +100,7 @@ pub(super) struct List {
     pub blocks: Range<u32>,
     /// The mean of the terms of its rows; see [`space`].
     pub term: f32,
-    /// See [`stretch`](super::kmeans::stretch).
+    /// See [`stretch`](super::points::stretch).
     pub stretch: f32,
     /// Squared length of the centroid.
     pub squared_length: f32,

@@ -12,12 +12,13 @@ use parking_lot::Mutex;
 
 use super::copies::COPY;
 use super::format::{BodyLayout, ClustersHeader, LINKS, List};
-use super::kmeans::stretch;
-use super::space::{Space, squared_length};
+use super::points::stretch;
+use super::space::Space;
 use super::tree::{CentroidTree, NearestLists};
 use crate::codes::{link_sketches, sketch};
 use crate::distance::code_kernels::{SLOTS, SketchBlock};
 use crate::file_format::aligned_zeros;
+use crate::widened::squared_length;
 use crate::{BuildInput, Cancelled};
 
 /// A list links to another one if it is the second or third choice of at least this many of its rows.

@@ -5,11 +5,9 @@
 //! `-2 <q, x> = |q - x|² - |q|² - |x|²`. The Manhattan distance is the exception: the Euclidean distance only
 //! selects its candidates.
 
-use half::f16;
-use half::slice::HalfFloatSliceExt as _;
-
 use crate::rotation::Rotation;
-use crate::{Distance, PackedMetric, Rows};
+use crate::widened::{Metric, RowSample, metric, percentile, scale, squared_length, values_per_word, widen};
+use crate::{Distance, Rows};
 
 /// Minimum number of values in the space. A code has one bit per value, so the padding makes the codes of
 /// short vectors more accurate.
@@ -18,16 +16,6 @@ const WIDTH_MIN: usize = 128;
 const SAMPLE_ROWS: usize = 511;
 /// A query for the dot product is scaled to this quantile of the lengths of the rows, in percent.
 const LENGTH_PERCENTILE: usize = 95;
-
-/// How the distance follows from the Euclidean distance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Metric {
-    Euclidean,
-    Manhattan,
-    Dot,
-    /// One minus the dot product of unit vectors.
-    Cosine,
-}
 
 /// The space of one index.
 #[derive(Debug)]
@@ -52,78 +40,7 @@ pub(super) struct QueryPoint {
 
 /// Returns the number of values in the space for rows of `words` words.
 pub(super) fn width(distance: Distance, words: usize) -> usize {
-    let values_per_word = match distance {
-        Distance::Half(_) => 2,
-        Distance::Byte(_) => 4,
-        Distance::Hamming => 32,
-        _ => 1,
-    };
-    (words * values_per_word).next_multiple_of(64).max(WIDTH_MIN)
-}
-
-pub(super) fn squared_length(values: &[f32]) -> f32 {
-    -Distance::Dot.between(values, values)
-}
-
-fn metric(distance: Distance) -> Metric {
-    match distance {
-        Distance::Dot => Metric::Dot,
-        Distance::Cosine | Distance::UnnormalizedCosine => Metric::Cosine,
-        // Between vectors of zeros and ones, the squared Euclidean distance is the number of different bits.
-        Distance::Euclidean | Distance::Hamming => Metric::Euclidean,
-        Distance::Manhattan => Metric::Manhattan,
-        Distance::Half(packed) | Distance::Byte(packed) => match packed {
-            PackedMetric::Dot => Metric::Dot,
-            PackedMetric::Angle => Metric::Cosine,
-            PackedMetric::Euclidean => Metric::Euclidean,
-            PackedMetric::Manhattan => Metric::Manhattan,
-        },
-    }
-}
-
-/// Writes the values of a packed vector to `values` and pads them with zeros. Returns their squared length.
-fn widen(distance: Distance, words: &[f32], values: &mut [f32]) -> f32 {
-    values.fill(0.0);
-    match distance {
-        Distance::Half(_) => {
-            let halves: &[u16] = bytemuck::cast_slice(words);
-            let halves: &[f16] = half::slice::HalfBitsSliceExt::reinterpret_cast(halves);
-            let len = halves.len().min(values.len());
-            halves[..len].convert_to_f32_slice(&mut values[..len]);
-        }
-        Distance::Byte(_) => {
-            let bytes: &[i8] = bytemuck::cast_slice(words);
-            values.iter_mut().zip(bytes).for_each(|(value, byte)| *value = f32::from(*byte));
-        }
-        Distance::Hamming => {
-            let bytes: &[u8] = bytemuck::cast_slice(words);
-            for (eight, byte) in values.as_chunks_mut::<8>().0.iter_mut().zip(bytes) {
-                *eight = std::array::from_fn(|bit| f32::from(byte >> bit & 1));
-            }
-        }
-        _ => values.iter_mut().zip(words).for_each(|(value, word)| *value = *word),
-    }
-    let squared = squared_length(values);
-    let needs_unit_length = metric(distance) == Metric::Cosine && distance != Distance::Cosine;
-    if needs_unit_length && squared.is_normal() {
-        scale(values, squared.sqrt().recip());
-        return 1.0;
-    }
-    squared
-}
-
-fn scale(values: &mut [f32], factor: f32) {
-    values.iter_mut().for_each(|value| *value *= factor);
-}
-
-/// Returns the value at a percentile of the finite values, or 0 if there are none.
-fn percentile(values: impl Iterator<Item = f32>, percent: usize) -> f32 {
-    let mut values: Vec<f32> = values.filter(|value| value.is_finite()).collect();
-    if values.is_empty() {
-        return 0.0;
-    }
-    let position = values.len() * percent / 100;
-    *values.select_nth_unstable_by(position, f32::total_cmp).1
+    (words * values_per_word(distance)).next_multiple_of(64).max(WIDTH_MIN)
 }
 
 impl Space {
@@ -135,19 +52,8 @@ impl Space {
     /// Creates the space for these rows. The centre is the median of a sample, so that outliers do not move
     /// it.
     pub fn fit(rows: Rows<'_>, distance: Distance, seed: u64) -> Space {
-        let width = width(distance, rows.dims());
-        let count = rows.len().min(SAMPLE_ROWS);
-        let sampled = (0..count).map(|i| i * rows.len() / count);
-        sampled.clone().for_each(|row| rows.will_read(row..row + 1));
-        let mut sample = vec![0.0; count * width];
-        let lengths: Vec<f32> = sampled
-            .zip(sample.chunks_exact_mut(width))
-            .map(|(row, values)| widen(distance, rows.row(row as u32), values).sqrt())
-            .collect();
-        let medians =
-            (0..width).map(|column| percentile(sample.iter().skip(column).step_by(width).copied(), 50));
-        let query_length = percentile(lengths.into_iter(), LENGTH_PERCENTILE);
-        Space::new(distance, medians.collect(), query_length, seed)
+        let sample = RowSample::new(rows, distance, width(distance, rows.dims()), SAMPLE_ROWS);
+        Space::new(distance, sample.centre, percentile(sample.lengths.into_iter(), LENGTH_PERCENTILE), seed)
     }
 
     pub fn width(&self) -> usize {

@@ -1,9 +1,9 @@
 //! The lookup tables of a query.
 
-use super::space::squared_length;
 use crate::codes::scalar_query::lookup_tables;
 use crate::distance::code_kernels::NibblePair;
 use crate::distance::vectorized::vectorized;
+use crate::widened::squared_length;
 
 /// Number of values in a [`Prefix`]. The error of its estimate hardly depends on the number of the others.
 const PREFIX_VALUES: usize = 256;

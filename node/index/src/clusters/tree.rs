@@ -8,7 +8,9 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means};
+use super::centroids::{Centroids, Lowest};
+use super::kmeans::KMeans;
+use super::points::{BytePoints, Means};
 use super::space::Space;
 use crate::hnsw::HnswBuildParams;
 use crate::rotation::next;
@@ -119,14 +121,14 @@ impl CentroidTree {
         let all: Vec<u32> = range.clone().collect();
         let mut members = vec![Vec::new(); self.lists.len()];
         let mut nearest = Lowest::new(CELLS_PER_POINT);
-        self.cells.score(device, points, &all, |point, scores| {
+        self.cells.score(device, points, &all, CELLS_PER_POINT, |point, scores| {
             nearest.clear();
             nearest.add(0, scores);
             nearest.positions().for_each(|cell| members[cell as usize].push(point));
         });
         let mut best = vec![Lowest::new(CHOICES); all.len()];
         for ((first, centroids), members) in self.lists.iter().zip(&members) {
-            centroids.score(device, points, members, |point, scores| {
+            centroids.score(device, points, members, CHOICES, |point, scores| {
                 best[(point - range.start) as usize].add(*first, scores)
             });
         }

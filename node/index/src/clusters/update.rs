@@ -9,8 +9,8 @@
 use super::Clusters;
 use super::build::{Copies, RowEncoder, list_count};
 use super::copies::COPY;
-use super::kmeans::Means;
 use super::list_writer::{ListWriter, NONE};
+use super::points::Means;
 use super::space::Space;
 use super::tree::{CentroidTree, SEED};
 use crate::codes::sketch;

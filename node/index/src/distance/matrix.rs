@@ -1,4 +1,5 @@
-//! Products of matrices of signed bytes. Index builds use them to compare many rows with many others.
+//! Products of matrices of signed bytes. Exact scans and index builds use them to compare many rows with many
+//! others.
 //!
 //! One matrix is packed once into **tiles** of 16 rows. A tile contains one cache line for each four columns:
 //! four bytes of its first row, four of its second row, and so on. A kernel multiplies such a line with four
@@ -123,21 +124,6 @@ impl PackedMatrix {
         matrix
     }
 
-    /// Returns the values in row-major order.
-    pub fn unpack(&self) -> Vec<i8> {
-        if self.kernel == MatrixKernel::Portable {
-            return self.rows.clone();
-        }
-        let tile_len = self.width / LINE_COLUMNS;
-        let mut values = Vec::with_capacity(self.len * self.width);
-        for row in 0..self.len {
-            for line in &self.lines[row / TILE_ROWS * tile_len..][..tile_len] {
-                values.extend(line.0[row % TILE_ROWS].map(|value| value ^ self.kernel.sign_flip()));
-            }
-        }
-        values
-    }
-
     /// Number of columns.
     pub fn width(&self) -> usize {
         self.width
@@ -227,7 +213,6 @@ mod tests {
             }
             for kernel in MatrixKernel::supported() {
                 let matrix = PackedMatrix::pack(kernel, rows.chunks(width), width);
-                assert_eq!(matrix.unpack(), rows);
                 matrix.multiply(&left, &mut products);
                 assert_eq!(products, expected, "{kernel:?} {len} {left_len} {width}");
             }

@@ -185,7 +185,7 @@ impl<'a, M: RowMetric> Cells<'a, M> {
             progress.advance(0)?;
             left.clear();
             left.extend(visitors.iter().map(|visitor| queries[*visitor as usize].row));
-            self.metric.compare(progress.device(), &left, &cell.block, |position, distances| {
+            self.metric.compare(&left, &cell.block, |position, distances| {
                 found(visitors[position] as usize, &cell.members, distances);
             });
         }

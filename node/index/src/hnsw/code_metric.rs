@@ -7,12 +7,11 @@
 use super::metric::{RowMetric, VectorMetric};
 use super::query_distance::QueryDistance;
 use crate::codes::RowCodes;
-use crate::device::rows_per_product;
 use crate::distance::code_kernels::CODE_KERNELS;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
 use crate::neighbor::to_ordered;
-use crate::{Codes, Device, Distance};
+use crate::{Codes, Distance};
 
 /// Two rows are too near for their codes if their squared distance is less than this share of their squared
 /// distances from the centre. At this limit, the error is about a fifth of the differences between the
@@ -122,24 +121,17 @@ impl RowMetric for CodeMetric<'_> {
         }
     }
 
-    fn compare(
-        &self,
-        device: &dyn Device,
-        left: &[u32],
-        block: &CodeBlock,
-        mut found: impl FnMut(usize, &[f32]),
-    ) {
-        let batch_len = rows_per_product(device, &block.matrix, left.len()).unwrap_or(LEFT_ROWS);
+    fn compare(&self, left: &[u32], block: &CodeBlock, mut found: impl FnMut(usize, &[f32])) {
         let mut batch = 0..0;
-        let mut codes = Vec::with_capacity(batch_len);
+        let mut codes = Vec::with_capacity(LEFT_ROWS);
         let mut products = Vec::new();
         let mut distances = vec![0.0; block.rows.len()];
         for (position, row) in left.iter().enumerate() {
             if position == batch.end {
-                batch = position..left.len().min(position + batch_len);
+                batch = position..left.len().min(position + LEFT_ROWS);
                 codes.clear();
                 codes.extend(left[batch.clone()].iter().map(|row| self.codes.row(*row).bytes));
-                device.multiply(&block.matrix, &codes, &mut products);
+                block.matrix.multiply(&codes, &mut products);
             }
             if let Some(ahead) = left.get(position + LEFT_ROWS) {
                 self.codes.prefetch(*ahead);

@@ -3,7 +3,7 @@
 
 use super::query_distance::{Probe, QueryDistance};
 use crate::distance::Kernel;
-use crate::{Device, Distance, PackedMetric, Rows};
+use crate::{Distance, PackedMetric, Rows};
 
 /// Maximum relative difference between the squared norms of normalised vectors, which is the rounding of
 /// 32-bit floats.
@@ -35,13 +35,7 @@ pub(super) trait RowMetric: Sync + Sized {
     fn block(&self, rows: Vec<u32>) -> Self::Block;
 
     /// Calls `found` with the position of each of the `left` rows and its distances to the rows of the block.
-    fn compare(
-        &self,
-        device: &dyn Device,
-        left: &[u32],
-        block: &Self::Block,
-        found: impl FnMut(usize, &[f32]),
-    );
+    fn compare(&self, left: &[u32], block: &Self::Block, found: impl FnMut(usize, &[f32]));
 }
 
 /// Distances between the full vectors.
@@ -115,7 +109,7 @@ impl RowMetric for VectorMetric<'_> {
         rows
     }
 
-    fn compare(&self, _: &dyn Device, left: &[u32], block: &Vec<u32>, mut found: impl FnMut(usize, &[f32])) {
+    fn compare(&self, left: &[u32], block: &Vec<u32>, mut found: impl FnMut(usize, &[f32])) {
         let vectors: Vec<&[f32]> = block.iter().map(|row| self.rows.row(*row)).collect();
         let (fours, rest) = vectors.as_chunks::<4>();
         let mut distances = Vec::with_capacity(block.len());

@@ -1,6 +1,6 @@
 //! Several searches in one view. The short ones run in one pass, on the calling thread if it is short too;
-//! the others run in parallel on CPU threads. If the GPU is faster, all searches by vector run in one pass on
-//! a CPU thread.
+//! the others run in parallel on CPU threads. Exact scans join that pass as one matrix product, and so do all
+//! searches by vector if the GPU is faster. The pass then runs on a CPU thread.
 //!
 //! The searches can also read the views of several partitions like one. The first replica then runs them,
 //! caches their results and measures their recall.
@@ -94,6 +94,8 @@ impl Replica {
         let mut pass = Vec::new();
         let mut sources = Vec::with_capacity(searches.len());
         let mut estimate = Duration::ZERO;
+        let mut has_scans = false;
+        let is_batch = searches.len() > 1;
         for (search, cache_key) in searches {
             let view_search = Arc::new(ViewSearch { read: read.clone(), spec: spec.clone(), search });
             let mut add_to_pass = |in_flight: Option<InFlight>| {
@@ -105,7 +107,9 @@ impl Replica {
             } else {
                 let time = view_search.short_time();
                 estimate += time.unwrap_or_default();
-                time.is_some() && !self.search_queue.is_cold()
+                let is_scan = time.is_none() && is_batch && view_search.can_share_scan();
+                has_scans |= is_scan;
+                is_scan || time.is_some() && !self.search_queue.is_cold()
             };
             let source = if !joins_pass {
                 ResultSource::Alone(cache_key)
@@ -121,7 +125,8 @@ impl Replica {
             sources.push((view_search, source));
         }
         // The pass must end before the batch waits for other searches, because they may wait for it.
-        let kind = device.map_or(PassKind::Short(estimate), PassKind::Device);
+        let kind = if has_scans { PassKind::Scan } else { PassKind::Short(estimate) };
+        let kind = device.map_or(kind, PassKind::Device);
         let passed = &if pass.is_empty() { Vec::new() } else { self.run_pass(pass, kind, started).await? };
         let results = sources.into_iter().map(|(view_search, source)| async move {
             let (answer, is_cached) = match source {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
 use flotilla_index::{Device, Processor};
-use flotilla_model::limits::PARTITION_SEARCHES_MAX;
+use flotilla_model::limits::{PARTITION_BATCH_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
@@ -45,12 +45,23 @@ type Results = Vec<Arc<SearchResult>>;
 pub(super) enum PassKind {
     /// All are short. Contains their estimated duration.
     Short(Duration),
-    /// One long scan of most vectors.
+    /// Long scans, which share a matrix product.
     Scan,
     /// Any other long search.
     Long,
     /// The GPU is faster.
     Device(Arc<dyn Device>),
+}
+
+impl PassKind {
+    /// Returns the number of searches up to which calls share a pass.
+    fn searches_max(&self) -> usize {
+        match self {
+            PassKind::Short(_) => PARTITION_SEARCHES_MAX,
+            PassKind::Scan | PassKind::Device(_) => PARTITION_BATCH_MAX,
+            PassKind::Long => 1,
+        }
+    }
 }
 
 /// The calls that wait for a pass in one replica. Each has an open request, which bounds their number.
@@ -127,11 +138,13 @@ impl SearchQueue {
         let joins = |other: &mut Call| {
             let time = match (&first.kind, &other.kind) {
                 (PassKind::Short(_), PassKind::Short(time)) => *time,
-                (PassKind::Scan, PassKind::Scan) => Duration::ZERO,
+                (PassKind::Scan, PassKind::Scan) | (PassKind::Device(_), PassKind::Device(_)) => {
+                    Duration::ZERO
+                }
                 _ => return false,
             };
             let time_max = if count == 1 && !is_contended { PAIR_TIME_MAX } else { SHORT_SEARCH_MAX };
-            let joins = count + other.searches.len() <= PARTITION_SEARCHES_MAX
+            let joins = count + other.searches.len() <= first.kind.searches_max()
                 && total + time <= time_max
                 && owner(other) == owner(&first)
                 && other.searches[0].0.has_same_state(&first.searches[0].0);
@@ -199,8 +212,7 @@ impl Replica {
         kind: PassKind,
         started: Instant,
     ) -> Result<Results, ApiError> {
-        let can_share =
-            matches!(kind, PassKind::Short(_) | PassKind::Scan) && searches.len() < PARTITION_SEARCHES_MAX;
+        let can_share = searches.len() < kind.searches_max();
         if can_share && let request @ Some(_) = RequestAccount::current_in_company() {
             let repeated = searches.iter().map(|(search, _)| (search.clone(), None)).collect();
             let shared = std::mem::replace(&mut searches, repeated);

@@ -3,7 +3,7 @@
 use std::cmp::Ordering as Order;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_index::Rows;
+use flotilla_index::{CodeSlots, Rows};
 use flotilla_model::ids::LogIndex;
 
 use super::lazy_index::LazyIndexes;
@@ -44,6 +44,7 @@ struct ColumnData {
     map: Vec<u32>,
     norms: Vec<f32>,
     codes: LazyCodes,
+    code_slots: CodeSlots,
 }
 
 impl Chunk {
@@ -205,6 +206,7 @@ impl Chunk {
             norms: Some(&values.norms),
             checksums: None,
             codes: &values.codes,
+            code_slots: &values.code_slots,
         })
     }
 
@@ -237,6 +239,7 @@ impl ColumnData {
             map: left.map.iter().copied().chain(right.map.iter().map(|row| row + shift)).collect(),
             norms: [left.norms.as_slice(), &right.norms].concat(),
             codes: LazyCodes::default(),
+            code_slots: CodeSlots::default(),
         }
     }
 }

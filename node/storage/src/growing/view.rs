@@ -13,7 +13,7 @@ use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
 use super::{Chunk, ChunkList};
-use crate::column::{RowVisibility, VectorColumn};
+use crate::column::{RowVisibility, SegmentBlock, VectorColumn};
 use crate::evaluate::{FilterNode, RowLookup};
 use crate::payload_filter::PayloadFilter;
 use crate::payload_reader::FieldCallback;
@@ -238,6 +238,11 @@ impl SegmentView for GrowingView {
             }
         }
         Ok(top.into_sorted())
+    }
+
+    fn vector_blocks(&self, vector: &str) -> Vec<SegmentBlock<'_>> {
+        let blocks = self.columns(vector).map(|(chunk, column)| SegmentBlock::new(column, chunk.base()));
+        blocks.collect::<Option<_>>().unwrap_or_default()
     }
 
     fn add_sparse_stats(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_index::{Bitset, Device, Neighbor, Stats, VectorBlock, metered};
+use flotilla_index::{Bitset, Neighbor, Stats, metered};
 use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
 use flotilla_model::ids::LogIndex;
@@ -25,8 +25,8 @@ use crate::payload_reader::FieldCallback;
 use crate::row::StoredVector;
 use crate::shape::{Shapes, ordinal};
 use crate::{
-    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentView, SparseStats,
-    StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, WordLayer, vectors,
+    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, RowsByKey, SegmentBlock, SegmentView,
+    SparseStats, StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, WordLayer, vectors,
 };
 
 /// Maximum number of cached filter results of a log, and the maximum size of their filters in bytes.
@@ -489,12 +489,12 @@ impl SegmentView for PatchedView {
         self.segment.nearest_batch(requests)
     }
 
-    fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
-        self.segment.vector_block(vector)
+    fn vector_blocks(&self, vector: &str) -> Vec<SegmentBlock<'_>> {
+        self.segment.vector_blocks(vector)
     }
 
-    fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
-        self.segment.scan_on(device, requests)
+    fn live_set(&self) -> Bitset {
+        self.segment.live_set()
     }
 
     fn accepted_vectors<'a>(

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use flotilla_env::SegmentFile;
-use flotilla_index::{DeviceSlot, IndexError, InvertedIndex, RowLists};
+use flotilla_index::{CodeSlots, IndexError, InvertedIndex, RowLists};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::VectorForm;
 use xxhash_rust::xxh3::Xxh3;
@@ -40,7 +40,7 @@ pub(super) struct MappedColumn {
     pub inverted: Option<InvertedIndex>,
     /// The slots with an empty sparse vector, ascending.
     pub empty_slots: Vec<u32>,
-    pub device_slot: DeviceSlot,
+    code_slots: CodeSlots,
     /// No patch after this log index has changed the values. It increases with each merge of such patches.
     pub last_patch: LogIndex,
     /// Its value when each part was written. Empty if all are 0.
@@ -69,7 +69,7 @@ impl MappedColumn {
             sums: table(header::sums_name(ordinal))?,
             inverted: is_sparse.then(|| open_inverted(dir, header, ordinal)).transpose()?,
             empty_slots: Vec::new(),
-            device_slot: DeviceSlot::new(),
+            code_slots: CodeSlots::default(),
         };
         let count = column.count as usize;
         if !mapped.has_slots(count) {
@@ -110,6 +110,7 @@ impl MappedColumn {
             norms: self.norms.as_ref().and_then(|norms| cast(norms)),
             checksums: cast(&self.sums),
             codes,
+            code_slots: &self.code_slots,
         }
     }
 

@@ -2,13 +2,11 @@
 
 mod search;
 
-use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_env::objects;
 use flotilla_index::{
-    AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Neighbor, RowFilter, Stats, TopK,
-    VectorBlock, VectorIndex as _, metered,
+    AnyIndex, Bitset, Calibration, Clusters, Neighbor, RowFilter, Stats, TopK, VectorIndex as _, metered,
 };
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
@@ -19,7 +17,7 @@ use flotilla_model::record::{Key, Payload, Vector};
 use super::super::payload_reader::FieldCallback;
 use super::versions::RowVersions;
 use super::{Folded, LayerFolder, SealedSegment, header, keys};
-use crate::column::{AcceptedVectors, RowVisibility, VectorColumn};
+use crate::column::{AcceptedVectors, RowVisibility, SegmentBlock, VectorColumn};
 use crate::evaluate::RowLookup;
 use crate::field_changes::collect_payload;
 use crate::filter_cache::FilterCache;
@@ -137,23 +135,6 @@ impl SealedView {
         let rows = self.rows();
         (self.live < rows)
             .then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, self.dead_rows())))
-    }
-
-    /// Returns the slots of `rows`, or of the live rows; `None` for all slots.
-    fn accepted_slots<'a>(
-        &self,
-        column: &VectorColumn<'_>,
-        rows: Option<&'a Bitset>,
-    ) -> Option<Cow<'a, Bitset>> {
-        match (column.slot_rows, rows) {
-            (Some(map), _) => Some(Cow::Owned(self.visibility(rows).slots(map))),
-            (None, Some(rows)) => Some(Cow::Borrowed(rows)),
-            (None, None) => self.dead().map(|dead| {
-                let mut live = Bitset::full(column.len());
-                live.and_not(dead);
-                Cow::Owned(live)
-            }),
-        }
     }
 }
 
@@ -378,38 +359,16 @@ impl SegmentView for SealedView {
         self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
     }
 
-    fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
-        let ordinal = self.ordinal(vector)?;
-        let column = self.sealed.column(ordinal).filter(|column| column.lists().is_none())?;
-        let mapped = Some(&self.sealed.files.columns[ordinal]).filter(|mapped| !mapped.values.is_remote())?;
-        Some(VectorBlock { rows: column.rows, distance: column.distance, slot: &mapped.device_slot })
+    fn vector_blocks(&self, vector: &str) -> Vec<SegmentBlock<'_>> {
+        let columns = &self.sealed.files.columns;
+        let local = self.ordinal(vector).filter(|ordinal| !columns[*ordinal].values.is_remote());
+        Vec::from_iter(local.and_then(|ordinal| SegmentBlock::new(self.sealed.column(ordinal)?, 0)))
     }
 
-    fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
-        let Some(&NearestQuery { vector, .. }) = requests.first() else { return Vec::new() };
-        debug_assert!(requests.iter().all(|request| request.vector == vector), "a scan reads one vector");
-        let column = self.ordinal(vector).and_then(|ordinal| self.sealed.column(ordinal));
-        let Some((column, block)) = column.zip(self.vector_block(vector)) else {
-            return vec![None; requests.len()];
-        };
-        let slots: Vec<_> = requests
-            .iter()
-            .map(|request| self.accepted_slots(&column, request.rows.map(|rows| &**rows)))
-            .collect();
-        let queries = requests.iter().zip(&slots).map(|(request, slots)| BlockQuery {
-            vector: request.query,
-            k: request.limit,
-            accepted: slots.as_deref(),
-        });
-        // A GPU has no checkpoints, because it holds its lock.
-        if device.accelerator().is_some() {
-            meter::read(block.rows.len() * block.rows.dims() * size_of::<f32>());
-        }
-        let mut results = device.scan(block, &queries.collect::<Vec<_>>());
-        for neighbor in results.iter_mut().flatten().flatten() {
-            *neighbor = column.in_segment(*neighbor, 0);
-        }
-        results
+    fn live_set(&self) -> Bitset {
+        let mut live = Bitset::full(self.rows() as usize);
+        self.dead().inspect(|dead| live.and_not(dead));
+        live
     }
 
     fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {

@@ -82,6 +82,11 @@ impl Store {
         !state.frozen.is_empty() || state.is_worth_sealing(&self.options)
     }
 
+    /// Returns [`Options::index_threads`].
+    pub fn index_threads(&self) -> usize {
+        self.options.index_threads
+    }
+
     pub(super) fn index_scale(&self) -> IndexScale {
         self.state.lock().index_scale(&self.options)
     }

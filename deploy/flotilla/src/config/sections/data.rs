@@ -198,8 +198,7 @@ pub struct Gpu {
     /// The GPU of a node: auto, none, or a part of its name. A software device is used only if it is named.
     #[default("auto")]
     pub device: String,
-    /// Maximum size of all buffers on the GPU.
-    #[default(1_024)]
+    /// Maximum size of all buffers on the GPU. With 0, they fill its free memory, until 80 % of it is in use.
     #[schemars(range(max = 1 << 30), extend("unit" = "MiB"))]
     pub memory_mb: u64,
     /// Whether to use the GPU even where the processor is faster, for tests and measurements.

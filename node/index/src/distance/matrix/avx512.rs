@@ -91,6 +91,10 @@ fn multiply_block<const TILES: usize, const ROWS: usize>(
         for (tile, line) in lines.iter_mut().enumerate() {
             // SAFETY: the index is below `TILES * tile_len`, and a line is 64 aligned bytes.
             *line = unsafe { _mm512_load_si512(tiles.as_ptr().add(tile * tile_len + position).cast()) };
+            // The matrix of a scan comes from the main memory. This requests the next block, in its order.
+            _mm_prefetch::<_MM_HINT_T1>(
+                tiles.as_ptr_range().end.wrapping_add(position * TILES + tile).cast(),
+            );
         }
         for (row, sums) in rows.iter().zip(&mut sums) {
             // SAFETY: each row was cut to `tile_len` groups of four bytes above.
