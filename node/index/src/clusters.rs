@@ -42,7 +42,7 @@ use bytes::Bytes;
 use self::build::Copies;
 use self::checksums::{HEADER, PageChecksums};
 use self::format::{BodyLayout, ClustersHeader, FORMAT, LINKS, List, REVISION};
-pub use self::search::{ClusterPart, PartResult, RoutedQuery};
+pub use self::search::{ClusterPart, PartResult};
 use self::space::Space;
 pub use self::update::BaseIndex;
 use crate::codes::link_sketches::LinkSketches;

@@ -5,15 +5,14 @@ use flotilla_index::Device;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
-use super::clusters::search_clusters;
 use super::device_scan::scan_together;
 use super::plan::SegmentPlan;
 use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute, layers};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment
-/// before any searches the next one, exact scans are one matrix product, searches of clusters share a pass
-/// over the centroids, and the graph searches without a filter overlap their memory accesses. Searches with
-/// groups, local statistics or layers run alone. The call may wait for `device`.
+/// before any searches the next one, exact scans are one matrix product, and the graph searches without a
+/// filter overlap their memory accesses. Searches with groups, local statistics or layers run alone. The call
+/// may wait for `device`.
 ///
 /// # Errors
 /// As for a single search. The first error ends all searches.
@@ -33,7 +32,7 @@ pub fn search_batch(
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
     scan_together(&mut Vec::from_iter(rounds.iter_mut().flatten()), segments, device)?;
-    search_clusters(&mut Vec::from_iter(rounds.iter_mut().flatten()), segments)?;
+    rounds.iter_mut().flatten().try_for_each(|running| running.search_clusters(segments))?;
     for (number, segment) in segments.iter().enumerate() {
         let unanswered = rounds.iter_mut().flatten().filter(|running| !running.is_searched(number));
         search_segment(number, *segment, unanswered.collect())?;

@@ -337,7 +337,7 @@ fn search_segments(
         return Ok(SearchResult { plan, ..SearchResult::default() });
     };
     device_scan::scan_together(&mut [&mut running], segments, &Processor)?;
-    clusters::search_clusters(&mut [&mut running], segments)?;
+    running.search_clusters(segments)?;
     for (number, segment) in segments.iter().enumerate() {
         if !running.is_searched(number) {
             running.search_segment(number, *segment)?;

@@ -170,16 +170,12 @@ impl ListCandidates {
 }
 
 impl<'a> ListScan<'a> {
-    pub fn new(
-        index: &'a Clusters,
-        query: VectorQuery<'a>,
-        point: QueryPoint,
-        tables: Tables,
-        base: u32,
-    ) -> ListScan<'a> {
+    pub fn new(index: &'a Clusters, query: VectorQuery<'a>, base: u32) -> ListScan<'a> {
+        let point = index.space.map_query(query.vector);
+        meter::charge(10 * point.values.len());
         ListScan {
             body: index.body(),
-            tables,
+            tables: Tables::new(&point.values),
             point,
             stats: Stats::default(),
             duplicates: index.duplicates(),

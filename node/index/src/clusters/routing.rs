@@ -1,4 +1,4 @@
-//! Orders the lists for a query.
+//! Orders the lists for one query.
 //!
 //! The sketches of all centroids give estimates, and only centroids that may be among the nearest are
 //! compared exactly. There is no tree: its upper levels lose neighbours if the data has more clusters than
@@ -17,7 +17,7 @@ use super::format::List;
 use super::tables::Tables;
 use super::{Clusters, IndexBody};
 use crate::Distance;
-use crate::distance::code_kernels::{CODE_KERNELS, SLOTS, SketchBlock};
+use crate::distance::code_kernels::{CODE_KERNELS, SLOTS};
 use crate::distance::prefetch::prefetch;
 use crate::distance::vectorized::vectorized;
 use crate::neighbor::to_ordered;
@@ -80,70 +80,53 @@ pub(super) struct ListRouter<'a> {
 }
 
 impl<'a> ListRouter<'a> {
-    /// Returns a router for each query. Reads the sketches of the centroids once for all of them.
-    pub fn for_queries(index: &'a Clusters, queries: &[Tables]) -> Vec<ListRouter<'a>> {
+    pub fn new(index: &'a Clusters, tables: &Tables) -> ListRouter<'a> {
         let body = index.body();
         let count = index.header.lists as usize;
-        let routing_bytes = count * (body.width / 8 + 16);
-        meter::read(routing_bytes);
-        meter::charge(queries.len().saturating_sub(1) * routing_bytes / 8);
-        let routers = queries.iter().map(|tables| ListRouter {
-            body,
-            query_squared: tables.length * tables.length,
-            priorities: ListValues::with_capacity(count),
-            lower_bounds: ListValues::with_capacity(count),
-            linking_ranks: Vec::new(),
-            compared: Vec::new(),
-            remaining: count,
-            distances: 0,
-        });
-        let mut routers: Vec<ListRouter<'a>> = routers.collect();
-        let root_of_width = (body.width as f32).sqrt();
+        let mut priorities = ListValues::with_capacity(count);
+        let mut lower_bounds = ListValues::with_capacity(count);
+        meter::read(count * (body.width / 8 + 16));
+        let query_squared = tables.length * tables.length;
+        let error_factor = 2.0 * ERROR_FACTOR * tables.length / (body.width as f32).sqrt();
         vectorized(
             #[inline(always)]
             || {
                 for (start, block) in (0..count).step_by(SLOTS).zip(body.routing()) {
-                    for (router, tables) in routers.iter_mut().zip(queries) {
-                        let error_factor = 2.0 * ERROR_FACTOR * tables.length / root_of_width;
-                        router.add_block(tables, &block, error_factor, count - start);
+                    let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
+                    let mut values = [0.0; SLOTS];
+                    let mut lower = [0.0; SLOTS];
+                    for slot in 0..SLOTS {
+                        let signed = tables.step * f32::from(sums[slot]) + tables.lowest;
+                        values[slot] =
+                            finite(query_squared + block.add[slot] - 2.0 * block.scale[slot] * signed);
+                        lower[slot] = finite(values[slot] - (error_factor * block.error[slot]).abs());
                     }
+                    // Unused slots count as lists that were already returned.
+                    if count - start < SLOTS {
+                        values[count - start..].fill(f32::INFINITY);
+                        lower[count - start..].fill(f32::INFINITY);
+                    }
+                    priorities.push(values);
+                    lower_bounds.push(lower);
                 }
             },
         );
-        let is_complete = |router: &ListRouter<'_>| router.priorities.blocks.len() == count.div_ceil(SLOTS);
-        assert!(routers.iter().all(is_complete), "the header determines the layout");
-        routers
-    }
-
-    /// Estimates the priorities of the next lists, of which `count` remain.
-    #[inline(always)]
-    fn add_block(&mut self, tables: &Tables, block: &SketchBlock<'_>, error_factor: f32, count: usize) {
-        let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
-        let mut values = [0.0; SLOTS];
-        let mut lower = [0.0; SLOTS];
-        for slot in 0..SLOTS {
-            let signed = tables.step * f32::from(sums[slot]) + tables.lowest;
-            values[slot] = finite(self.query_squared + block.add[slot] - 2.0 * block.scale[slot] * signed);
-            lower[slot] = finite(values[slot] - (error_factor * block.error[slot]).abs());
+        assert_eq!(priorities.blocks.len(), count.div_ceil(SLOTS), "the header determines the layout");
+        ListRouter {
+            body,
+            query_squared,
+            priorities,
+            lower_bounds,
+            linking_ranks: vec![f32::INFINITY; count],
+            compared: Vec::new(),
+            remaining: count,
+            distances: 0,
         }
-        // Unused slots count as lists that were already returned.
-        if count < SLOTS {
-            values[count..].fill(f32::INFINITY);
-            lower[count..].fill(f32::INFINITY);
-        }
-        self.priorities.push(values);
-        self.lower_bounds.push(lower);
-    }
-
-    pub fn belongs_to(&self, index: &Clusters) -> bool {
-        std::ptr::eq(self.body.index, index)
     }
 
     /// Returns the next lists, with about `slots` slots together. Returns none only if all lists were
     /// returned.
     pub fn next_lists(&mut self, query: &[f32], slots: usize) -> Vec<RoutedList> {
-        // The first round fills this list, so that it is in the cache when the search needs it.
-        self.linking_ranks.resize(self.body.index.header.lists as usize, f32::INFINITY);
         meter::charge(self.linking_ranks.len() / 4);
         let count = slots / self.body.index.slots_per_list() + 1;
         // A list can only be among the next `count` if its lower bound reaches the priority of the last one.

@@ -22,8 +22,6 @@ use flotilla_meter as meter;
 use super::Clusters;
 use super::list_scan::{ListCandidates, ListScan, Prefetch};
 use super::routing::{ListRouter, RoutedList};
-use super::space::QueryPoint;
-use super::tables::Tables;
 use crate::distance::code_kernels::SLOTS;
 use crate::{Distance, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorIndex as _, VectorQuery};
 
@@ -68,13 +66,6 @@ pub struct ClusterPart<'a> {
     pub query: VectorQuery<'a>,
     /// The search abandons this index instead of reading more sketches, because the caller has a cheaper way.
     pub sketches_max: usize,
-}
-
-/// A query with the estimated order of the lists of one index: see [`Clusters::route`].
-pub struct RoutedQuery<'a> {
-    point: QueryPoint,
-    tables: Tables,
-    router: ListRouter<'a>,
 }
 
 /// The result of a search for one [`ClusterPart`].
@@ -137,32 +128,11 @@ impl Clusters {
         (self.header.blocks as usize * SLOTS).div_ceil(self.header.lists.max(1) as usize).max(1)
     }
 
-    /// Starts a search for each vector. All searches read the sketches of all centroids, so these share one
-    /// pass over them. Each result is the same as alone, and needs 8 bytes per list.
-    pub fn route(&self, vectors: &[&[f32]]) -> Vec<RoutedQuery<'_>> {
-        self.begin_search();
-        let points: Vec<QueryPoint> = vectors.iter().map(|vector| self.map_query(vector)).collect();
-        let tables: Vec<Tables> = points.iter().map(|point| Tables::new(&point.values)).collect();
-        let routers = ListRouter::for_queries(self, &tables);
-        let queries = points.into_iter().zip(tables).zip(routers);
-        queries.map(|((point, tables), router)| RoutedQuery { point, tables, router }).collect()
-    }
-
-    fn map_query(&self, vector: &[f32]) -> QueryPoint {
-        meter::charge(10 * self.space.width());
-        self.space.map_query(vector)
-    }
-
     /// Finds the `k` nearest accepted rows of all parts, which have fewer than 2³² rows together. Equal rows
-    /// can add further ones. `routed` contains the vector for the index of each part; missing ones are
-    /// routed alone. The caller must [verify the reads](crate::VectorIndex::verify_reads) of each index.
-    pub fn search_together<'a>(
-        parts: &[ClusterPart<'a>],
-        routed: Vec<RoutedQuery<'a>>,
-        k: usize,
-        effort: Effort,
-    ) -> Vec<PartResult> {
-        let mut results = search_nearest_lists(parts, routed, k, effort);
+    /// can add further ones. The caller must [verify the reads](crate::VectorIndex::verify_reads) of each
+    /// index.
+    pub fn search_together(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> Vec<PartResult> {
+        let mut results = search_nearest_lists(parts, k, effort);
         for (result, part) in results.iter_mut().zip(parts) {
             // The lists contain only the first row of each group of equal rows.
             let firsts = std::mem::take(&mut result.found);
@@ -177,8 +147,7 @@ impl Clusters {
             return self.scan_all(&[*search], stats).pop().unwrap_or_default();
         }
         let part = ClusterPart { index: self, query: search.query, sketches_max: usize::MAX };
-        let result =
-            search_nearest_lists(&[part], Vec::new(), search.k, search.effort).pop().unwrap_or_default();
+        let result = search_nearest_lists(&[part], search.k, search.effort).pop().unwrap_or_default();
         *stats += result.stats;
         result.found
     }
@@ -190,9 +159,7 @@ impl Clusters {
         for search in searches {
             let query = VectorQuery { distance_max: self.first_bound(search, stats), ..search.query };
             let candidates = ListCandidates::new(self, &IndexSearch { query, ..*search });
-            let point = self.map_query(query.vector);
-            let tables = Tables::new(&point.values);
-            scans.push((ListScan::new(self, query, point, tables, 0), candidates));
+            scans.push((ListScan::new(self, query, 0), candidates));
         }
         let body = self.body();
         let kernel = Distance::Euclidean.kernel();
@@ -234,20 +201,12 @@ impl Clusters {
     }
 }
 
-fn search_nearest_lists<'a>(
-    parts: &'a [ClusterPart<'a>],
-    mut routed: Vec<RoutedQuery<'a>>,
-    k: usize,
-    effort: Effort,
-) -> Vec<PartResult> {
+fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> Vec<PartResult> {
     let Some(largest) = parts.iter().max_by_key(|part| part.index.len()).filter(|_| k > 0) else {
         return vec![PartResult::default(); parts.len()];
     };
-    for part in &parts[routed.len()..] {
-        routed.extend(part.index.route(&[part.query.vector]));
-    }
     let candidates = ListCandidates::new(largest.index, &IndexSearch { query: largest.query, k, effort });
-    let mut search = JointSearch::new(parts, routed, candidates.with_best_rows());
+    let mut search = JointSearch::new(parts, candidates.with_best_rows());
     // The rows to read grow with the root of the size, and the parts count as one index.
     let typical_slots = largest.index.rows_for_effort(effort.width) as f64 * (parts.len() as f64).sqrt();
     search.remote_slots = REMOTE_ROUND_FACTOR * typical_slots;
@@ -276,22 +235,19 @@ fn search_nearest_lists<'a>(
 }
 
 impl<'a> JointSearch<'a> {
-    fn new(
-        parts: &'a [ClusterPart<'a>],
-        routed: Vec<RoutedQuery<'a>>,
-        candidates: ListCandidates,
-    ) -> JointSearch<'a> {
+    fn new(parts: &'a [ClusterPart<'a>], candidates: ListCandidates) -> JointSearch<'a> {
         let mut scans = Vec::with_capacity(parts.len());
         let mut cursors = Vec::with_capacity(parts.len());
         let mut rows = 0;
         // For the same recall, the number of rows to read grows with about the root of the size.
         let weights = parts.iter().map(|part| (part.index.len().max(1) as f64).sqrt());
         let total: f64 = weights.clone().sum();
-        for ((part, weight), RoutedQuery { point, tables, router }) in parts.iter().zip(weights).zip(routed) {
-            assert!(router.belongs_to(part.index), "the query was routed in the index of its part");
+        for (part, weight) in parts.iter().zip(weights) {
+            part.index.begin_search();
             // The rows of all parts get consecutive numbers, so that one shortlist can contain them.
-            let scan = ListScan::new(part.index, part.query, point, tables, rows as u32);
+            let scan = ListScan::new(part.index, part.query, rows as u32);
             rows += part.query.rows.len() as u64;
+            let router = ListRouter::new(part.index, &scan.tables);
             cursors.push(ListCursor { router, credit: 0.0, weight: weight / total, is_abandoned: false });
             scans.push(scan);
         }

@@ -327,7 +327,7 @@ fn batch_returns_the_results_of_single_searches() {
 }
 
 #[test]
-fn searches_of_clusters_share_reads_and_keep_their_results() {
+fn batch_in_clusters_returns_the_results_of_single_searches() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut fixtures =
         dirs.each_ref().map(|dir| RecallFixture::new(dir.path(), graph(Some(Quantization::Binary))));
@@ -349,12 +349,9 @@ fn searches_of_clusters_share_reads_and_keep_their_results() {
     let alone = || Vec::from_iter(searches.iter().map(|request| search(&segments, spec, request).unwrap()));
     // Repeated filters have other plans than new ones.
     drop(alone());
-    let start = flotilla_meter::usage().bytes_read;
     let expected = alone();
-    let middle = flotilla_meter::usage().bytes_read;
     let batch: Vec<&PartitionSearch> = searches.iter().collect();
     let results = crate::search_batch(&segments, spec, &batch, &flotilla_index::Processor).unwrap();
-    assert!(flotilla_meter::usage().bytes_read - middle < middle - start);
     assert_eq!(results, expected);
     let plans: BTreeSet<String> = results.iter().map(|result| result.plan.step_names()).collect();
     assert_eq!(Vec::from_iter(plans), ["clusters,clusters", "codes,clusters", "exact,codes"]);

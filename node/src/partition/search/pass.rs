@@ -35,8 +35,6 @@ use super::{SHORT_SEARCH_MAX, ViewSearch};
 const COLD_READ_TIME: Duration = Duration::from_millis(5);
 /// With this backoff, one of 65 passes is attempted on the runtime.
 const BACKOFF_MAX: u32 = 128;
-/// A single search and one further call may take this long together. So searches of up to 0.75 ms form pairs.
-const PAIR_TIME_MAX: Duration = Duration::from_micros(1_500);
 
 type Results = Vec<Arc<SearchResult>>;
 
@@ -129,8 +127,7 @@ impl SearchQueue {
     }
 
     /// Returns this call and those that can share its pass. Returns none if another pass has taken it.
-    /// `is_contended` keeps the pass short, because requests of other owners can be waiting.
-    fn take(&self, number: u64, is_contended: bool) -> Vec<Call> {
+    fn take(&self, number: u64) -> Vec<Call> {
         let Some(first) = self.remove(number) else { return Vec::new() };
         let owner = |call: &Call| call.request.as_ref().map(|(_, owner)| *owner);
         let mut count = first.searches.len();
@@ -143,9 +140,8 @@ impl SearchQueue {
                 }
                 _ => return false,
             };
-            let time_max = if count == 1 && !is_contended { PAIR_TIME_MAX } else { SHORT_SEARCH_MAX };
             let joins = count + other.searches.len() <= first.kind.searches_max()
-                && total + time <= time_max
+                && total + time <= SHORT_SEARCH_MAX
                 && owner(other) == owner(&first)
                 && other.searches[0].0.has_same_state(&first.searches[0].0);
             if joins {
@@ -257,7 +253,7 @@ impl Replica {
         let run = move || {
             attempts += 1;
             if pass.is_empty() {
-                pass = queue.take(number, schedule::is_contended());
+                pass = queue.take(number);
             }
             Ok(SearchQueue::run(&mut pass)?.map(|time| (time, attempts)))
         };
@@ -334,30 +330,6 @@ mod tests {
         let hits: Vec<usize> = join_all(searches).await.iter().map(|result| result.hits.len()).collect();
         assert_eq!((hits, waiting()), (vec![20, 20, 21], 0));
         drop(stalled);
-        drop(replica);
-        node.close().await;
-    }
-
-    #[tokio::test]
-    async fn longer_searches_form_pairs_unless_other_owners_wait() {
-        let dir = tempfile::tempdir().unwrap();
-        let node = ReplicaTestNode::open(dir.path(), 1).await;
-        let replica = node.replica(1).await.unwrap();
-        upsert(&replica, 0..20).await.unwrap();
-        let budget = Arc::default();
-        let accounts = ["tenant:a"; 5].map(|tenant| request_of(&budget, tenant));
-        let mut searches = accounts.each_ref().map(|account| search(&replica, account, 5).boxed());
-        for search in &mut searches {
-            enqueue(&replica, search).await;
-        }
-        let queue = &replica.search_queue;
-        queue.calls.lock().iter_mut().for_each(|call| call.kind = PassKind::Short(PAIR_TIME_MAX / 2));
-        let pass_lengths = [true, false].map(|is_contended| {
-            let first = queue.calls.lock()[0].number;
-            queue.take(first, is_contended).len()
-        });
-        assert_eq!(pass_lengths, [1, 2]);
-        drop(searches);
         drop(replica);
         node.close().await;
     }

@@ -47,8 +47,7 @@ fn measure(indexes: &[Clusters], data: &[f32], queries: &[f32], k: usize) -> (f3
         let parts: Vec<_> = parts
             .map(|(index, data)| ClusterPart { index, query: query(data), sketches_max: usize::MAX })
             .collect();
-        let results =
-            Clusters::search_together(&parts, Vec::new(), k, Clusters::effort_for_recall(TARGET).into());
+        let results = Clusters::search_together(&parts, k, Clusters::effort_for_recall(TARGET).into());
         assert_eq!(results.iter().map(|result| result.found.len()).sum::<usize>(), k);
         for (result, part) in results.iter().zip(&parts) {
             let distances = result
