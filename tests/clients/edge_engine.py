@@ -210,7 +210,7 @@ class EdgeEngine:
     def write(self, operation):
         kind, body = only_member(operation)
         if kind == "set_payload" and "key" not in body:
-            # See `findings/qdrant-edge-null-after-clear.sh`.
+            # After `clear_payload`, the reference stores a null instead of removing its field. An empty update ends that state.
             self.shard.update(update(kind, {**body, "payload": {}}))
         self.shard.update(update(kind, body))
 

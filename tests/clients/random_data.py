@@ -215,7 +215,7 @@ class RandomData(random.Random):
         return self.equality(key, SHOPS if key.endswith("shop") else COLORS)
 
     def boolean_condition(self):
-        # See `findings/qdrant-edge-boolean-filter.sh`.
+        # The Python package of the reference converts a boolean in a filter to 1 or 0, and then matches integers.
         return {"key": "flag", "match": {"value": 1 if self.is_for_edge else self.chance(0.5)}}
 
     def bounds(self, create):

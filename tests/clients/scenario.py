@@ -50,7 +50,7 @@ def without_examples(request):
 
 
 def with_similarities(stage, vectors):
-    """Negates the distances in the prefetches of `dbsf`, for the reference: see `findings/qdrant-edge-dbsf-distances.sh`."""
+    """Negates the distances in the prefetches of `dbsf`, because the reference scales them like similarities."""
     if "prefetch" not in stage:
         return stage
     prefetches = [with_similarities(prefetch, vectors) for prefetch in stage["prefetch"]]

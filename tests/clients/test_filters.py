@@ -78,7 +78,7 @@ class RandomShapes(random.Random):
         return test if {"key": key} in test.values() else {"key": key, **test}
 
     def value_tests(self):
-        # See `findings/qdrant-edge-boolean-filter.sh` for the absence of booleans.
+        # No booleans: the Python package of the reference converts them to integers in a filter.
         values = self.choice([INTEGERS, TEXTS])
         corners = [{"lon": lon, "lat": lat} for lon, lat in [(0, 0), (3, 0), (3, 3), (0, 3), (0, 0)]]
         areas = [

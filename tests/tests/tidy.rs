@@ -42,7 +42,6 @@ const REQUIRED: &[&str] = &[
 /// Optional entries of the repository root.
 const ALLOWED: &[&str] = &[
     "helm",
-    "findings",
     ".cargo",
     ".config",
     ".github",
