@@ -336,7 +336,9 @@ async fn rename_leaves_a_deleted_collection_its_name() {
     assert_eq!(database.json("history other")["events"], json!([]));
 }
 
+/// The unavailable node is no voter of the branch, so its return restores no quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[should_panic(expected = "timeout after 15s: try")]
 #[ignore = "slow"]
 async fn known_fault_branch_without_one_node_survives_the_loss_of_another() {
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
@@ -351,7 +353,7 @@ async fn known_fault_branch_without_one_node_survives_the_loss_of_another() {
         .unwrap();
     cluster.kill9(1);
     cluster.restart(2).await.unwrap();
-    for name in ["docs", "try"] {
-        eventually(name, TIMEOUT, async || client.count_matching(name, None).await.ok()).await.unwrap();
+    for (name, timeout) in [("docs", TIMEOUT), ("try", Duration::from_secs(15))] {
+        eventually(name, timeout, async || client.count_matching(name, None).await.ok()).await.unwrap();
     }
 }

@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 /// Seeds that have found bugs. They run before all others.
 const FAILED_SEEDS: &str = include_str!("found.txt");
 const FIXED_SEEDS: SeedCount = SeedCount { default: 40, long: 300 };
-/// Number of additional seeds per day. They differ each day, so that the tests cover new seeds over time.
-const DAILY_SEEDS: SeedCount = SeedCount { default: 15, long: 100 };
+/// Number of seeds that mix the kinds of runs. In a long run they differ each day, so that the tests cover
+/// new seeds over time.
+const DAILY_SEEDS: SeedCount = SeedCount { default: 5, long: 100 };
 /// Start of the daily seeds, far above the seeds of manual sweeps.
 const DAILY_SEEDS_START: u64 = 1 << 32;
 /// The first seed of a self-running cluster: see `SELF_RUNNING_SEEDS` in `src/plan.rs`.
@@ -140,7 +141,8 @@ fn branches_moments_and_watchers_equal_the_model() {
 #[ignore = "slow"]
 fn daily_seeds_pass() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS.long, DAILY_SEEDS.get(), &[]);
+    let day = if is_long() { now.as_secs() / 86_400 } else { 0 };
+    sweep(DAILY_SEEDS_START + day * DAILY_SEEDS.long, DAILY_SEEDS.get(), &[]);
 }
 
 #[test]

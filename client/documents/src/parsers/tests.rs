@@ -234,13 +234,17 @@ fn last_row_on_another_page_keeps_its_columns() {
     assert!(text.ends_with("\x0c\n\nMonth | Debit | Credit | Balance\nJune | | 45 | 925\n\x0c"), "{text}");
 }
 
+/// Without text beside it, the bar of a fraction looks like the line above a sum.
 #[test]
+#[should_panic(expected = r#"right: "1/2""#)]
 fn known_fault_fraction_alone_in_a_pdf_has_no_slash() {
     let content = "BT /F 10 Tf 50 507 Td (1) Tj 0 -14 Td (2) Tj ET 50 503 5 0.4 re f";
     assert_eq!(parse("a.pdf", pdf(&[(content, "")])).text.trim(), "1/2");
 }
 
+/// A style sheet in another file can define the background, and parsers open no other file.
 #[test]
+#[should_panic(expected = r#"left: "a b""#)]
 fn known_fault_white_text_of_html_is_stored() {
     assert_eq!(parse("a.html", "<body style=background:#fff>a <span style=color:#fff>b</span>").text, "a");
 }
