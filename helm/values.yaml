@@ -114,7 +114,7 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
-  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  # For a GPU, also add its resource to resources.limits.
   runtimeClassName: ""
   extraEnv: []
 
@@ -171,7 +171,7 @@ shard:
   # Default: spread over zones and hosts, if possible.
   topologySpreadConstraints: []
   priorityClassName: ""
-  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  # For a GPU, also add its resource to resources.limits.
   runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
@@ -202,7 +202,7 @@ replica:
   tolerations: []
   topologySpreadConstraints: []
   priorityClassName: ""
-  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  # For a GPU, also add its resource to resources.limits.
   runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
@@ -235,7 +235,7 @@ builder:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
-  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  # For a GPU, also add its resource to resources.limits.
   runtimeClassName: ""
   extraEnv: []
 

@@ -4,7 +4,7 @@
 //!
 //! 1. `scan` multiplies all queries with all rows. Of each group of 32 rows, it keeps only the lowest bound.
 //! 2. `groups` selects the best groups for each query.
-//! 3. `refine` computes the bounds of their rows again.
+//! 3. `refine` computes the bounds of their rows again, which must confirm those of the scan.
 //! 4. `rows` selects the best of these rows: the **finalists**. No other row has a bound below the threshold.
 
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl JobSizes {
         let cells = 1 + query_cells(kernels, task, queries) + filters * groups / 4;
         JobSizes {
             input: (cells * size_of::<Cell>()).next_multiple_of(ALIGNMENT),
-            work: 4 * queries * (groups.max(task.count * GROUP) + 2 + task.count),
+            work: 4 * queries * (groups.max(task.count * GROUP) + 3 + 2 * task.count),
             results: (4 * queries * task.result_words()).next_multiple_of(ALIGNMENT),
             multiplications: (queries * task.page.rows.len() * task.page.width) as u64,
         }

@@ -25,7 +25,8 @@ struct Job {
 
 @group(0) @binding(0) var<storage> job: Job;
 @group(0) @binding(1) var<storage> page: array<vec4u>;
-// For each query: its keys, then the threshold, the number and the list of its selected groups.
+// For each query: its keys, then its selection. That consists of the threshold, the number of groups, a flag
+// for an unconfirmed key, and the number and the key of each group.
 @group(0) @binding(2) var<storage, read_write> work: array<u32>;
 // For each query: the threshold and the number of its finalists, then the row, key and error of each.
 @group(0) @binding(3) var<storage, read_write> results: array<u32>;
@@ -39,11 +40,15 @@ fn keys_max() -> u32 {
 }
 
 fn keys_of(query: u32) -> u32 {
-    return query * (keys_max() + 2u + job.count);
+    return query * (keys_max() + 3u + 2u * job.count);
 }
 
 fn selection_of(query: u32) -> u32 {
     return keys_of(query) + keys_max();
+}
+
+fn entry_of(query: u32, position: u32) -> u32 {
+    return selection_of(query) + 3u + 2u * position;
 }
 
 // These two functions are those of `BoundTerms`.
@@ -59,6 +64,10 @@ fn lower_bound(query: vec4f, row: vec4f, product: f32) -> f32 {
 fn key_of(bound: f32) -> u32 {
     let bits = bitcast<u32>(bound);
     return select(select(bits | 0x80000000u, ~bits, bits >= 0x80000000u), REJECTED, bound > PADDING / 2.0);
+}
+
+fn bound_of(key: u32) -> f32 {
+    return bitcast<f32>(select(~key, key & 0x7fffffffu, key >= 0x80000000u));
 }
 
 // Returns one bit for each row of a group that the filter of the query accepts.

@@ -2,6 +2,8 @@
 
 const LANES = 256u;
 const GROUPS = LANES / GROUP;
+// Exceeds the relative difference between the bounds of two kernels, for the largest width.
+const ROUNDING_MAX = 0.004;
 
 var<workgroup> minima: array<atomic<u32>, GROUPS * QUERIES>;
 
@@ -53,13 +55,30 @@ fn scan(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lan
 
 // Writes the key of each row in the selected groups of one query, and rejects the rows beyond the threshold
 // of the groups. `QUERIES` must be 1.
+//
+// A row of each group must confirm the key from the scan. A scan that errs makes some keys too low, and the
+// selection prefers those. So this also reveals faults that the processor, which sees only finalists, cannot.
 @compute @workgroup_size(LANES)
 fn refine(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lane: u32) {
     let position = tile.y * LANES + lane;
     let selection = selection_of(tile.x);
-    if position / GROUP < work[selection + 1u] {
-        let row = work[selection + 2u + position / GROUP] * GROUP + position % GROUP;
+    let is_selected = position / GROUP < work[selection + 1u];
+    atomicStore(&minima[lane / GROUP], REJECTED);
+    workgroupBarrier();
+    if is_selected {
+        let entry = entry_of(tile.x, position / GROUP);
+        let row = work[entry] * GROUP + position % GROUP;
         let key = row_keys(row, tile.x)[0];
         work[keys_of(tile.x) + position] = select(REJECTED, key, key < work[selection]);
+        let query = bitcast<vec4f>(job.data[cell(tile.x, job.cells)]);
+        let terms = bitcast<vec4f>(page[cell(row, job.cells)]);
+        let rounding = error_with(query, terms) + ROUNDING_MAX * (abs(terms.w) + query.y * terms.y);
+        if key != REJECTED && key <= key_of(bound_of(work[entry + 1u]) + rounding) {
+            atomicStore(&minima[lane / GROUP], key);
+        }
+    }
+    workgroupBarrier();
+    if is_selected && atomicLoad(&minima[lane / GROUP]) == REJECTED {
+        work[selection + 2u] = 1u;
     }
 }

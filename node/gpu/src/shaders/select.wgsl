@@ -86,13 +86,16 @@ fn groups(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) l
         var keys = load_keys(start, first, job.groups);
         for (var i = 0u; i < LOADS; i++) {
             if keys[i] < threshold {
-                work[selection + 2u + atomicAdd(&written, 1u)] = first + i * LANES;
+                let entry = entry_of(tile.x, atomicAdd(&written, 1u));
+                work[entry] = first + i * LANES;
+                work[entry + 1u] = keys[i];
             }
         }
     }
     if lane == 0u {
         work[selection] = threshold;
         work[selection + 1u] = below;
+        work[selection + 2u] = 0u;
     }
 }
 
@@ -108,7 +111,7 @@ fn rows(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lan
     for (var position = lane; position < len; position += LANES) {
         let key = work[start + position];
         if key < threshold {
-            let row = work[selection + 2u + position / GROUP] * GROUP + position % GROUP;
+            let row = work[entry_of(tile.x, position / GROUP)] * GROUP + position % GROUP;
             let at = result + 2u + 3u * atomicAdd(&written, 1u);
             results[at] = row;
             results[at + 1u] = key;
@@ -117,6 +120,7 @@ fn rows(@builtin(workgroup_id) tile: vec3u, @builtin(local_invocation_index) lan
     }
     if lane == 0u {
         results[result] = min(threshold, work[selection]);
-        results[result + 1u] = below;
+        // The processor rejects an impossible number.
+        results[result + 1u] = select(below, 0xffffffffu, work[selection + 2u] != 0u);
     }
 }

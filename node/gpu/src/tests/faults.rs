@@ -85,9 +85,9 @@ fn too_little_memory() {
 #[test]
 fn wrong_result_in_the_self_test() {
     let packed = &SHADERS.packed.replace("sums[i] += ", "sums[i] -= ");
-    // Each distance of the finalists confirms its bounds, but the best groups are missing.
-    let select =
-        &SHADERS.select.replace("= first + i * LANES;\n            }", "= (first + i * LANES) ^ 1u;\n}");
+    // Each distance of the finalists confirms its bounds, but the threshold hides the missing groups.
+    let select = &SHADERS.select.replace("let room = job.count - below;", "let room = 2u - below;");
+    let select = &select.replace("min(threshold, work[selection])", "0xff000000u");
     for shaders in [Shaders { packed, ..SHADERS }, Shaders { select, ..SHADERS }] {
         assert_fallback("wrong_result", |_| Gpu::with_shaders(&options(8), shaders));
     }
@@ -98,7 +98,13 @@ fn wrong_result_after_the_self_test() {
     // The self-test has fewer rows.
     let wrong_row = &SHADERS.select.replace("results[at] = row;", "results[at] = row % 10000u;");
     let wrong_bound = &SHADERS.packed.replace("f32(sums[i])", "f32(sums[i] + select(0, 9999, row > 9999u))");
-    for shaders in [Shaders { select: wrong_row, ..SHADERS }, Shaders { packed: wrong_bound, ..SHADERS }] {
+    // Only the scan is wrong, so the bounds of the finalists are right.
+    let wrong_scan = &SHADERS.packed.replace("GROUP], keys[i])", "GROUP], keys[i] / select(1u, 2u, tile.y == 99u))");
+    for shaders in [
+        Shaders { select: wrong_row, ..SHADERS },
+        Shaders { packed: wrong_bound, ..SHADERS },
+        Shaders { packed: wrong_scan, ..SHADERS },
+    ] {
         assert_fallback("wrong_result", |_| {
             let gpu = Gpu::with_shaders(&options(8), shaders);
             assert_eq!(gpu.failure(), None);
