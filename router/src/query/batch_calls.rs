@@ -1,12 +1,10 @@
 //! Lets the searches of a batch share one plan, and one message to each node. The node then scans its rows
 //! once for all of them, or uses its GPU.
 //!
-//! These searches run on one task, but each has its own admission, stages and errors. So a search waits for
-//! the others twice: at the [`StartLine`], and for one round of polls before it sends its call.
+//! These searches run on one task, but each has its own admission, stages and errors. So a search waits once
+//! for the others before it sends its call.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use flotilla_model::ids::{CollectionId, Epoch, NodeId};
 use flotilla_model::limits::PARTITION_BATCH_MAX;
@@ -14,7 +12,7 @@ use flotilla_proto::shard;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::nodes::fanout::{PlanGoal, ReadPlan};
@@ -22,31 +20,6 @@ use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::MemoryGrowth;
 use crate::request::read_context::ReadContext;
-
-/// The longest wait at the [`StartLine`]. The waiting searches have permits, which others may need.
-const START_WAIT_MAX: Duration = Duration::from_millis(2);
-
-/// Lets searches start together. A busy router admits them one by one, and each would then send its own call.
-#[derive(Debug)]
-pub(crate) struct StartLine {
-    missing: AtomicUsize,
-    started: Notify,
-}
-
-impl StartLine {
-    pub(crate) fn new(searches: usize) -> StartLine {
-        StartLine { missing: AtomicUsize::new(searches), started: Notify::new() }
-    }
-
-    /// Waits until all searches have arrived. One that has failed never does, but it fails the whole batch.
-    pub(crate) async fn arrive(&self) {
-        let started = self.started.notified();
-        let is_last = self.missing.fetch_sub(1, Ordering::Relaxed) == 1;
-        if is_last || tokio::time::timeout(START_WAIT_MAX, started).await.is_err() {
-            self.started.notify_waiters();
-        }
-    }
-}
 
 type PlanKey = (CollectionId, Epoch, usize, ReadOptions);
 

@@ -61,32 +61,39 @@ pub(crate) struct Operation {
     class: Class,
     name: &'static str,
     is_write: bool,
+    /// Whether it runs within the permit of another step.
+    shares_permit: bool,
 }
 
 impl Operation {
     /// An operation that reads the state of the cluster or of its collections.
     pub(crate) fn system(name: &'static str) -> Operation {
-        Operation { class: Class::System, name, is_write: false }
+        Operation { class: Class::System, name, is_write: false, shares_permit: false }
     }
 
     /// An operation that changes the cluster or its collections.
     pub(crate) fn change(name: &'static str) -> Operation {
-        Operation { class: Class::System, name, is_write: true }
+        Operation { class: Class::System, name, is_write: true, shares_permit: false }
     }
 
     /// An operation that moves the data of a backup, or waits for background work.
     pub(crate) fn background(name: &'static str) -> Operation {
-        Operation { class: Class::Background, name, is_write: false }
+        Operation { class: Class::Background, name, is_write: false, shares_permit: false }
     }
 
     /// An operation that reads records.
     pub(crate) fn read(name: &'static str) -> Operation {
-        Operation { class: Class::Read, name, is_write: false }
+        Operation { class: Class::Read, name, is_write: false, shares_permit: false }
+    }
+
+    /// The same operation as a step that ends before another one, which has a permit for both.
+    pub(crate) fn within_permit(self) -> Operation {
+        Operation { shares_permit: true, ..self }
     }
 
     /// An operation that writes records.
     pub(crate) fn write(name: &'static str) -> Operation {
-        Operation { class: Class::Write, name, is_write: true }
+        Operation { class: Class::Write, name, is_write: true, shares_permit: false }
     }
 }
 
@@ -249,17 +256,20 @@ impl Router {
         operation: Operation,
         collection: Option<&str>,
         deadline: Deadline,
-    ) -> Result<(Permit<'_>, Option<ForecastEntry<'_>>), Status> {
+    ) -> Result<(Option<Permit<'_>>, Option<ForecastEntry<'_>>), Status> {
         let acquire = |arrival| async move {
             if let member @ Some(_) = scope.member() {
                 self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
+            }
+            if operation.shares_permit {
+                return Ok((None, None));
             }
             let forecast = collection.map(|collection| {
                 let kind = (RequestAccount::current_owner(), operation.name, collection);
                 self.forecasts.start(kind, deadline.remaining(), arrival == Arrival::New)
             });
             let forecast = forecast.transpose()?;
-            Ok((self.admission.acquire_as(arrival, operation.class, deadline).await?, forecast))
+            Ok((Some(self.admission.acquire_as(arrival, operation.class, deadline).await?), forecast))
         };
         let Some(steps) = scope.steps() else { return acquire(Arrival::New).await };
         // The other steps wait for the result of the first one, and then continue together.
@@ -441,7 +451,7 @@ impl Router {
         let (permit, forecast) =
             query.check(self.admit(scope, operation, collection.as_deref(), deadline).await)?;
         RequestAccount::set_stage("decode");
-        Ok(AdmittedRequest { permit: Some(permit), forecast, query, collection })
+        Ok(AdmittedRequest { permit, forecast, query, collection })
     }
 
     /// The steps between the decoding and the work.

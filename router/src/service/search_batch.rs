@@ -1,9 +1,12 @@
 //! Several searches in one call.
 //!
-//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits
+//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own rate limit
 //! and metrics. All of them have the deadline of the call. The number of hits is limited for the whole call,
 //! so that its response is not larger than that of a single search. Consecutive searches share their calls to
 //! the partitions ([`BatchCalls`]), and all searches those to models ([`QueryVectors`]).
+//!
+//! If no search waits for a model or a sync, up to 64 of them form one matrix product on each node. They then
+//! also share one admission permit, so that a few batches do not fill the queue of the router.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +16,12 @@ use flotilla_model::limits::{
     GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_BATCH_MAX, PARTITION_SEARCHES_MAX,
     RERANKED_HIT_TOKENS_MIN, RERANKED_HITS_DEFAULT, RERANKED_HITS_MAX, SEARCHES_MAX,
 };
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::{invalid, rewrite_status};
 use flotilla_proto::convert::check_model_query;
 use flotilla_proto::{passed, v1};
-use futures::future::{BoxFuture, join_all};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::future::{BoxFuture, join, join_all};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
 use super::decode::{SearchMessage, accept};
@@ -25,15 +29,17 @@ use super::queries::search_with;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
-use crate::query::batch_calls::{BatchCalls, StartLine};
+use crate::query::batch_calls::BatchCalls;
 use crate::query::model_results::QueryVectors;
 use crate::query::search::SharedWork;
 use crate::request::model_budget::check_request_tokens;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
-/// Maximum number of tasks of one call that run at once. Each of their searches has its own admission permit.
+/// Maximum number of tasks of one call that run at once.
 const CONCURRENT_TASKS_MAX: usize = 4;
+/// The memory of a running search besides its message, in bytes.
+const RUNNING_SEARCH_BYTES: usize = 16 << 10;
 
 /// By collection and vector name, as in the request.
 type BatchVectors = BTreeMap<String, BTreeMap<String, QueryVectors>>;
@@ -69,13 +75,17 @@ pub(crate) async fn search_batch(
     let scope = Arc::new(scope.for_steps());
     let vectors = Arc::new(collect_texts(&searches));
     let count = searches.len();
-    // Several tasks use several threads, and the searches of one task share a matrix product.
-    let per_task = count.div_ceil(CONCURRENT_TASKS_MAX).clamp(PARTITION_SEARCHES_MAX, PARTITION_BATCH_MAX);
+    let are_plain = searches.iter().all(|search| waits_only_for_nodes(&search.options));
+    let per_task_max = if are_plain { PARTITION_BATCH_MAX } else { PARTITION_SEARCHES_MAX };
+    // Several tasks use several threads.
+    let per_task = count.div_ceil(CONCURRENT_TASKS_MAX).clamp(PARTITION_SEARCHES_MAX, per_task_max);
     let mut searches = searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
     for _ in 0..count.div_ceil(per_task) {
         let group: Vec<(usize, SearchMessage)> = searches.by_ref().take(per_task).collect();
-        let responses = run_searches(router.clone(), scope.clone(), vectors.clone(), group, deadline);
+        let task =
+            BatchTask { router: router.clone(), scope: scope.clone(), vectors: vectors.clone(), deadline };
+        let responses = task.run(group, are_plain);
         // A new task would not belong to the trace of the call.
         groups.push(if flotilla_trace::is_traced() {
             Box::pin(responses)
@@ -88,35 +98,70 @@ pub(crate) async fn search_batch(
     Ok(passed::SearchBatchResponse { responses: responses.into_iter().flatten().collect() })
 }
 
-/// Runs searches together. Each has its position in the call.
-async fn run_searches(
+fn waits_only_for_nodes(search: &v1::SearchRequest) -> bool {
+    search.near_text.is_empty()
+        && search.rerank.is_none()
+        && search.read.as_ref().is_none_or(|read| read.postgres_lsn.is_empty())
+}
+
+/// Runs some searches of a call together.
+struct BatchTask {
     router: Arc<Router>,
     scope: Arc<Scope>,
     vectors: Arc<BatchVectors>,
-    searches: Vec<(usize, SearchMessage)>,
     deadline: Deadline,
-) -> Result<Vec<passed::SearchResponse>, Status> {
-    let router = &*router;
-    let scope = &*scope;
-    let shared = BatchCalls::default();
-    let vectors = &*vectors;
-    let calls = (searches.len() > 1).then_some(&shared);
-    let start_line = &StartLine::new(searches.len());
-    let running = searches.into_iter().map(|(n, message)| async move {
-        let vectors = vectors
-            .get(&message.options.collection)
-            .and_then(|vectors| vectors.get(&message.options.vector_name));
-        let shared = SharedWork { calls, vectors };
-        let search = |router, request, deadline| async move {
-            start_line.arrive().await;
-            search_with(router, request, deadline, shared).await
+}
+
+impl BatchTask {
+    /// Each search has its position in the call.
+    async fn run(
+        self,
+        mut searches: Vec<(usize, SearchMessage)>,
+        shares_permit: bool,
+    ) -> Result<Vec<passed::SearchResponse>, Status> {
+        let shared = BatchCalls::default();
+        let calls = (searches.len() > 1).then_some(&shared);
+        let operation = Operation::read("search");
+        if !shares_permit {
+            let running = searches.into_iter().map(|search| self.search(operation, search, calls, async {}));
+            return join_all(running).await.into_iter().collect();
+        }
+        // The others start when the first search has its permit, which it keeps until they have ended.
+        let first = searches.remove(0);
+        let mut others = Ok(Vec::new());
+        let run_others = async {
+            let mut memory = Reservation::empty();
+            if let Err(error) = memory.grow(searches.len() * RUNNING_SEARCH_BYTES) {
+                others = Err(error.into());
+                return;
+            }
+            let operation = operation.within_permit();
+            let running = searches.into_iter().map(|search| self.search(operation, search, calls, async {}));
+            others = join_all(running).await.into_iter().collect();
         };
-        let result = router.run_as(Operation::read("search"), scope, message, deadline, accept, search).await;
+        let first = self.search(operation, first, calls, run_others).await?;
+        Ok(std::iter::once(first).chain(others?).collect())
+    }
+
+    /// Runs one search as a step. `companion` runs beside it once it is admitted.
+    async fn search(
+        &self,
+        operation: Operation,
+        (n, message): (usize, SearchMessage),
+        calls: Option<&BatchCalls>,
+        companion: impl Future<Output = ()> + Send,
+    ) -> Result<passed::SearchResponse, Status> {
+        let by_name = self.vectors.get(&message.options.collection);
+        let shared =
+            SharedWork { calls, vectors: by_name.and_then(|all| all.get(&message.options.vector_name)) };
+        let search = |router, request, deadline| {
+            join(search_with(router, request, deadline, shared), companion).map(|(result, ())| result)
+        };
+        let result = self.router.run_as(operation, &self.scope, message, self.deadline, accept, search).await;
         result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
         })
-    });
-    join_all(running).await.into_iter().collect()
+    }
 }
 
 /// Omits invalid texts, which fail their own searches.

@@ -67,6 +67,27 @@ async fn searches_of_a_batch_share_calls_to_partitions() {
 }
 
 #[tokio::test]
+async fn large_batches_share_their_calls_and_do_not_fill_the_queue() {
+    let limits = crate::request::admission::Limits { core: 1, running_max: 2, waiting_max: 40 };
+    let mut harness = TestRouter::with_options(Options { limits, ..Options::default() }).await;
+    harness.create().await;
+    harness.records.upsert(upsert((0..60).map(record))).await.unwrap();
+    let searches: Vec<v1::SearchRequest> = (0..256).map(|n| nearest((n % 60) as f32, 1)).collect();
+    let batches = (0..4).map(|_| {
+        let mut client = harness.search.clone();
+        let batch = v1::SearchBatchRequest { searches: searches.clone() };
+        async move { client.search_batch(batch).await.unwrap().into_inner().responses }
+    });
+    let batches = futures::future::join_all(batches).await;
+    let partitions = harness.fake.map().collections.first().unwrap().partitions.len();
+    assert_eq!(harness.fake.seen("search_batch").len(), 4 * 4 * partitions, "64 searches in each call");
+    for position in [0, 1, 63, 64, 255] {
+        let alone = harness.search.search(searches[position].clone()).await.unwrap().into_inner();
+        assert!(batches.iter().all(|responses| responses[position] == alone));
+    }
+}
+
+#[tokio::test]
 async fn partitions_of_a_node_share_a_call_and_are_called_again_if_their_hits_end() {
     let mut harness = TestRouter::new().await;
     let mut indexed = spec("vms");
