@@ -47,7 +47,7 @@ impl GpuArgs {
     }
 
     fn compare_scans(&self, gpu: &Gpu, block: VectorBlock<'_>, queries: &[ScanQuery<'_>]) -> Result<()> {
-        Processor.load(block, self.batch.get().max(2), usize::MAX);
+        Processor.load(block, self.batch.get(), usize::MAX);
         let is_loaded = gpu.load(block, 0, usize::MAX);
         check(gpu)?;
         ensure!(is_loaded, "the vectors exceed the free memory of the device, or have too many dimensions");

@@ -44,7 +44,7 @@ impl Hardware {
     pub fn load(&self, block: VectorBlock<'_>, queries: usize, rows_max: usize) -> Result<(), Fallback> {
         let rows = block.rows.len();
         Quantizer::width_for(block.rows, block.distance).filter(|_| rows > 0).ok_or(Fallback::Unsupported)?;
-        let admission = Admission { queries, queries_min: 0, bytes_max: self.resident_bytes_max };
+        let admission = Admission { queries, bytes_max: self.resident_bytes_max };
         let codes =
             self.residency.admit(block, admission, |width| Pages::allocate(&self.driver, rows, width).ok());
         let is_complete = codes.map(|codes| codes.encode(block, rows_max));

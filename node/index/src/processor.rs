@@ -17,8 +17,8 @@ use crate::byte_vectors::{BoundTerms, ByteVectors, Finalist, Finalists};
 use crate::device::{Device, DeviceStats, ScanWork};
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
-use crate::quantizer::QueryBounds;
-use crate::residency::{Admission, BlockCodes, CHUNK_ROWS, CodeStore, Residency, chunk_rows};
+use crate::quantizer::{Quantizer, QueryBounds};
+use crate::residency::{Admission, BlockCodes, CHUNK_ROWS, CodeStore, Residency, chunk_rows, code_bytes};
 use crate::{Bitset, VectorQuery};
 
 /// The products of this many queries with a chunk stay in the second-level cache.
@@ -27,8 +27,8 @@ const PANEL_QUERIES: usize = 64;
 const GROUP_ROWS: usize = 16;
 /// Smaller blocks are scanned as quickly without codes.
 const CODED_ROWS_MIN: usize = 256;
-/// The encoding takes as long as a few scans, so a single exact search creates no codes.
-const QUERIES_MIN: u64 = 2;
+/// From this number of queries on, codes pay even if they are no smaller than the vectors.
+const BATCH_QUERIES_MIN: usize = 4;
 /// The codes may fill this fraction (1/n) of the memory limit.
 const MEMORY_DIVISOR: u64 = 8;
 /// Size of the full vectors that all queries read while they are in the cache.
@@ -115,13 +115,16 @@ impl Device for Processor {
     }
 
     fn load(&self, block: VectorBlock<'_>, queries: usize, rows_max: usize) -> bool {
-        let admission =
-            Admission { queries, queries_min: QUERIES_MIN, bytes_max: WARM_BYTES_MAX.load(Relaxed) };
-        let chunks = (0..block.rows.len().div_ceil(CHUNK_ROWS)).map(|_| OnceLock::new());
-        block.rows.len() >= CODED_ROWS_MIN
-            && WARM
-                .admit(block, admission, |_| Some(PackedChunks(chunks.collect())))
-                .is_some_and(|codes| codes.encode(block, rows_max))
+        let Some(width) = Quantizer::width_for(block.rows, block.distance) else { return false };
+        let rows = block.rows.len();
+        let is_smaller = 2 * code_bytes(rows, width) <= (rows * block.rows.dims() * size_of::<f32>()) as u64;
+        if rows < CODED_ROWS_MIN || !is_smaller && queries < BATCH_QUERIES_MIN {
+            return WARM.codes(block).is_some();
+        }
+        let admission = Admission { queries, bytes_max: WARM_BYTES_MAX.load(Relaxed) };
+        let allocate =
+            |_| Some(PackedChunks((0..rows.div_ceil(CHUNK_ROWS)).map(|_| OnceLock::new()).collect()));
+        WARM.admit(block, admission, allocate).is_some_and(|codes| codes.encode(block, rows_max))
     }
 
     fn scan(&self, blocks: &[VectorBlock<'_>], queries: &[ScanQuery<'_>]) -> Vec<Option<ScanHits>> {

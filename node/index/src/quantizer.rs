@@ -225,3 +225,87 @@ impl QueryBounds {
         if sum.is_finite() { sum + 2.0 * self.relative_error * sum.abs() - self.base } else { sum }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use half::f16;
+
+    use super::*;
+    use crate::PackedMetric;
+    use crate::rotation::next;
+
+    /// Returns packed rows with values around `centre`. Every seventh row has one large value.
+    fn rows(distance: Distance, dims: usize, [centre, spread]: [f32; 2], seed: &mut u64) -> Vec<f32> {
+        let values = (0..40 * dims).map(|at| {
+            let noise = (next(seed) % 2_001) as f32 / 1_000.0 - 1.0;
+            centre + spread * noise * if at % (7 * dims) == 1 { 30.0 } else { 1.0 }
+        });
+        let bytes: Vec<u8> = match distance {
+            Distance::Half(_) => values.flat_map(|value| f16::from_f32(value).to_le_bytes()).collect(),
+            Distance::Byte(_) => values.map(|value| (value * 100.0) as i8 as u8).collect(),
+            _ => return values.collect(),
+        };
+        bytes.as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)).collect()
+    }
+
+    /// Checks the range of each pair of a query and a row, and returns the width of the widest one.
+    fn widest_range(distance: Distance, dims: usize, scales: [[f32; 2]; 2], seed: &mut u64) -> f32 {
+        let [data, queries] = scales.map(|scale| rows(distance, dims, scale, seed));
+        let words = data.len() / 40;
+        let block = Rows::new(&data, words).unwrap();
+        let quantizer = Quantizer::new(block, distance, Quantizer::width_for(block, distance).unwrap());
+        let codes = quantizer.rows(data.chunks(words));
+        let (query_codes, bounds) = quantizer.queries(queries.chunks(words).take(8));
+        let mut widest = 0.0_f32;
+        for (query, bounds) in bounds.iter().enumerate() {
+            let Some(bounds) = bounds else { continue };
+            for (row, terms) in codes.terms.iter().enumerate() {
+                let pairs = query_codes.vector(query).iter().zip(codes.vector(row));
+                let product = pairs.map(|(a, b)| i32::from(*a) * i32::from(*b)).sum();
+                let own = query_codes.terms[query];
+                let lower_bound = own.lower_bound(terms, product);
+                let range = bounds.distances(&Finalist { row: 0, lower_bound, error: own.error_with(terms) });
+                let exact = distance.between(&queries[query * words..][..words], block.row(row as u32));
+                let is_within = range.contains(&exact) && lower_bound <= bounds.lower_bound_max(exact);
+                assert!(
+                    is_within || *terms == BoundTerms::UNBOUNDED,
+                    "{distance:?} {scales:?} {exact} {range:?}"
+                );
+                widest = widest.max(range.end() - range.start());
+            }
+        }
+        widest
+    }
+
+    #[test]
+    fn bounds_hold_at_every_scale() {
+        let packed = [PackedMetric::Dot, PackedMetric::Angle, PackedMetric::Euclidean];
+        let distances = [Distance::Dot, Distance::Cosine, Distance::UnnormalizedCosine, Distance::Euclidean];
+        let scales = [
+            [0.0, 1.0],
+            [0.0, 0.0],
+            [1.0, 1e-7],
+            [1e3, 1.0],
+            [0.0, 1e-12],
+            [1e-20, 1e-23],
+            [0.0, 1e12],
+            [1e19, 1.0],
+        ];
+        let mut seed = 1;
+        for distance in
+            distances.into_iter().chain(packed.map(Distance::Half)).chain(packed.map(Distance::Byte))
+        {
+            for (rows, queries) in scales.into_iter().flat_map(|rows| scales.map(|queries| (rows, queries))) {
+                widest_range(distance, 4, [rows, queries], &mut seed);
+                widest_range(distance, 132, [rows, queries], &mut seed);
+            }
+        }
+    }
+
+    #[test]
+    fn common_mean_does_not_widen_the_bounds() {
+        let [centred, shifted] =
+            [0.0, 1e4].map(|centre| widest_range(Distance::Euclidean, 128, [[centre, 1.0]; 2], &mut 1));
+        assert!(centred > 0.0 && shifted < 1.1 * centred, "{centred} {shifted}");
+    }
+}

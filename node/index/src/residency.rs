@@ -81,8 +81,6 @@ struct KnownBlocks<S> {
 pub struct Admission {
     /// Number of queries in this use of the block.
     pub queries: usize,
-    /// The block gets no codes with fewer recent queries.
-    pub queries_min: u64,
     /// Maximum size of the codes of all blocks.
     pub bytes_max: u64,
 }
@@ -132,7 +130,7 @@ impl<S: CodeStore> Residency<S> {
         let uses = state.uses.load(Relaxed);
         let bytes_max = admission.bytes_max.min(blocks.refused_at.unwrap_or(u64::MAX));
         let missing_bytes = (self.resident_bytes() + bytes).saturating_sub(bytes_max);
-        if uses < admission.queries_min || !blocks.evict(missing_bytes, uses) {
+        if !blocks.evict(missing_bytes, uses) {
             return None;
         }
         let Some(store) = allocate(width) else {

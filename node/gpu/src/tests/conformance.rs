@@ -23,7 +23,7 @@ fn unanswered_in(gpu: &Gpu, blocks: &[VectorBlock<'_>], queries: &[ScanQuery<'_>
     };
     check(&Processor);
     for block in blocks {
-        Processor.load(*block, 2, usize::MAX);
+        Processor.load(*block, 64, usize::MAX);
         gpu.load(*block, 1, usize::MAX);
     }
     let [on_processor, on_gpu] = [check(&Processor), check(gpu)];
@@ -118,7 +118,7 @@ fn processor_gives_up_if_most_rows_are_tied() {
     let blocks = [sample.block().unwrap()];
     for _ in 0..2 {
         assert_eq!(Processor.scan(&blocks, &sample.queries(10)[..1]), [None]);
-        assert!(Processor.load(blocks[0], 2, usize::MAX));
+        assert!(Processor.load(blocks[0], 64, usize::MAX));
     }
 }
 

@@ -99,7 +99,8 @@ fn wrong_result_after_the_self_test() {
     let wrong_row = &SHADERS.select.replace("results[at] = row;", "results[at] = row % 10000u;");
     let wrong_bound = &SHADERS.packed.replace("f32(sums[i])", "f32(sums[i] + select(0, 9999, row > 9999u))");
     // Only the scan is wrong, so the bounds of the finalists are right.
-    let wrong_scan = &SHADERS.packed.replace("GROUP], keys[i])", "GROUP], keys[i] / select(1u, 2u, tile.y == 99u))");
+    let wrong_scan =
+        &SHADERS.packed.replace("GROUP], keys[i])", "GROUP], keys[i] / select(1u, 2u, tile.y == 99u))");
     for shaders in [
         Shaders { select: wrong_row, ..SHADERS },
         Shaders { packed: wrong_bound, ..SHADERS },

@@ -64,7 +64,7 @@ fn refused_allocation_does_not_harm_the_device() {
     let samples = [1, 2].map(|seed| Sample::random(1_000, 64, Distance::Dot, seed));
     let [first, second] = samples.each_ref().map(|sample| sample.block().unwrap());
     assert!(answers(&gpu, first));
-    let admission = flotilla_index::residency::Admission { queries: 1, queries_min: 0, bytes_max: u64::MAX };
+    let admission = flotilla_index::residency::Admission { queries: 1, bytes_max: u64::MAX };
     assert!(hardware.residency.admit(second, admission, |_| None).is_none());
     assert!(!answers(&gpu, second) && answers(&gpu, first), "the memory of that moment is the limit");
     assert!((0..10).any(|_| answers(&gpu, second)), "a block with more searches takes the place");

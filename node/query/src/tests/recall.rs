@@ -1,6 +1,8 @@
 //! Measures the recall of planned searches over real stores: with filters of different selectivity and
 //! correlation with the query, and after many deletions.
 
+mod scans;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
