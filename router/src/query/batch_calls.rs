@@ -1,8 +1,8 @@
 //! Lets the searches of a batch share one plan, and one message to each node. The node then scans its rows
 //! once for all of them, or uses its GPU.
 //!
-//! These searches run on one task, but each has its own admission, stages and errors. So a search waits once
-//! for the others before it sends its call.
+//! These searches run on one task, but each has its own admission, stages and errors. So the first search for
+//! a node waits once for the others, and then sends the call for all of them.
 
 use std::sync::Arc;
 
@@ -22,20 +22,45 @@ use crate::nodes::task::MemoryGrowth;
 use crate::request::read_context::ReadContext;
 
 type PlanKey = (CollectionId, Epoch, usize, ReadOptions);
+type CallRoute = (NodeId, Vec<shard::Target>);
 
 /// The state that up to [`PARTITION_BATCH_MAX`] searches share.
 #[derive(Debug, Default)]
 pub(crate) struct BatchCalls {
     last_plan: Mutex<Option<(PlanKey, ReadPlan)>>,
-    waiting: Mutex<Vec<WaitingSearch>>,
+    waiting: Mutex<Vec<(CallRoute, Vec<WaitingSearch>)>>,
 }
 
 #[derive(Debug)]
 struct WaitingSearch {
-    node: NodeId,
-    targets: Vec<shard::Target>,
     request: Arc<shard::SearchRequest>,
     responses: oneshot::Sender<Vec<shard::SearchResponse>>,
+}
+
+/// A call that further searches can join. If its first search is canceled, the others get no responses.
+struct OpenCall<'a> {
+    calls: &'a BatchCalls,
+    /// `None` once the call is closed.
+    route: Option<CallRoute>,
+}
+
+impl OpenCall<'_> {
+    /// Returns the targets, and the searches that still wait, as far as they fit into a call.
+    fn close(&mut self) -> (Vec<shard::Target>, Vec<WaitingSearch>) {
+        let Some(route) = self.route.take() else { return Default::default() };
+        let mut waiting = self.calls.waiting.lock();
+        let searches =
+            waiting.extract_if(.., |(other, _)| *other == route).flat_map(|(_, searches)| searches);
+        let searches =
+            searches.filter(|search| !search.responses.is_closed()).take(PARTITION_BATCH_MAX).collect();
+        (route.1, searches)
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.close();
+    }
 }
 
 impl BatchCalls {
@@ -60,23 +85,23 @@ impl BatchCalls {
         request: Arc<shard::SearchRequest>,
     ) -> Vec<shard::SearchResponse> {
         let (responses, receiver) = oneshot::channel();
-        self.waiting.lock().push(WaitingSearch {
-            node: call.node,
-            targets: targets.clone(),
-            request,
-            responses,
-        });
-        // Each partition of the search polls this future. The set lets only the end of the yield continue it.
-        FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
-        let batch: Vec<WaitingSearch> = {
+        let route = (call.node, targets);
+        let is_first = {
             let mut waiting = self.waiting.lock();
-            waiting.retain(|search| !search.responses.is_closed());
-            let equals =
-                waiting.extract_if(.., |search| search.node == call.node && search.targets == targets);
-            equals.take(PARTITION_BATCH_MAX).collect()
+            let position = waiting.iter().position(|(other, _)| *other == route);
+            let position = position.unwrap_or_else(|| {
+                waiting.push((route.clone(), Vec::new()));
+                waiting.len() - 1
+            });
+            waiting[position].1.push(WaitingSearch { request, responses });
+            waiting[position].1.len() == 1
         };
-        // It is empty if another search has sent this one.
-        if !batch.is_empty() {
+        if is_first {
+            let mut open_call = OpenCall { calls: self, route: Some(route) };
+            // Each partition of the search polls this future. The set lets only the end of the yield continue
+            // it.
+            FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
+            let (targets, batch) = open_call.close();
             let requests: Vec<_> = batch.iter().map(|search| &*search.request).collect();
             let responses = search_together(client, call, targets, &requests).await.unwrap_or_default();
             let mut lists = vec![Vec::new(); batch.len()];
