@@ -24,6 +24,8 @@ const LONE_ROWS_MIN: u32 = 2_048;
 const LONE_ROWS_PER_VECTOR: u64 = 4;
 /// That fraction falls with each further search, up to this number of searches.
 const SHARING_SEARCHES_MAX: usize = 8;
+/// With fewer rows for each hit, the bounds exclude too few of them to pay.
+const ROWS_PER_HIT_MIN: u64 = 16;
 /// A search encodes at most this multiple of the rows that it could scan in its own time.
 const ENCODED_ROWS_FACTOR: u64 = 4;
 /// A segment is loaded ahead if the GPU is faster for this number of searches without options.
@@ -133,7 +135,9 @@ pub fn can_share_scan(
 /// Whether the plan is a scan of so many rows that the codes of all rows are cheaper, for one of `searches`.
 fn shares_scan(input: &PlanInput, searches: usize) -> bool {
     let rows_per_vector = LONE_ROWS_PER_VECTOR * searches.min(SHARING_SEARCHES_MAX) as u64;
-    choose(input) == SegmentPlan::Exact && rows_per_vector * input.accepted > input.rows
+    choose(input) == SegmentPlan::Exact
+        && rows_per_vector * input.accepted > input.rows
+        && input.limit as u64 <= input.accepted / ROWS_PER_HIT_MIN
 }
 
 /// Adds the hits of those segments to the rounds that `device` or the processor scans for them together.
@@ -264,12 +268,14 @@ impl<'a> DeviceScan<'a, '_, '_> {
         let results = device.scan(&blocks, &queries.collect::<Vec<_>>());
         for (round, hits) in positions.into_iter().zip(results) {
             let Some(hits) = hits else { continue };
-            let mut hits = hits.into_iter();
+            let mut hits = hits.into_iter().zip(&sets);
             let running = &mut *self.rounds[round];
             for part in parts {
                 let mut found = Vec::new();
-                for (block, hits) in part.blocks.iter().zip(&mut hits) {
+                let mut compared = 0;
+                for (block, (hits, sets)) in part.blocks.iter().zip(&mut hits) {
                     found.extend(hits.into_iter().map(|hit| block.in_segment(hit)));
+                    compared += sets.of(round).map_or(block.vectors().rows.len(), Bitset::count) as u64;
                 }
                 let Some((input, _)) = &part.inputs[round] else { continue };
                 // Like a search of this segment alone, it leaves further ties to the row numbers.
@@ -278,7 +284,7 @@ impl<'a> DeviceScan<'a, '_, '_> {
                 running.merge.add(part.number, found);
                 let report = &mut running.reports[part.number];
                 let step = if device.accelerator().is_some() { SegmentPlan::Gpu } else { SegmentPlan::Exact };
-                report.add_step(step, input, Stats { visited: input.accepted, distances: input.accepted });
+                report.add_step(step, input, Stats { visited: compared, distances: compared });
                 report.device = device.accelerator().map(str::to_owned);
             }
         }

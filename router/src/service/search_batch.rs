@@ -1,11 +1,11 @@
 //! Several searches in one call.
 //!
-//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own rate limit
-//! and metrics. All of them have the deadline of the call. The number of hits is limited for the whole call,
-//! so that its response is not larger than that of a single search. Consecutive searches share their calls to
-//! the partitions ([`BatchCalls`]), and all searches those to models ([`QueryVectors`]).
+//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own rate
+//! limit and metrics. All of them have the deadline of the call. The number of hits is limited for the whole
+//! call, so that its response is not larger than that of a single search. Consecutive searches share their
+//! calls to the partitions ([`BatchCalls`]), and all searches those to models ([`QueryVectors`]).
 //!
-//! If no search waits for a model or a sync, up to 64 of them form one matrix product on each node. They then
+//! If all searches are [plain](is_plain), up to 64 of them form one matrix product on each node. They then
 //! also share one admission permit, so that a few batches do not fill the queue of the router.
 
 use std::collections::BTreeMap;
@@ -38,6 +38,8 @@ use crate::request::scope::Scope;
 
 /// Maximum number of tasks of one call that run at once.
 const CONCURRENT_TASKS_MAX: usize = 4;
+/// Maximum number of hits of a [plain](is_plain) search, including the skipped ones.
+const PLAIN_HITS_MAX: u64 = 256;
 /// The memory of a running search besides its message, in bytes.
 const RUNNING_SEARCH_BYTES: usize = 16 << 10;
 
@@ -75,7 +77,7 @@ pub(crate) async fn search_batch(
     let scope = Arc::new(scope.for_steps());
     let vectors = Arc::new(collect_texts(&searches));
     let count = searches.len();
-    let are_plain = searches.iter().all(|search| waits_only_for_nodes(&search.options));
+    let are_plain = searches.iter().all(|search| is_plain(&search.options));
     let per_task_max = if are_plain { PARTITION_BATCH_MAX } else { PARTITION_SEARCHES_MAX };
     // Several tasks use several threads.
     let per_task = count.div_ceil(CONCURRENT_TASKS_MAX).clamp(PARTITION_SEARCHES_MAX, per_task_max);
@@ -98,8 +100,13 @@ pub(crate) async fn search_batch(
     Ok(passed::SearchBatchResponse { responses: responses.into_iter().flatten().collect() })
 }
 
-fn waits_only_for_nodes(search: &v1::SearchRequest) -> bool {
-    search.near_text.is_empty()
+/// Whether it is a search by vector that needs little memory, and waits for no model and no sync.
+fn is_plain(search: &v1::SearchRequest) -> bool {
+    search.vector.is_some()
+        && u64::from(search.offset) + hits_max(search) <= PLAIN_HITS_MAX
+        && search.text.is_none()
+        && search.group_by.is_empty()
+        && search.aggregations.is_empty()
         && search.rerank.is_none()
         && search.read.as_ref().is_none_or(|read| read.postgres_lsn.is_empty())
 }
