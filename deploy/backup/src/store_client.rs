@@ -136,8 +136,9 @@ impl StoreClient {
         self.list_after(folder, None).await
     }
 
-    /// Returns the objects below a folder whose name is greater than `after`, sorted by name. `after` must lie
-    /// within that folder and must not name a subfolder: SeaweedFS otherwise omits objects without an error.
+    /// Returns the objects below a folder whose name is greater than `after`, sorted by name. `after` must
+    /// lie within that folder and must not name a subfolder: SeaweedFS otherwise omits objects without an
+    /// error.
     pub async fn list_after(&self, folder: &str, after: Option<&str>) -> anyhow::Result<Vec<ListedObject>> {
         let path = self.path(folder);
         let skipped = self.prefix.parts().count();

@@ -11,9 +11,8 @@ use flotilla_index::residency::{CHUNK_ROWS, code_bytes};
 use crate::fallback::Fallback;
 use crate::hardware::Hardware;
 use crate::pages::Page;
-use crate::scan::finalist_count;
 use crate::speed::Speed;
-use crate::task::Task;
+use crate::task::{Task, finalist_count};
 
 const WIDTH: usize = 768;
 const QUERIES: usize = 256;

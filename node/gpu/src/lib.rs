@@ -3,7 +3,7 @@
 //! ```text
 //! start:  driver (select) -> kernels (compile) -> self_test -> calibration
 //! load:   residency (admit, encode) -> pages
-//! scan:   tasks -> queue (one batch of all waiting calls) -> submission -> the processor scores the finalists
+//! scan:   tasks -> queue (all waiting calls together) -> submission -> the processor scores the finalists
 //! ```
 //!
 //! Invariants:

@@ -41,8 +41,8 @@ impl CallQueue {
         self.state.lock().tasks.len()
     }
 
-    /// Returns the answers to `tasks`, which add `seconds` to their batch. `submit` runs a whole batch if this
-    /// call starts one. It must end within a bounded time, and must not unwind.
+    /// Returns the answers to `tasks`, which add `seconds` to their batch. `submit` runs a whole batch if
+    /// this call starts one. It must end within a bounded time, and must not unwind.
     pub fn run(&self, tasks: &[Task], seconds: f64, submit: impl FnOnce(&[Task]) -> Outcome) -> Outcome {
         let mut state = self.state.lock();
         let own = state.tasks.len()..state.tasks.len() + tasks.len();

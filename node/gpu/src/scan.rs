@@ -15,15 +15,10 @@ use flotilla_index::{Bitset, ScanHits, ScanQuery, VectorBlock};
 use crate::fallback::Fallback;
 use crate::hardware::Hardware;
 use crate::pages::Pages;
-use crate::task::Task;
+use crate::task::{Task, finalist_count};
 
 /// The factors of [`finalist_count`] in the first and in the second attempt.
 const ATTEMPT_FACTORS: [usize; 2] = [1, 16];
-
-/// Returns the number of finalists per page for `k` hits. Only searches with equal numbers share a pass.
-pub(crate) fn finalist_count(k: usize) -> usize {
-    (2 * k.min(1 << 24) + 32).next_power_of_two()
-}
 
 /// The queries of a call, encoded for one block.
 struct EncodedQueries {

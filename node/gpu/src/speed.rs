@@ -3,7 +3,7 @@
 use flotilla_index::ScanWork;
 
 use crate::pages::GROUP;
-use crate::scan::finalist_count;
+use crate::task::finalist_count;
 
 /// One core reads codes from the main memory at about 10 GB/s.
 const PROCESSOR_BYTE_SECONDS: f64 = 1e-10;

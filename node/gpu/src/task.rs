@@ -11,6 +11,11 @@ use crate::pages::{GROUP, Page};
 /// The threshold of `select.wgsl` if it has selected all accepted rows.
 const ALL_SELECTED: u32 = u32::MAX << 10;
 
+/// Returns the number of finalists per page for `k` hits. Only searches with equal numbers share a pass.
+pub(crate) fn finalist_count(k: usize) -> usize {
+    (2 * k.min(1 << 24) + 32).next_power_of_two()
+}
+
 /// The search of one page by one query.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {

@@ -23,11 +23,11 @@ use crate::{Bitset, VectorQuery};
 
 /// The products of this many queries with a chunk stay in the second-level cache.
 const PANEL_QUERIES: usize = 64;
-/// Rows whose bounds are tested without a branch.
+/// The bounds of this many rows are tested without a branch.
 const GROUP_ROWS: usize = 16;
 /// Smaller blocks are scanned as quickly without codes.
 const CODED_ROWS_MIN: usize = 256;
-/// From this number of queries on, codes pay even if they are no smaller than the vectors.
+/// From this number of queries on, codes pay even if they are as large as the vectors.
 const BATCH_QUERIES_MIN: usize = 4;
 /// The codes may fill this fraction (1/n) of the memory limit.
 const MEMORY_DIVISOR: u64 = 8;

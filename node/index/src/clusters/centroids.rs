@@ -16,7 +16,8 @@ const BATCH: usize = 64;
 const TASK_POINTS: usize = 1_024;
 /// Number of scores that are compared with a bound at a time.
 const GROUP: usize = 16;
-/// An accelerator returns this many centroids beyond the requested ones, so that their rounding rarely matters.
+/// An accelerator returns this many centroids beyond the requested ones, so that their rounding rarely
+/// matters.
 const SPARE_FINALISTS: usize = 4;
 /// With fewer centroids, the processor multiplies a point as quickly as it would upload it.
 const ACCELERATED_CENTROIDS_MIN: usize = 128;
