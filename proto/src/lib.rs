@@ -33,23 +33,23 @@ mod wire {
         include!("generated/flotilla.v1.rs");
     }
     pub mod peer {
-        pub mod v1 {
-            include!("generated/flotilla.peer.v1.rs");
+        pub mod v2 {
+            include!("generated/flotilla.peer.v2.rs");
         }
     }
     pub mod shard {
-        pub mod v1 {
-            include!("generated/flotilla.shard.v1.rs");
+        pub mod v2 {
+            include!("generated/flotilla.shard.v2.rs");
         }
     }
 }
 
 pub use flotilla_macros::async_service;
 pub use grpc::{HttpFuture, PREFIX_BYTES};
-/// Internal protocol between nodes, `flotilla.peer.v1`.
-pub use wire::peer::v1 as peer;
-/// Internal protocol between routers and shard nodes, `flotilla.shard.v1`.
-pub use wire::shard::v1 as shard;
+/// Internal protocol between nodes, `flotilla.peer.v2`.
+pub use wire::peer::v2 as peer;
+/// Internal protocol between routers and shard nodes, `flotilla.shard.v2`.
+pub use wire::shard::v2 as shard;
 /// The public API, `flotilla.v1`, generated from `proto/flotilla/v1/*.proto`.
 pub use wire::v1;
 

@@ -26,24 +26,24 @@ const FILES: [&str; 11] = [
     "flotilla/v1/syncs.proto",
     "flotilla/v1/cluster.proto",
     "flotilla/v1/backups.proto",
-    "flotilla/shard/v1/shard.proto",
-    "flotilla/peer/v1/peer.proto",
+    "flotilla/shard/v2/shard.proto",
+    "flotilla/peer/v2/peer.proto",
 ];
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
 const QDRANT_FILES: [&str; 3] = ["qdrant/points.proto", "qdrant/health.proto", "qdrant/snapshots.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
 const SHARED: [&str; 20] = [
-    ".flotilla.peer.v1",
-    ".flotilla.shard.v1.CallResult.read_response",
-    ".flotilla.shard.v1.EncodedRead.request",
-    ".flotilla.shard.v1.GetResponse.records",
-    ".flotilla.shard.v1.ScanResponse.records",
-    ".flotilla.shard.v1.ScanRequest.table_schema",
-    ".flotilla.shard.v1.TablePage.data",
-    ".flotilla.shard.v1.SearchResponse.records",
-    ".flotilla.shard.v1.Records.records",
-    ".flotilla.shard.v1.RecordsIf.records",
-    ".flotilla.shard.v1.ReplacePart.records",
+    ".flotilla.peer.v2",
+    ".flotilla.shard.v2.CallResult.read_response",
+    ".flotilla.shard.v2.EncodedRead.request",
+    ".flotilla.shard.v2.GetResponse.records",
+    ".flotilla.shard.v2.ScanResponse.records",
+    ".flotilla.shard.v2.ScanRequest.table_schema",
+    ".flotilla.shard.v2.TablePage.data",
+    ".flotilla.shard.v2.SearchResponse.records",
+    ".flotilla.shard.v2.Records.records",
+    ".flotilla.shard.v2.RecordsIf.records",
+    ".flotilla.shard.v2.ReplacePart.records",
     ".flotilla.v1.FilePiece.data",
     ".flotilla.v1.PatchRequest.table",
     ".flotilla.v1.ReadCutResponse.data",
@@ -82,10 +82,10 @@ fn generate(out: &Path) {
     let mut messages = generator(out);
     messages.bytes(SHARED).service_generator(Box::new(services::Services));
     // Each call contains a target, and few of them have this field.
-    messages.boxed(".flotilla.shard.v1.Target.past");
+    messages.boxed(".flotilla.shard.v2.Target.past");
     messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
     for name in ["SharedFilter", "SharedQuery", "SharedText"] {
-        messages.extern_path(format!(".flotilla.shard.v1.{name}"), format!("crate::shared_query::{name}"));
+        messages.extern_path(format!(".flotilla.shard.v2.{name}"), format!("crate::shared_query::{name}"));
     }
     messages.compile_fds(descriptors.clone()).unwrap();
     // Generate the services for records and searches a second time, with the messages that contain encoded

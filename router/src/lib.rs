@@ -1,5 +1,5 @@
 //! The stateless front end. The router serves the public API (`flotilla.v1`), finds the partition that owns
-//! each key in the placement map, calls the shard nodes (`flotilla.shard.v1`) and merges their responses.
+//! each key in the placement map, calls the shard nodes (`flotilla.shard.v2`) and merges their responses.
 //!
 //! **Layers**, top to bottom. Each is a folder, and imports only those below it. A test checks this.
 //!

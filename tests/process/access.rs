@@ -76,12 +76,12 @@ async fn methods_are_available_only_on_their_own_port() {
         Port {
             name: "node's data port",
             api: Api::connect(&node.url()).await.unwrap(),
-            services: &["flotilla.shard.v1.", HEALTH],
+            services: &["flotilla.shard.v2.", HEALTH],
         },
         Port {
             name: "node's peer port",
             api: Api::connect(&peers).await.unwrap(),
-            services: &["flotilla.peer.v1.Peer/", "flotilla.peer.v1.Raft/"],
+            services: &["flotilla.peer.v2.Peer/", "flotilla.peer.v2.Raft/"],
         },
     ];
     let before = data_snapshot(&client).await;

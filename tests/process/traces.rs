@@ -164,8 +164,8 @@ async fn trace_covers_client_router_and_log() {
     let expected = [
         (NODE, "replicate"),
         (NODE, "propose"),
-        (NODE, "flotilla.shard.v1.Shard/Write"),
-        (ROUTER, "flotilla.shard.v1.Shard/Write"),
+        (NODE, "flotilla.shard.v2.Shard/Write"),
+        (ROUTER, "flotilla.shard.v2.Shard/Write"),
         (ROUTER, "flotilla.v1.Records/Upsert"),
     ];
     assert_eq!(names(&written), expected, "{written:#?}");
@@ -180,11 +180,11 @@ async fn trace_covers_client_router_and_log() {
 
     collector.clear();
     client.search(COLLECTION, Search::new(vec![1.0, 0.5]).limit(1)).await.unwrap();
-    let spans = collector.wait_for_trace("flotilla.shard.v1.Shard/Search").await;
-    let found = span_with_ancestors(&spans, "flotilla.shard.v1.Shard/Search");
+    let spans = collector.wait_for_trace("flotilla.shard.v2.Shard/Search").await;
+    let found = span_with_ancestors(&spans, "flotilla.shard.v2.Shard/Search");
     let expected = [
-        (NODE, "flotilla.shard.v1.Shard/Search"),
-        (ROUTER, "flotilla.shard.v1.Shard/Search"),
+        (NODE, "flotilla.shard.v2.Shard/Search"),
+        (ROUTER, "flotilla.shard.v2.Shard/Search"),
         (ROUTER, "flotilla.v1.Search/Search"),
     ];
     assert_eq!(names(&found), expected, "{found:#?}");

@@ -1,4 +1,4 @@
-//! openraft's calls to other replicas of a group, over the gRPC package `flotilla.peer.v1`.
+//! openraft's calls to other replicas of a group, over the gRPC package `flotilla.peer.v2`.
 //!
 //! A call contains openraft's message (postcard), entries in the log's encoding, and the intended recipient.
 //! If a node cannot be reached or does not have the replica (yet), the call returns *unreachable*, and

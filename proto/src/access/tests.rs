@@ -58,10 +58,10 @@ fn unknown_methods_are_rejected() {
         check_port("grpc.health.v1.Health/Check", caller).unwrap();
     }
     check_port("flotilla.v1.Records/Upsert", Rights::DATA).unwrap();
-    check_port("flotilla.peer.v1.Raft/Vote", Rights::PEER).unwrap();
+    check_port("flotilla.peer.v2.Raft/Vote", Rights::PEER).unwrap();
     let error = check_port("flotilla.v1.Records/Upsert", Rights::PEER).unwrap_err().to_string();
     assert!(error.contains("clients use the port of a router"), "{error}");
-    let error = check_port("flotilla.peer.v1.Raft/Vote", Rights::DATA).unwrap_err().to_string();
+    let error = check_port("flotilla.peer.v2.Raft/Vote", Rights::DATA).unwrap_err().to_string();
     assert!(error.contains("use the peer port"), "{error}");
 }
 
@@ -124,8 +124,8 @@ fn gate_enforces_the_rules() {
     let open = ("accepted".to_owned(), None);
     let denied = (String::new(), Some(Code::PermissionDenied));
     assert_eq!(call_as("/flotilla.v1.Search/Search", Rights::DATA), open);
-    assert_eq!(call_as("/flotilla.peer.v1.Peer/Join", Rights::PEER), open);
-    assert_eq!(call_as("/flotilla.peer.v1.Peer/Join", Rights::DATA), denied);
+    assert_eq!(call_as("/flotilla.peer.v2.Peer/Join", Rights::PEER), open);
+    assert_eq!(call_as("/flotilla.peer.v2.Peer/Join", Rights::DATA), denied);
     assert_eq!(call_as("/flotilla.v1.Search/Search", Rights::PEER), denied);
     let unimplemented = (String::new(), Some(Code::Unimplemented));
     assert_eq!(call_as("/flotilla.v1.Search/Nothing", Rights::DATA), unimplemented);

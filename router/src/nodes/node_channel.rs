@@ -148,12 +148,12 @@ impl tower::Service<Request<Body>> for NodeChannel {
 
 /// The methods of a node with large responses.
 const READ_METHODS: [&str; 6] = [
-    "/flotilla.shard.v1.Shard/Search",
-    "/flotilla.shard.v1.Shard/Get",
-    "/flotilla.shard.v1.Shard/Scan",
-    "/flotilla.shard.v1.Shard/SearchBatch",
-    "/flotilla.shard.v1.Shard/Aggregate",
-    "/flotilla.shard.v1.Backups/Read",
+    "/flotilla.shard.v2.Shard/Search",
+    "/flotilla.shard.v2.Shard/Get",
+    "/flotilla.shard.v2.Shard/Scan",
+    "/flotilla.shard.v2.Shard/SearchBatch",
+    "/flotilla.shard.v2.Shard/Aggregate",
+    "/flotilla.shard.v2.Backups/Read",
 ];
 
 /// Reserves the memory for the response of a node while it arrives, before the reader stores it.

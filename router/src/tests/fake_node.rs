@@ -222,9 +222,9 @@ impl FakeNode {
         let max = flotilla_model::limits::MESSAGE_BYTES_MAX;
         let shard = ShardServer::new(self.clone()).max_decoding_message_size(max);
         axum::Router::new()
-            .route_service("/flotilla.shard.v1.Shard/{*rest}", shard)
-            .route_service("/flotilla.shard.v1.Writes/{*rest}", WritesServer::new(self.clone()))
-            .route_service("/flotilla.shard.v1.Meta/{*rest}", MetaServer::new(self.clone()))
+            .route_service("/flotilla.shard.v2.Shard/{*rest}", shard)
+            .route_service("/flotilla.shard.v2.Writes/{*rest}", WritesServer::new(self.clone()))
+            .route_service("/flotilla.shard.v2.Meta/{*rest}", MetaServer::new(self.clone()))
     }
 
     pub(crate) fn serve<I, IO>(&self, incoming: I) -> tokio::task::JoinHandle<()>

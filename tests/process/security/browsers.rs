@@ -160,7 +160,7 @@ fn members_in_a_network_check_the_name_only_for_browsers() {
     assert_denied(&node, "POST /prepare-downscale", "origin: http://other.test", "server.cors_origins");
     let call = send(
         &node,
-        "POST /flotilla.shard.v1.Meta/Describe",
+        "POST /flotilla.shard.v2.Meta/Describe",
         &format!("{rebound}|content-type: application/grpc"),
     );
     assert!(call.head.contains("grpc-status: 7\r"), "{call:?}");

@@ -130,8 +130,8 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
 
     let peer_address = nodes[0].peer_address();
     let data_address = nodes[0].address();
-    let peer = "flotilla.peer.v1.Peer/Status";
-    let shard = "flotilla.shard.v1.Meta/Describe";
+    let peer = "flotilla.peer.v2.Peer/Status";
+    let shard = "flotilla.shard.v2.Meta/Describe";
     let cluster_key = Some(CLUSTER_KEY);
     for (caller, address, certificate, method, key, expected) in [
         ("a node at the peer port", peer_address, Some(&as_node), peer, cluster_key, Some(Code::Ok)),

@@ -23,7 +23,7 @@ static OWNER_HEADER: HeaderName = HeaderName::from_static("flotilla-owner");
 
 /// Whether a method works for a single request. The other ones serve the cluster, or many requests at once.
 fn has_owner(path: &str) -> bool {
-    path.starts_with("/flotilla.shard.v1.Shard/") || path.starts_with("/flotilla.shard.v1.Backups/")
+    path.starts_with("/flotilla.shard.v2.Shard/") || path.starts_with("/flotilla.shard.v2.Backups/")
 }
 
 /// Adds the tenant or the key of the current request to a call, and returns it.
@@ -97,7 +97,7 @@ mod tests {
         stream.clone().enter(|| RequestAccount::open(Owner::Caller(&caller))).unwrap();
         let read = stream.clone().enter(RequestAccount::for_message);
         let [count, poll] = ["Shard/Count", "Meta/Node"].map(|method| {
-            let mut call = Request::post(format!("/flotilla.shard.v1.{method}"))
+            let mut call = Request::post(format!("/flotilla.shard.v2.{method}"))
                 .body(axum::body::Body::empty())
                 .unwrap();
             read.clone().enter(|| add_owner(&mut call));

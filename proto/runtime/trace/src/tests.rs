@@ -19,7 +19,7 @@ static CALLSITES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Returns the headers that the next hop would receive.
 async fn next_hop() -> Result<Response<HeaderMap>, !> {
-    let mut request = request("/flotilla.shard.v1.Shard/Write");
+    let mut request = request("/flotilla.shard.v2.Shard/Write");
     let hop = Hop::outgoing(&mut request);
     hop.instrument_response(async { Ok(Response::new(request.headers().clone())) }).await
 }

@@ -20,9 +20,9 @@ const WORD_BYTES: usize = 8;
 const RECORD_LISTS: [(&str, &str); 6] = [
     (".flotilla.v1.UpsertRequest.records", ".flotilla.v1.Record"),
     (".flotilla.v1.ReplaceRequest.records", ".flotilla.v1.Record"),
-    (".flotilla.shard.v1.Records.records", ".flotilla.v1.Record"),
-    (".flotilla.shard.v1.RecordsIf.records", ".flotilla.v1.Record"),
-    (".flotilla.shard.v1.ReplacePart.records", ".flotilla.v1.Record"),
+    (".flotilla.shard.v2.Records.records", ".flotilla.v1.Record"),
+    (".flotilla.shard.v2.RecordsIf.records", ".flotilla.v1.Record"),
+    (".flotilla.shard.v2.ReplacePart.records", ".flotilla.v1.Record"),
     (".qdrant.UpsertPoints.points", ".qdrant.PointStruct"),
 ];
 /// The server keeps the elements of this type encoded until it parses them.

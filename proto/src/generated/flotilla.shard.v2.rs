@@ -1395,7 +1395,7 @@ pub struct NodeRequest {
     pub cluster: ::prost::alloc::string::String,
     /// the latest state of each node that the router has seen
     #[prost(message, repeated, tag = "2")]
-    pub marks: ::prost::alloc::vec::Vec<super::super::peer::v1::FolderMark>,
+    pub marks: ::prost::alloc::vec::Vec<super::super::peer::v2::FolderMark>,
     /// the response contains only `time_ms`
     #[prost(bool, tag = "3")]
     pub only_time: bool,
@@ -1418,7 +1418,7 @@ pub struct NodeResponse {
     #[prost(uint64, repeated, tag = "5")]
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "6")]
-    pub mark: ::core::option::Option<super::super::peer::v1::FolderMark>,
+    pub mark: ::core::option::Option<super::super::peer::v2::FolderMark>,
     /// replicas that need no leader until their next request
     #[prost(uint64, tag = "7")]
     pub closed_replicas: u64,
@@ -1690,7 +1690,7 @@ pub struct NodeJobsResponse {
     #[prost(message, repeated, tag = "3")]
     pub jobs: ::prost::alloc::vec::Vec<super::super::v1::BackupJob>,
 }
-/// The client of `flotilla.shard.v1.Shard`.
+/// The client of `flotilla.shard.v2.Shard`.
 pub mod shard_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -1733,7 +1733,7 @@ pub mod shard_client {
             request: impl tonic::IntoRequest<super::TimelineRequest>,
         ) -> CallResult<super::TimelineResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/Timeline", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/Timeline", request.into_request())
                 .await
         }
         ///Prepares a replica of a branch on this node, in two calls.
@@ -1741,26 +1741,26 @@ pub mod shard_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ForkRequest>,
         ) -> CallResult<super::ForkResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Fork", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Fork", request.into_request()).await
         }
         pub async fn write(
             &mut self,
             request: impl tonic::IntoRequest<super::WriteRequest>,
         ) -> CallResult<super::WriteResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Write", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Write", request.into_request()).await
         }
         pub async fn search(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
         ) -> CallResult<super::SearchResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Search", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Search", request.into_request()).await
         }
         pub async fn search_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchBatchRequest>,
         ) -> CallResult<super::SearchBatchResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/SearchBatch", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/SearchBatch", request.into_request())
                 .await
         }
         ///Returns text statistics of the partition: the first phase of a full-text search.
@@ -1769,26 +1769,26 @@ pub mod shard_client {
             request: impl tonic::IntoRequest<super::TextStatsRequest>,
         ) -> CallResult<super::TextStatsResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/TextStats", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/TextStats", request.into_request())
                 .await
         }
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> CallResult<super::GetResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Get", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Get", request.into_request()).await
         }
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
         ) -> CallResult<super::ScanResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Scan", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Scan", request.into_request()).await
         }
         pub async fn count(
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
         ) -> CallResult<super::CountResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Count", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Count", request.into_request()).await
         }
         ///Returns the fields that no record has, so that the router can warn about misspelled names.
         pub async fn unknown_fields(
@@ -1796,7 +1796,7 @@ pub mod shard_client {
             request: impl tonic::IntoRequest<super::UnknownFieldsRequest>,
         ) -> CallResult<super::UnknownFieldsResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/UnknownFields", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/UnknownFields", request.into_request())
                 .await
         }
         pub async fn aggregate(
@@ -1804,21 +1804,21 @@ pub mod shard_client {
             request: impl tonic::IntoRequest<super::AggregateRequest>,
         ) -> CallResult<super::AggregateResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/Aggregate", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/Aggregate", request.into_request())
                 .await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> CallResult<super::StatusResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Status", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Status", request.into_request()).await
         }
         ///Applies a step of a slot move.
         pub async fn import(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportRequest>,
         ) -> CallResult<super::ImportResponse> {
-            self.0.unary("/flotilla.shard.v1.Shard/Import", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Shard/Import", request.into_request()).await
         }
         ///Returns the digests of all replicas of the partition at one log index. Only the leader answers.
         pub async fn digests(
@@ -1826,12 +1826,12 @@ pub mod shard_client {
             request: impl tonic::IntoRequest<super::DigestsRequest>,
         ) -> CallResult<super::DigestsResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Shard/Digests", request.into_request())
+                .unary("/flotilla.shard.v2.Shard/Digests", request.into_request())
                 .await
         }
     }
 }
-/// The server of `flotilla.shard.v1.Shard`.
+/// The server of `flotilla.shard.v2.Shard`.
 pub mod shard_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -1934,49 +1934,49 @@ pub mod shard_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.shard.v1.Shard/Timeline" => {
+                "/flotilla.shard.v2.Shard/Timeline" => {
                     call.unary(service, |service, request| service.timeline(request))
                 }
-                "/flotilla.shard.v1.Shard/Fork" => {
+                "/flotilla.shard.v2.Shard/Fork" => {
                     call.unary(service, |service, request| service.fork(request))
                 }
-                "/flotilla.shard.v1.Shard/Write" => {
+                "/flotilla.shard.v2.Shard/Write" => {
                     call.unary(service, |service, request| service.write(request))
                 }
-                "/flotilla.shard.v1.Shard/Search" => {
+                "/flotilla.shard.v2.Shard/Search" => {
                     call.unary(service, |service, request| service.search(request))
                 }
-                "/flotilla.shard.v1.Shard/SearchBatch" => {
+                "/flotilla.shard.v2.Shard/SearchBatch" => {
                     call.unary(service, |service, request| service.search_batch(request))
                 }
-                "/flotilla.shard.v1.Shard/TextStats" => {
+                "/flotilla.shard.v2.Shard/TextStats" => {
                     call.unary(service, |service, request| service.text_stats(request))
                 }
-                "/flotilla.shard.v1.Shard/Get" => {
+                "/flotilla.shard.v2.Shard/Get" => {
                     call.unary(service, |service, request| service.get(request))
                 }
-                "/flotilla.shard.v1.Shard/Scan" => {
+                "/flotilla.shard.v2.Shard/Scan" => {
                     call.unary(service, |service, request| service.scan(request))
                 }
-                "/flotilla.shard.v1.Shard/Count" => {
+                "/flotilla.shard.v2.Shard/Count" => {
                     call.unary(service, |service, request| service.count(request))
                 }
-                "/flotilla.shard.v1.Shard/UnknownFields" => {
+                "/flotilla.shard.v2.Shard/UnknownFields" => {
                     call.unary(
                         service,
                         |service, request| service.unknown_fields(request),
                     )
                 }
-                "/flotilla.shard.v1.Shard/Aggregate" => {
+                "/flotilla.shard.v2.Shard/Aggregate" => {
                     call.unary(service, |service, request| service.aggregate(request))
                 }
-                "/flotilla.shard.v1.Shard/Status" => {
+                "/flotilla.shard.v2.Shard/Status" => {
                     call.unary(service, |service, request| service.status(request))
                 }
-                "/flotilla.shard.v1.Shard/Import" => {
+                "/flotilla.shard.v2.Shard/Import" => {
                     call.unary(service, |service, request| service.import(request))
                 }
-                "/flotilla.shard.v1.Shard/Digests" => {
+                "/flotilla.shard.v2.Shard/Digests" => {
                     call.unary(service, |service, request| service.digests(request))
                 }
                 _ => call.reject(),
@@ -2006,10 +2006,10 @@ pub mod shard_server {
         }
     }
     impl<T> tonic::server::NamedService for ShardServer<T> {
-        const NAME: &'static str = "flotilla.shard.v1.Shard";
+        const NAME: &'static str = "flotilla.shard.v2.Shard";
     }
 }
-/// The client of `flotilla.shard.v1.Writes`.
+/// The client of `flotilla.shard.v2.Writes`.
 pub mod writes_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -2051,14 +2051,14 @@ pub mod writes_client {
         ) -> CallResult<tonic::Streaming<super::CallResults>> {
             self.0
                 .streaming(
-                    "/flotilla.shard.v1.Writes/Apply",
+                    "/flotilla.shard.v2.Writes/Apply",
                     request.into_streaming_request(),
                 )
                 .await
         }
     }
 }
-/// The server of `flotilla.shard.v1.Writes`.
+/// The server of `flotilla.shard.v2.Writes`.
 pub mod writes_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -2107,7 +2107,7 @@ pub mod writes_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.shard.v1.Writes/Apply" => {
+                "/flotilla.shard.v2.Writes/Apply" => {
                     call.streaming(service, |service, request| service.apply(request))
                 }
                 _ => call.reject(),
@@ -2137,10 +2137,10 @@ pub mod writes_server {
         }
     }
     impl<T> tonic::server::NamedService for WritesServer<T> {
-        const NAME: &'static str = "flotilla.shard.v1.Writes";
+        const NAME: &'static str = "flotilla.shard.v2.Writes";
     }
 }
-/// The client of `flotilla.shard.v1.Meta`.
+/// The client of `flotilla.shard.v2.Meta`.
 pub mod meta_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -2182,7 +2182,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::CommitBranchRequest>,
         ) -> CallResult<super::SetNameResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/CommitBranch", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/CommitBranch", request.into_request())
                 .await
         }
         ///Renames, promotes or deletes a collection. Idempotent.
@@ -2190,55 +2190,55 @@ pub mod meta_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetNameRequest>,
         ) -> CallResult<super::SetNameResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/SetName", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/SetName", request.into_request()).await
         }
         pub async fn plan(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::PlanRequest>,
         ) -> CallResult<super::super::super::v1::PlanResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Plan", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Plan", request.into_request()).await
         }
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ApplyRequest>,
         ) -> CallResult<super::super::super::v1::ApplyResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Apply", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Apply", request.into_request()).await
         }
         pub async fn moves(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::MovesRequest>,
         ) -> CallResult<super::super::super::v1::MovesResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Moves", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Moves", request.into_request()).await
         }
         pub async fn control(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ControlRequest>,
         ) -> CallResult<super::super::super::v1::ControlResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Control", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Control", request.into_request()).await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::StatusRequest>,
         ) -> CallResult<super::super::super::v1::StatusResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Status", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Status", request.into_request()).await
         }
         pub async fn scale(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ScaleRequest>,
         ) -> CallResult<super::super::super::v1::ScaleResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Scale", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Scale", request.into_request()).await
         }
         pub async fn operate(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::OperateRequest>,
         ) -> CallResult<super::super::super::v1::StatusResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Operate", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Operate", request.into_request()).await
         }
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRequest>,
         ) -> CallResult<super::super::super::v1::CreateCollectionResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Create", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Create", request.into_request()).await
         }
         pub async fn update(
             &mut self,
@@ -2246,7 +2246,7 @@ pub mod meta_client {
                 super::super::super::v1::UpdateCollectionRequest,
             >,
         ) -> CallResult<super::super::super::v1::UpdateCollectionResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Update", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Update", request.into_request()).await
         }
         pub async fn update_aliases(
             &mut self,
@@ -2255,7 +2255,7 @@ pub mod meta_client {
             >,
         ) -> CallResult<super::super::super::v1::UpdateAliasesResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/UpdateAliases", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/UpdateAliases", request.into_request())
                 .await
         }
         ///Adds or revokes an API key. Idempotent.
@@ -2264,7 +2264,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::UpdateKeyRequest>,
         ) -> CallResult<super::UpdateKeyResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/UpdateKey", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/UpdateKey", request.into_request())
                 .await
         }
         ///Only the leader answers these three calls, because it has the reports of the runners.
@@ -2273,7 +2273,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::super::super::v1::ListSyncsRequest>,
         ) -> CallResult<super::super::super::v1::ListSyncsResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/ListSyncs", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/ListSyncs", request.into_request())
                 .await
         }
         pub async fn update_sync(
@@ -2281,7 +2281,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::super::super::v1::UpdateSyncRequest>,
         ) -> CallResult<super::super::super::v1::UpdateSyncResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/UpdateSync", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/UpdateSync", request.into_request())
                 .await
         }
         ///Returns when the collection has reached the position, or after 500 ms.
@@ -2290,7 +2290,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::SyncPosition>,
         ) -> CallResult<super::SyncPosition> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/AwaitPosition", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/AwaitPosition", request.into_request())
                 .await
         }
         pub async fn delete(
@@ -2299,7 +2299,7 @@ pub mod meta_client {
                 super::super::super::v1::DeleteCollectionRequest,
             >,
         ) -> CallResult<super::super::super::v1::DeleteCollectionResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Delete", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Delete", request.into_request()).await
         }
         ///Marks a derived vector as complete. Does nothing if it no longer exists.
         pub async fn complete_fill(
@@ -2307,7 +2307,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::CompleteFillRequest>,
         ) -> CallResult<super::CompleteFillResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/CompleteFill", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/CompleteFill", request.into_request())
                 .await
         }
         ///Opens, commits or closes a replacement.
@@ -2315,28 +2315,28 @@ pub mod meta_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceRequest>,
         ) -> CallResult<super::ReplaceResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Replace", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Replace", request.into_request()).await
         }
         ///Reserves requests of a tenant. Only the leader answers. It counts in memory, so a new leader starts at zero.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseRequest>,
         ) -> CallResult<super::LeaseResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Lease", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Lease", request.into_request()).await
         }
         ///Returns the groups that this node leads. Every node answers, also without a quorum.
         pub async fn node(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeRequest>,
         ) -> CallResult<super::NodeResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Node", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Node", request.into_request()).await
         }
         ///Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> CallResult<super::ReportResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Report", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Report", request.into_request()).await
         }
         ///Adds the requests of a router to the history in the memory of this node.
         pub async fn record_traffic(
@@ -2344,7 +2344,7 @@ pub mod meta_client {
             request: impl tonic::IntoRequest<super::RecordTrafficRequest>,
         ) -> CallResult<super::RecordTrafficResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/RecordTraffic", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/RecordTraffic", request.into_request())
                 .await
         }
         ///Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
@@ -2352,14 +2352,14 @@ pub mod meta_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CompactRequest>,
         ) -> CallResult<super::super::super::v1::CompactCollectionResponse> {
-            self.0.unary("/flotilla.shard.v1.Meta/Compact", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Meta/Compact", request.into_request()).await
         }
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::DescribeRequest>,
         ) -> CallResult<super::super::super::v1::DescribeResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Meta/Describe", request.into_request())
+                .unary("/flotilla.shard.v2.Meta/Describe", request.into_request())
                 .await
         }
         pub async fn watch(
@@ -2368,14 +2368,14 @@ pub mod meta_client {
         ) -> CallResult<tonic::Streaming<super::super::super::v1::PlacementMap>> {
             self.0
                 .server_streaming(
-                    "/flotilla.shard.v1.Meta/Watch",
+                    "/flotilla.shard.v2.Meta/Watch",
                     request.into_request(),
                 )
                 .await
         }
     }
 }
-/// The server of `flotilla.shard.v1.Meta`.
+/// The server of `flotilla.shard.v2.Meta`.
 pub mod meta_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -2536,97 +2536,97 @@ pub mod meta_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.shard.v1.Meta/CommitBranch" => {
+                "/flotilla.shard.v2.Meta/CommitBranch" => {
                     call.unary(
                         service,
                         |service, request| service.commit_branch(request),
                     )
                 }
-                "/flotilla.shard.v1.Meta/SetName" => {
+                "/flotilla.shard.v2.Meta/SetName" => {
                     call.unary(service, |service, request| service.set_name(request))
                 }
-                "/flotilla.shard.v1.Meta/Plan" => {
+                "/flotilla.shard.v2.Meta/Plan" => {
                     call.unary(service, |service, request| service.plan(request))
                 }
-                "/flotilla.shard.v1.Meta/Apply" => {
+                "/flotilla.shard.v2.Meta/Apply" => {
                     call.unary(service, |service, request| service.apply(request))
                 }
-                "/flotilla.shard.v1.Meta/Moves" => {
+                "/flotilla.shard.v2.Meta/Moves" => {
                     call.unary(service, |service, request| service.moves(request))
                 }
-                "/flotilla.shard.v1.Meta/Control" => {
+                "/flotilla.shard.v2.Meta/Control" => {
                     call.unary(service, |service, request| service.control(request))
                 }
-                "/flotilla.shard.v1.Meta/Status" => {
+                "/flotilla.shard.v2.Meta/Status" => {
                     call.unary(service, |service, request| service.status(request))
                 }
-                "/flotilla.shard.v1.Meta/Scale" => {
+                "/flotilla.shard.v2.Meta/Scale" => {
                     call.unary(service, |service, request| service.scale(request))
                 }
-                "/flotilla.shard.v1.Meta/Operate" => {
+                "/flotilla.shard.v2.Meta/Operate" => {
                     call.unary(service, |service, request| service.operate(request))
                 }
-                "/flotilla.shard.v1.Meta/Create" => {
+                "/flotilla.shard.v2.Meta/Create" => {
                     call.unary(service, |service, request| service.create(request))
                 }
-                "/flotilla.shard.v1.Meta/Update" => {
+                "/flotilla.shard.v2.Meta/Update" => {
                     call.unary(service, |service, request| service.update(request))
                 }
-                "/flotilla.shard.v1.Meta/UpdateAliases" => {
+                "/flotilla.shard.v2.Meta/UpdateAliases" => {
                     call.unary(
                         service,
                         |service, request| service.update_aliases(request),
                     )
                 }
-                "/flotilla.shard.v1.Meta/UpdateKey" => {
+                "/flotilla.shard.v2.Meta/UpdateKey" => {
                     call.unary(service, |service, request| service.update_key(request))
                 }
-                "/flotilla.shard.v1.Meta/ListSyncs" => {
+                "/flotilla.shard.v2.Meta/ListSyncs" => {
                     call.unary(service, |service, request| service.list_syncs(request))
                 }
-                "/flotilla.shard.v1.Meta/UpdateSync" => {
+                "/flotilla.shard.v2.Meta/UpdateSync" => {
                     call.unary(service, |service, request| service.update_sync(request))
                 }
-                "/flotilla.shard.v1.Meta/AwaitPosition" => {
+                "/flotilla.shard.v2.Meta/AwaitPosition" => {
                     call.unary(
                         service,
                         |service, request| service.await_position(request),
                     )
                 }
-                "/flotilla.shard.v1.Meta/Delete" => {
+                "/flotilla.shard.v2.Meta/Delete" => {
                     call.unary(service, |service, request| service.delete(request))
                 }
-                "/flotilla.shard.v1.Meta/CompleteFill" => {
+                "/flotilla.shard.v2.Meta/CompleteFill" => {
                     call.unary(
                         service,
                         |service, request| service.complete_fill(request),
                     )
                 }
-                "/flotilla.shard.v1.Meta/Replace" => {
+                "/flotilla.shard.v2.Meta/Replace" => {
                     call.unary(service, |service, request| service.replace(request))
                 }
-                "/flotilla.shard.v1.Meta/Lease" => {
+                "/flotilla.shard.v2.Meta/Lease" => {
                     call.unary(service, |service, request| service.lease(request))
                 }
-                "/flotilla.shard.v1.Meta/Node" => {
+                "/flotilla.shard.v2.Meta/Node" => {
                     call.unary(service, |service, request| service.node(request))
                 }
-                "/flotilla.shard.v1.Meta/Report" => {
+                "/flotilla.shard.v2.Meta/Report" => {
                     call.unary(service, |service, request| service.report(request))
                 }
-                "/flotilla.shard.v1.Meta/RecordTraffic" => {
+                "/flotilla.shard.v2.Meta/RecordTraffic" => {
                     call.unary(
                         service,
                         |service, request| service.record_traffic(request),
                     )
                 }
-                "/flotilla.shard.v1.Meta/Compact" => {
+                "/flotilla.shard.v2.Meta/Compact" => {
                     call.unary(service, |service, request| service.compact(request))
                 }
-                "/flotilla.shard.v1.Meta/Describe" => {
+                "/flotilla.shard.v2.Meta/Describe" => {
                     call.unary(service, |service, request| service.describe(request))
                 }
-                "/flotilla.shard.v1.Meta/Watch" => {
+                "/flotilla.shard.v2.Meta/Watch" => {
                     call.server_streaming(
                         service,
                         |service, request| service.watch(request),
@@ -2659,10 +2659,10 @@ pub mod meta_server {
         }
     }
     impl<T> tonic::server::NamedService for MetaServer<T> {
-        const NAME: &'static str = "flotilla.shard.v1.Meta";
+        const NAME: &'static str = "flotilla.shard.v2.Meta";
     }
 }
-/// The client of `flotilla.shard.v1.Backups`.
+/// The client of `flotilla.shard.v2.Backups`.
 pub mod backups_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -2702,7 +2702,7 @@ pub mod backups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PinRequest>,
         ) -> CallResult<super::PinResponse> {
-            self.0.unary("/flotilla.shard.v1.Backups/Pin", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Backups/Pin", request.into_request()).await
         }
         ///Second phase, after all partitions have finished the first: returns whether the partition still has this state.
         pub async fn confirm(
@@ -2710,7 +2710,7 @@ pub mod backups_client {
             request: impl tonic::IntoRequest<super::ConfirmRequest>,
         ) -> CallResult<super::ConfirmResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/Confirm", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/Confirm", request.into_request())
                 .await
         }
         ///Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
@@ -2719,7 +2719,7 @@ pub mod backups_client {
             request: impl tonic::IntoRequest<super::PinIdleRequest>,
         ) -> CallResult<super::PinIdleResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/PinIdle", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/PinIdle", request.into_request())
                 .await
         }
         ///Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
@@ -2728,35 +2728,35 @@ pub mod backups_client {
             request: impl tonic::IntoRequest<super::LogEndsRequest>,
         ) -> CallResult<super::LogEndsResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/LogEnds", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/LogEnds", request.into_request())
                 .await
         }
         pub async fn keep(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::KeepCutRequest>,
         ) -> CallResult<super::super::super::v1::KeepCutResponse> {
-            self.0.unary("/flotilla.shard.v1.Backups/Keep", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Backups/Keep", request.into_request()).await
         }
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::DescribeCutRequest>,
         ) -> CallResult<super::super::super::v1::PartitionContent> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/Describe", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/Describe", request.into_request())
                 .await
         }
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ReadCutRequest>,
         ) -> CallResult<super::super::super::v1::ReadCutResponse> {
-            self.0.unary("/flotilla.shard.v1.Backups/Read", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Backups/Read", request.into_request()).await
         }
         pub async fn stage(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::StageRequest>,
         ) -> CallResult<super::super::super::v1::StageResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/Stage", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/Stage", request.into_request())
                 .await
         }
         pub async fn commit(
@@ -2766,7 +2766,7 @@ pub mod backups_client {
             >,
         ) -> CallResult<super::super::super::v1::CommitRestoreResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/Commit", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/Commit", request.into_request())
                 .await
         }
         ///Stores the files in the data folder, for the automatic backups of this node.
@@ -2776,7 +2776,7 @@ pub mod backups_client {
         ) -> CallResult<super::RouterFilesResponse> {
             self.0
                 .unary(
-                    "/flotilla.shard.v1.Backups/StoreRouterFiles",
+                    "/flotilla.shard.v2.Backups/StoreRouterFiles",
                     request.into_request(),
                 )
                 .await
@@ -2785,25 +2785,25 @@ pub mod backups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ListBackupsRequest>,
         ) -> CallResult<super::super::super::v1::ListBackupsResponse> {
-            self.0.unary("/flotilla.shard.v1.Backups/List", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Backups/List", request.into_request()).await
         }
         pub async fn start_job(
             &mut self,
             request: impl tonic::IntoRequest<super::StartJobRequest>,
         ) -> CallResult<super::super::super::v1::StartBackupJobResponse> {
             self.0
-                .unary("/flotilla.shard.v1.Backups/StartJob", request.into_request())
+                .unary("/flotilla.shard.v2.Backups/StartJob", request.into_request())
                 .await
         }
         pub async fn jobs(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::BackupJobsRequest>,
         ) -> CallResult<super::NodeJobsResponse> {
-            self.0.unary("/flotilla.shard.v1.Backups/Jobs", request.into_request()).await
+            self.0.unary("/flotilla.shard.v2.Backups/Jobs", request.into_request()).await
         }
     }
 }
-/// The server of `flotilla.shard.v1.Backups`.
+/// The server of `flotilla.shard.v2.Backups`.
 pub mod backups_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -2899,46 +2899,46 @@ pub mod backups_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.shard.v1.Backups/Pin" => {
+                "/flotilla.shard.v2.Backups/Pin" => {
                     call.unary(service, |service, request| service.pin(request))
                 }
-                "/flotilla.shard.v1.Backups/Confirm" => {
+                "/flotilla.shard.v2.Backups/Confirm" => {
                     call.unary(service, |service, request| service.confirm(request))
                 }
-                "/flotilla.shard.v1.Backups/PinIdle" => {
+                "/flotilla.shard.v2.Backups/PinIdle" => {
                     call.unary(service, |service, request| service.pin_idle(request))
                 }
-                "/flotilla.shard.v1.Backups/LogEnds" => {
+                "/flotilla.shard.v2.Backups/LogEnds" => {
                     call.unary(service, |service, request| service.log_ends(request))
                 }
-                "/flotilla.shard.v1.Backups/Keep" => {
+                "/flotilla.shard.v2.Backups/Keep" => {
                     call.unary(service, |service, request| service.keep(request))
                 }
-                "/flotilla.shard.v1.Backups/Describe" => {
+                "/flotilla.shard.v2.Backups/Describe" => {
                     call.unary(service, |service, request| service.describe(request))
                 }
-                "/flotilla.shard.v1.Backups/Read" => {
+                "/flotilla.shard.v2.Backups/Read" => {
                     call.unary(service, |service, request| service.read(request))
                 }
-                "/flotilla.shard.v1.Backups/Stage" => {
+                "/flotilla.shard.v2.Backups/Stage" => {
                     call.unary(service, |service, request| service.stage(request))
                 }
-                "/flotilla.shard.v1.Backups/Commit" => {
+                "/flotilla.shard.v2.Backups/Commit" => {
                     call.unary(service, |service, request| service.commit(request))
                 }
-                "/flotilla.shard.v1.Backups/StoreRouterFiles" => {
+                "/flotilla.shard.v2.Backups/StoreRouterFiles" => {
                     call.unary(
                         service,
                         |service, request| service.store_router_files(request),
                     )
                 }
-                "/flotilla.shard.v1.Backups/List" => {
+                "/flotilla.shard.v2.Backups/List" => {
                     call.unary(service, |service, request| service.list(request))
                 }
-                "/flotilla.shard.v1.Backups/StartJob" => {
+                "/flotilla.shard.v2.Backups/StartJob" => {
                     call.unary(service, |service, request| service.start_job(request))
                 }
-                "/flotilla.shard.v1.Backups/Jobs" => {
+                "/flotilla.shard.v2.Backups/Jobs" => {
                     call.unary(service, |service, request| service.jobs(request))
                 }
                 _ => call.reject(),
@@ -2968,6 +2968,6 @@ pub mod backups_server {
         }
     }
     impl<T> tonic::server::NamedService for BackupsServer<T> {
-        const NAME: &'static str = "flotilla.shard.v1.Backups";
+        const NAME: &'static str = "flotilla.shard.v2.Backups";
     }
 }

@@ -511,7 +511,7 @@ pub struct BuildPiece {
     #[prost(uint64, tag = "3")]
     pub rows_done: u64,
 }
-/// The client of `flotilla.peer.v1.Raft`.
+/// The client of `flotilla.peer.v2.Raft`.
 pub mod raft_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -553,7 +553,7 @@ pub mod raft_client {
         ) -> CallResult<tonic::Streaming<super::Appended>> {
             self.0
                 .streaming(
-                    "/flotilla.peer.v1.Raft/Append",
+                    "/flotilla.peer.v2.Raft/Append",
                     request.into_streaming_request(),
                 )
                 .await
@@ -562,28 +562,28 @@ pub mod raft_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
         ) -> CallResult<super::Envelope> {
-            self.0.unary("/flotilla.peer.v1.Raft/Vote", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Raft/Vote", request.into_request()).await
         }
         ///Asks whether an election would succeed, without changing the term.
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
         ) -> CallResult<super::Envelope> {
-            self.0.unary("/flotilla.peer.v1.Raft/PreVote", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Raft/PreVote", request.into_request()).await
         }
         ///Transfers the leadership.
         pub async fn transfer(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
         ) -> CallResult<super::Envelope> {
-            self.0.unary("/flotilla.peer.v1.Raft/Transfer", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Raft/Transfer", request.into_request()).await
         }
         ///Offers a Raft snapshot. Returns the parts that the receiver still needs.
         pub async fn offer(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotOffer>,
         ) -> CallResult<super::SnapshotWanted> {
-            self.0.unary("/flotilla.peer.v1.Raft/Offer", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Raft/Offer", request.into_request()).await
         }
         ///Sends the parts of an offered Raft snapshot. Returns after the receiver installed it.
         pub async fn send(
@@ -592,7 +592,7 @@ pub mod raft_client {
         ) -> CallResult<super::SnapshotInstalled> {
             self.0
                 .client_streaming(
-                    "/flotilla.peer.v1.Raft/Send",
+                    "/flotilla.peer.v2.Raft/Send",
                     request.into_streaming_request(),
                 )
                 .await
@@ -602,11 +602,11 @@ pub mod raft_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
         ) -> CallResult<super::LeaveResponse> {
-            self.0.unary("/flotilla.peer.v1.Raft/Leave", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Raft/Leave", request.into_request()).await
         }
     }
 }
-/// The server of `flotilla.peer.v1.Raft`.
+/// The server of `flotilla.peer.v2.Raft`.
 pub mod raft_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -684,28 +684,28 @@ pub mod raft_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.peer.v1.Raft/Append" => {
+                "/flotilla.peer.v2.Raft/Append" => {
                     call.streaming(service, |service, request| service.append(request))
                 }
-                "/flotilla.peer.v1.Raft/Vote" => {
+                "/flotilla.peer.v2.Raft/Vote" => {
                     call.unary(service, |service, request| service.vote(request))
                 }
-                "/flotilla.peer.v1.Raft/PreVote" => {
+                "/flotilla.peer.v2.Raft/PreVote" => {
                     call.unary(service, |service, request| service.pre_vote(request))
                 }
-                "/flotilla.peer.v1.Raft/Transfer" => {
+                "/flotilla.peer.v2.Raft/Transfer" => {
                     call.unary(service, |service, request| service.transfer(request))
                 }
-                "/flotilla.peer.v1.Raft/Offer" => {
+                "/flotilla.peer.v2.Raft/Offer" => {
                     call.unary(service, |service, request| service.offer(request))
                 }
-                "/flotilla.peer.v1.Raft/Send" => {
+                "/flotilla.peer.v2.Raft/Send" => {
                     call.client_streaming(
                         service,
                         |service, request| service.send(request),
                     )
                 }
-                "/flotilla.peer.v1.Raft/Leave" => {
+                "/flotilla.peer.v2.Raft/Leave" => {
                     call.unary(service, |service, request| service.leave(request))
                 }
                 _ => call.reject(),
@@ -735,10 +735,10 @@ pub mod raft_server {
         }
     }
     impl<T> tonic::server::NamedService for RaftServer<T> {
-        const NAME: &'static str = "flotilla.peer.v1.Raft";
+        const NAME: &'static str = "flotilla.peer.v2.Raft";
     }
 }
-/// The client of `flotilla.peer.v1.Peer`.
+/// The client of `flotilla.peer.v2.Peer`.
 pub mod peer_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -778,14 +778,14 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
         ) -> CallResult<super::Envelope> {
-            self.0.unary("/flotilla.peer.v1.Peer/Submit", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Peer/Submit", request.into_request()).await
         }
         ///Adds the calling node to the cluster, or updates its address. Only the leader of the meta group answers.
         pub async fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> CallResult<super::JoinResponse> {
-            self.0.unary("/flotilla.peer.v1.Peer/Join", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Peer/Join", request.into_request()).await
         }
         ///Returns the read indexes of the partitions that this node leads.
         pub async fn read_indexes(
@@ -793,7 +793,7 @@ pub mod peer_client {
             request: impl tonic::IntoRequest<super::ReadIndexesRequest>,
         ) -> CallResult<super::ReadIndexesResponse> {
             self.0
-                .unary("/flotilla.peer.v1.Peer/ReadIndexes", request.into_request())
+                .unary("/flotilla.peer.v2.Peer/ReadIndexes", request.into_request())
                 .await
         }
         ///Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
@@ -802,7 +802,7 @@ pub mod peer_client {
             request: impl tonic::IntoRequest<super::HibernateRequest>,
         ) -> CallResult<super::HibernateResponse> {
             self.0
-                .unary("/flotilla.peer.v1.Peer/Hibernate", request.into_request())
+                .unary("/flotilla.peer.v2.Peer/Hibernate", request.into_request())
                 .await
         }
         ///Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
@@ -810,14 +810,14 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ContactRequest>,
         ) -> CallResult<super::ContactResponse> {
-            self.0.unary("/flotilla.peer.v1.Peer/Contact", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Peer/Contact", request.into_request()).await
         }
         ///Returns the digest of a replica.
         pub async fn digest(
             &mut self,
             request: impl tonic::IntoRequest<super::DigestRequest>,
         ) -> CallResult<super::DigestResponse> {
-            self.0.unary("/flotilla.peer.v1.Peer/Digest", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Peer/Digest", request.into_request()).await
         }
         ///Returns bytes of a sealed segment, for a replica that copies it instead of building it.
         pub async fn read_segment(
@@ -825,7 +825,7 @@ pub mod peer_client {
             request: impl tonic::IntoRequest<super::ReadSegmentRequest>,
         ) -> CallResult<super::ReadSegmentResponse> {
             self.0
-                .unary("/flotilla.peer.v1.Peer/ReadSegment", request.into_request())
+                .unary("/flotilla.peer.v2.Peer/ReadSegment", request.into_request())
                 .await
         }
         ///Returns those of some objects that a replica still uses, after it has applied a log index.
@@ -834,7 +834,7 @@ pub mod peer_client {
             request: impl tonic::IntoRequest<super::Envelope>,
         ) -> CallResult<super::Envelope> {
             self.0
-                .unary("/flotilla.peer.v1.Peer/HeldObjects", request.into_request())
+                .unary("/flotilla.peer.v2.Peer/HeldObjects", request.into_request())
                 .await
         }
         ///Returns the load and the replicas of the node.
@@ -842,11 +842,11 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> CallResult<super::StatusResponse> {
-            self.0.unary("/flotilla.peer.v1.Peer/Status", request.into_request()).await
+            self.0.unary("/flotilla.peer.v2.Peer/Status", request.into_request()).await
         }
     }
 }
-/// The server of `flotilla.peer.v1.Peer`.
+/// The server of `flotilla.peer.v2.Peer`.
 pub mod peer_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -930,31 +930,31 @@ pub mod peer_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.peer.v1.Peer/Submit" => {
+                "/flotilla.peer.v2.Peer/Submit" => {
                     call.unary(service, |service, request| service.submit(request))
                 }
-                "/flotilla.peer.v1.Peer/Join" => {
+                "/flotilla.peer.v2.Peer/Join" => {
                     call.unary(service, |service, request| service.join(request))
                 }
-                "/flotilla.peer.v1.Peer/ReadIndexes" => {
+                "/flotilla.peer.v2.Peer/ReadIndexes" => {
                     call.unary(service, |service, request| service.read_indexes(request))
                 }
-                "/flotilla.peer.v1.Peer/Hibernate" => {
+                "/flotilla.peer.v2.Peer/Hibernate" => {
                     call.unary(service, |service, request| service.hibernate(request))
                 }
-                "/flotilla.peer.v1.Peer/Contact" => {
+                "/flotilla.peer.v2.Peer/Contact" => {
                     call.unary(service, |service, request| service.contact(request))
                 }
-                "/flotilla.peer.v1.Peer/Digest" => {
+                "/flotilla.peer.v2.Peer/Digest" => {
                     call.unary(service, |service, request| service.digest(request))
                 }
-                "/flotilla.peer.v1.Peer/ReadSegment" => {
+                "/flotilla.peer.v2.Peer/ReadSegment" => {
                     call.unary(service, |service, request| service.read_segment(request))
                 }
-                "/flotilla.peer.v1.Peer/HeldObjects" => {
+                "/flotilla.peer.v2.Peer/HeldObjects" => {
                     call.unary(service, |service, request| service.held_objects(request))
                 }
-                "/flotilla.peer.v1.Peer/Status" => {
+                "/flotilla.peer.v2.Peer/Status" => {
                     call.unary(service, |service, request| service.status(request))
                 }
                 _ => call.reject(),
@@ -984,10 +984,10 @@ pub mod peer_server {
         }
     }
     impl<T> tonic::server::NamedService for PeerServer<T> {
-        const NAME: &'static str = "flotilla.peer.v1.Peer";
+        const NAME: &'static str = "flotilla.peer.v2.Peer";
     }
 }
-/// The client of `flotilla.peer.v1.Builder`.
+/// The client of `flotilla.peer.v2.Builder`.
 pub mod builder_client {
     use tonic::codegen::*;
     use tonic::transport::{Channel, Endpoint, Error};
@@ -1030,14 +1030,14 @@ pub mod builder_client {
         ) -> CallResult<tonic::Streaming<super::BuildPiece>> {
             self.0
                 .streaming(
-                    "/flotilla.peer.v1.Builder/Build",
+                    "/flotilla.peer.v2.Builder/Build",
                     request.into_streaming_request(),
                 )
                 .await
         }
     }
 }
-/// The server of `flotilla.peer.v1.Builder`.
+/// The server of `flotilla.peer.v2.Builder`.
 pub mod builder_server {
     use tonic::codegen::*;
     use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
@@ -1087,7 +1087,7 @@ pub mod builder_server {
                 limits: self.limits,
             };
             match call.request.uri().path() {
-                "/flotilla.peer.v1.Builder/Build" => {
+                "/flotilla.peer.v2.Builder/Build" => {
                     call.streaming(service, |service, request| service.build(request))
                 }
                 _ => call.reject(),
@@ -1117,6 +1117,6 @@ pub mod builder_server {
         }
     }
     impl<T> tonic::server::NamedService for BuilderServer<T> {
-        const NAME: &'static str = "flotilla.peer.v1.Builder";
+        const NAME: &'static str = "flotilla.peer.v2.Builder";
     }
 }
