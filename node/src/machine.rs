@@ -16,6 +16,7 @@ mod digests;
 pub mod evaluation;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod legacy;
 pub mod log_format;
 pub mod moves;
 mod partition;

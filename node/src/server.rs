@@ -26,6 +26,7 @@ mod rollback;
 mod slot_movers;
 mod speed;
 mod tenant_quotas;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -127,6 +128,8 @@ impl Node {
 
     async fn start(options: Options) -> Result<Node, Fault> {
         let mut folder = DataFolder::open(&options.data_dir)?;
+        // Refuses an unknown or damaged catalogue before the recovery of the log changes a file.
+        let is_upgraded = flotilla_meta::stopped::is_upgraded(&folder.path().join("meta"))?;
         let reserve_file = ReserveFile::released(folder.path()).map_err(|e| Fault::io(folder.path(), &e))?;
         let mut map = PlacementMap::default();
         let is_restart = folder.membership().is_some() && options.cluster.is_some();
@@ -155,6 +158,12 @@ impl Node {
         let peers = Peers::new(node_id, membership.cluster, trust.clone());
         let peers = Arc::new(peers.without_lost(lost.clone()));
         peers.update_addresses(&map);
+        if let Some(cluster) = options.cluster.as_ref().filter(|_| is_restart && !is_upgraded)
+            && let Err(fault) = upgrade::wait_for_older_nodes(folder.path(), &lanes, &peers, cluster).await
+        {
+            lanes.close().await;
+            return Err(fault);
+        }
         let marks = if is_restart { StoredMarks::read(folder.path())? } else { StoredMarks::default() };
         if is_restart {
             marks.start(peers.guard(), lanes.synced_records());

@@ -240,6 +240,20 @@ pub fn check_port(method: &str, port: Rights) -> Result<(&'static str, Right), A
             "this is the port for other nodes: clients use the port of a router or of `flotilla up`"
                 .to_owned(),
         )),
+        None if OLDER_PACKAGES.iter().any(|package| method.starts_with(package)) => {
+            let reason = format!("the caller runs an older version than this node: {UPGRADE_STEP}");
+            Err(flotilla_model::Violation::new("version", reason).into())
+        }
         None => Err(ApiError::Unimplemented(format!("the method `{method}` does not exist"))),
     }
+}
+
+/// The internal protocols of formats up to 19.
+const OLDER_PACKAGES: [&str; 2] = ["flotilla.peer.v1.", "flotilla.shard.v1."];
+const UPGRADE_STEP: &str = "stop all nodes and routers, and then start them with the new version";
+
+/// Returns the reason and the remedy if an internal call has failed because it has reached an older node.
+pub fn older_peer(status: &tonic::Status) -> Option<String> {
+    (status.code() == tonic::Code::Unimplemented)
+        .then(|| format!("the node runs an older version: {UPGRADE_STEP}"))
 }

@@ -68,7 +68,7 @@ async fn delete(client: &Api, name: &str, keys: impl Iterator<Item = u64>) {
 }
 
 /// Lists the files below a folder. Ignores those that the server removes meanwhile.
-fn files(folder: &Path) -> Vec<PathBuf> {
+pub fn files(folder: &Path) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

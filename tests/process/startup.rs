@@ -1,6 +1,7 @@
 //! Startup errors: a server that cannot start prints one line to stderr, exits with code 1, and does not
 //! affect other servers.
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -136,6 +137,34 @@ fn folder_with_other_format_is_unchanged() {
     std::fs::write(&file, &identity).unwrap();
     Server::start(crate::binary(), &data, &[]).unwrap().terminate().unwrap();
     assert_eq!(std::fs::read_to_string(&file).unwrap(), identity, "the identity of the node changed");
+}
+
+#[test]
+fn folder_with_an_unknown_or_damaged_catalogue_is_unchanged() {
+    let dir = crate::folder();
+    let data = dir.path().join("data");
+    Server::start(crate::binary(), &data, &[]).unwrap().kill9();
+    let file = data.join("meta/CATALOGUE");
+    let intact = std::fs::read(&file).unwrap();
+    let contents = || {
+        let files = crate::reclaim::files(&data).into_iter();
+        BTreeMap::from_iter(files.map(|file| (file.clone(), std::fs::read(file).unwrap())))
+    };
+    for (offset, words) in [(8, "newer"), (intact.len() - 1, "damaged")] {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 0x40;
+        std::fs::write(&file, bytes).unwrap();
+        let before = contents();
+        assert_contains(
+            &startup_error(&["--data", path_str(&data), "--port", "0"]),
+            &[path_str(&file), words],
+        );
+        // The lock names the process that has last held it.
+        assert!(
+            contents().iter().all(|(file, bytes)| file.ends_with("LOCK") || before.get(file) == Some(bytes))
+        );
+        assert_eq!(contents().len(), before.len());
+    }
 }
 
 #[test]

@@ -12,7 +12,6 @@
 mod aliases;
 pub mod bulk_change;
 mod collections;
-pub(super) mod encoding;
 mod keys;
 pub mod lost_nodes;
 pub mod moves;
@@ -28,7 +27,6 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flotilla_model::EncodeError;
 use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
@@ -36,6 +34,7 @@ use flotilla_model::placement::{
     AliasChange, CollectionPlacement, CommittedReplacement, Node, NodeKind, PlacementMap, ReplacementId,
 };
 use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::stored::{self, closed, message, oneof};
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::{ClassLimits, Isolation, Tenancy, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
@@ -47,11 +46,12 @@ use self::bulk_change::BulkChange;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
+use crate::command_sets::COMMAND_SET_MIN;
 
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 /// A change of the catalogue, as stored in the meta group's log.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Adds a node (id 0), or updates its address.
     AddNode(Node),
@@ -164,7 +164,7 @@ pub enum Change {
     Leave(NodeId),
     /// Cancels the draining of this node and of all nodes with lower ordinals.
     Stay(NodeId),
-    /// Changes aliases in order, all or none.
+    /// Changes aliases in order, all or none. Only old logs contain it without a time.
     UpdateAliases(Vec<AliasChange>),
     /// Creates a collection from staged partitions.
     Restore(restore::RestoredCollection),
@@ -241,9 +241,51 @@ pub enum Change {
     /// Replaces the learners of each partition of a collection, if it still has this epoch.
     SetLearners(CollectionId, Epoch, Vec<Vec<NodeId>>),
 }
+oneof!(Change {
+    AddNode = 1 (node = 1),
+    Create = 2 { id = 1, spec = 2, alive = 3, owner = 4 },
+    Update = 3 { name = 1, change = 2 },
+    Delete = 4 { name = 1 },
+    Drain = 5 { node = 1, epoch = 2, moves = 3 },
+    RemoveNode = 6 { node = 1 },
+    SetVoters = 7 (voters = 1),
+    QueueMoves = 8 { epoch = 1, moves = 2 },
+    StartMove = 9 { id = 1 },
+    EndMove = 10 { id = 1, failure = 2 },
+    ReportMove = 11 { id = 1, permille = 2, note = 3 },
+    ControlMoves = 12 (control = 1),
+    Grow = 13 { name = 1, partitions = 2, alive = 3, splits = 4 },
+    ReadEpoch = 14,
+    Replace = 15 { collection = 1, id = 2, turn = 3 },
+    SetTenantClasses = 16 (classes = 1),
+    SetTenantClass = 17 { tenant = 1, class = 2 },
+    SetFullTenants = 18 (tenants = 1),
+    Scale = 19 (target = 1),
+    Leave = 20 (node = 1),
+    Stay = 21 (node = 1),
+    UpdateAliases = 22 (changes = 1),
+    Restore = 23 (restored = 1),
+    RemoveLostNodes = 24 (lost = 1),
+    SetReplicationFactor = 25 { name = 1, factor = 2 },
+    SetPreferredLeaders = 26 (leaders = 1),
+    RestoreOver = 27 (restored = 1, replaced = 2),
+    CompleteFill = 28 (id = 1, column = 2),
+    RaiseCommandSet = 29 { command_set = 1, locked = 2 },
+    CreateFromTemplate = 30 { id = 1, name = 2, alive = 3, owner = 4 },
+    DeleteTenant = 31 (tenant = 1),
+    ContinueBulkChange = 32,
+    AddKey = 33 { id = 1, tenant = 2, definition = 3 },
+    RevokeKey = 34 { id = 1, tenant = 2 },
+    SwapEntry = 35 { name = 1, expected = 2, value = 3 },
+    Branch = 36 (restored = 1, origin = 2),
+    SetName = 37 (change = 1),
+    RenewEpoch = 38 (id = 1),
+    UpdateAliasesAt = 39 (changes = 1, time_ms = 2),
+    SetLearners = 40 (id = 1, epoch = 2, learners = 3),
+});
 
 /// The tenant that owns a new collection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// Name of the tenant.
     pub tenant: String,
@@ -252,6 +294,7 @@ pub struct Owner {
     /// How its data is separated from that of other tenants.
     pub isolation: Isolation,
 }
+message!(Owner { tenant = 1, class = 2, isolation = 3 });
 
 impl From<Tenancy> for Owner {
     fn from(Tenancy { tenant, class, isolation, .. }: Tenancy) -> Owner {
@@ -260,7 +303,7 @@ impl From<Tenancy> for Owner {
 }
 
 /// Result of a successful change.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "there is one per change of the catalogue, and changes are rare"
@@ -282,6 +325,13 @@ pub enum Outcome {
         committed: Option<CommittedReplacement>,
     },
 }
+oneof!(Outcome {
+    Placement = 1 (placement = 1),
+    Epoch = 2 (epoch = 1),
+    Node = 3 (id = 1),
+    Moves = 4 (ids = 1),
+    Replaced = 5 { epoch = 1, committed = 2 },
+});
 
 /// Error of a change. Every replica returns the same one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -302,6 +352,7 @@ pub(crate) enum ChangeError {
     /// Unlike `Full`, this does not end by itself.
     LimitReached(String),
 }
+closed!(ChangeError);
 
 impl From<Violation> for ChangeError {
     fn from(v: Violation) -> ChangeError {
@@ -332,7 +383,7 @@ impl From<ChangeError> for ApiError {
 }
 
 /// State of the catalogue.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
+#[derive(Clone, Debug, PartialEq, SmartDefault)]
 pub struct Catalogue {
     /// The placement map, as the rest of the cluster sees it.
     pub map: CopyOnWrite<PlacementMap>,
@@ -342,24 +393,26 @@ pub struct Catalogue {
     pub classes: ClassLimits,
     /// The requested number of shard nodes.
     pub scaling: ScaleTarget,
-    /// The active command set; 0 before the first [`Change::RaiseCommandSet`].
-    #[serde(skip)]
+    /// The active command set. Some changes depend on it, so that an old log replays with the same results.
     pub command_set: u32,
     /// The unfinished change of many collections.
-    #[serde(skip)]
     pub bulk_change: Option<BulkChange>,
     #[default(1)]
-    next_partition: u64,
+    pub(crate) next_partition: u64,
     #[default(1)]
-    next_node: u64,
+    pub(crate) next_node: u64,
     /// Identities of removed nodes, which cannot join again.
-    removed_nodes: BTreeMap<Uuid, NodeId>,
+    pub(crate) removed_nodes: BTreeMap<Uuid, NodeId>,
 }
+message!(Catalogue {
+    map = 1, moves = 2, classes = 3, scaling = 4, command_set = 5, bulk_change = 6, next_partition = 7,
+    next_node = 8, removed_nodes = 9,
+});
 
 impl Change {
-    /// Encodes the change for the log: a version byte, then postcard.
-    pub fn encode(&self) -> Result<Bytes, EncodeError> {
-        encoding::encode(self, vec![VERSION]).map(Bytes::from)
+    /// Encodes the change for the log: a version byte, then a message.
+    pub fn encode(&self) -> Bytes {
+        stored::encode(self, vec![VERSION]).into()
     }
 
     /// Returns the name of the template, if the change also applies to its collections.
@@ -373,33 +426,37 @@ impl Change {
     /// Decodes a command of the log.
     pub(crate) fn decode(command: &[u8]) -> Result<Change, String> {
         match command.split_first() {
-            Some((&VERSION, body)) => encoding::decode(body).map_err(|e| e.to_string()),
-            _ => Err("this node cannot decode the change: another version wrote it".to_owned()),
+            Some((&VERSION, body)) => stored::decode(body),
+            _ => Change::decode_legacy(command),
         }
+        .map_err(|error| error.to_string())
     }
 }
 
 /// Decodes the reply of the group.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, ApiError>, ApiError> {
     let outcome: Result<Outcome, ChangeError> =
-        encoding::decode(bytes).map_err(|e| ApiError::Internal(e.to_string()))?;
+        stored::decode(bytes).map_err(|e| ApiError::Internal(e.to_string()))?;
     Ok(outcome.map_err(ApiError::from))
 }
 
 impl Catalogue {
     /// Applies an encoded change and returns the encoded outcome.
-    pub fn apply(&mut self, command: &[u8]) -> Result<Vec<u8>, EncodeError> {
+    pub fn apply(&mut self, command: &[u8]) -> Vec<u8> {
+        if command.first() == Some(&VERSION) {
+            self.command_set = self.command_set.max(COMMAND_SET_MIN);
+        }
         let outcome = match Change::decode(command) {
-            Ok(change) => self.apply_change(change),
+            Ok(change) => match change.changed_template() {
+                Some(name) => self.update_template(name, &change, command),
+                None => self.apply_change(change),
+            },
             Err(reason) => Err(ChangeError::Invalid("change".to_owned(), reason)),
         };
-        encoding::encode(&outcome, Vec::new())
+        stored::encode(&outcome, Vec::new())
     }
 
     fn apply_change(&mut self, change: Change) -> Result<Outcome, ChangeError> {
-        if let Some(name) = change.changed_template() {
-            return self.update_template(name, &change);
-        }
         match change {
             Change::AddNode(node) => self.add_node(node),
             Change::CreateFromTemplate { id, name, alive, owner } => {

@@ -20,6 +20,7 @@ pub mod healing;
 mod leader_report;
 pub mod learners;
 pub mod leases;
+mod legacy;
 mod machine;
 pub mod plan;
 pub mod replication;
@@ -49,8 +50,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
-pub use self::command_sets::{COMMAND_SET, LEARNERS_COMMAND_SET, PATCHES_COMMAND_SET, STEPS_COMMAND_SET};
-use self::command_sets::{FORWARDED_PREFIX, without_prefix};
+pub use self::command_sets::COMMAND_SET;
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RateLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
@@ -368,14 +368,12 @@ impl MetaGroup {
 
     /// Makes a change. Only the leader of the group can do this.
     pub async fn change(&self, change: Change) -> Result<Outcome, ApiError> {
-        let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        catalogue::decode_outcome(&self.propose(command).await?)?
+        catalogue::decode_outcome(&self.propose(change.encode()).await?)?
     }
 
     /// Proposes an encoded change and returns the encoded outcome. Rejects a change that this node cannot
     /// decode: it would skip the change, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
-        let command = without_prefix(&command);
         Change::decode(&command).map_err(ApiError::Unavailable)?;
         let outcome = match self.group().propose(command).await? {
             Reply::Catalogue(bytes) => Ok(bytes),
@@ -388,8 +386,7 @@ impl MetaGroup {
     /// Makes a change from any node, and retries for up to `timeout`. If a response is lost, the change is
     /// made twice, so it must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
-        let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        let command = Bytes::from([&[FORWARDED_PREFIX][..], &command].concat());
+        let command = change.encode();
         let deadline = clock::now() + timeout;
         loop {
             let result = match self.group().leader() {
@@ -461,6 +458,7 @@ async fn open_group(
     snapshot_receiver::recover(folder).map_err(|e| machine::open_fault(folder, e))?;
     let log = lanes.group(META_GROUP.0).map_err(|e| machine::open_fault(folder, e))?;
     let log_last = log.state().map_err(|e| machine::open_fault(folder, e))?.last_index;
-    let machine = MetaMachine::open(folder, log_last, published)?;
+    let mut machine = MetaMachine::open(folder, log_last, published)?;
+    machine.lock_at_start()?;
     Group::open(META_GROUP, start, log, Box::new(machine), folder.to_owned(), node_context.clone()).await
 }

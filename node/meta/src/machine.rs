@@ -15,15 +15,14 @@ use bytes::Bytes;
 use flotilla_env::{Fault, fs, task};
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::placement::PlacementMap;
+use flotilla_model::stored::{self, message};
 use flotilla_raft::machine::{Machine, Reply};
-use flotilla_raft::peers::{COMMAND_SET_MIN, ClusterVersion};
+use flotilla_raft::peers::ClusterVersion;
 use parking_lot::{Mutex, RwLock};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::catalogue::encoding::{self, Extended};
 use super::catalogue::{Catalogue, Change};
-use super::command_sets::{COMPATIBLE_FORMAT, FORMAT, format_of, locked_by};
+use super::command_sets::{COMMAND_SET_MIN, COMPATIBLE_FORMAT, FORMAT, format_of, locked_by};
 use super::derived::DerivedStore;
 
 const MAGIC: &[u8; 8] = b"FLOTCATA";
@@ -41,27 +40,15 @@ const CHANGE_WORK: usize = 100_000;
 /// A longer command is not decoded on a thread of the runtime.
 const INLINE_COMMAND_BYTES_MAX: usize = 4 << 10;
 
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct CatalogueState {
-    applied: LogIndex,
-    mark: Vec<u8>,
-    catalogue: Catalogue,
+#[derive(Clone, Default)]
+pub(crate) struct CatalogueState {
+    pub applied: LogIndex,
+    pub mark: Vec<u8>,
+    pub catalogue: Catalogue,
     /// The format of the file; 0 if it does not exist.
-    #[serde(skip)]
-    format: u32,
+    pub format: u32,
 }
-
-impl Extended for CatalogueState {
-    type Extension = <Catalogue as Extended>::Extension;
-
-    fn extension(&self) -> Self::Extension {
-        self.catalogue.extension()
-    }
-
-    fn set_extension(&mut self, extension: Self::Extension) {
-        self.catalogue.set_extension(extension);
-    }
-}
+message!(CatalogueState { applied = 1, mark = 2, catalogue = 3; format });
 
 /// The catalogue as the rest of the node reads it. It outlives the machine, which is reopened after a
 /// snapshot.
@@ -123,38 +110,38 @@ impl MetaMachine {
         let from_file = read_file(&file)?;
         let from_derived = derived
             .get()
-            .and_then(|bytes| encoding::decode::<CatalogueState>(&bytes).ok())
+            .and_then(|bytes| decode(&path, &bytes).ok())
             .filter(|state| Some(state.applied) <= log_last);
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
-        // A Raft snapshot can have replaced the file after this node reported its lock.
-        let locked = published.version.locked.load(Ordering::SeqCst);
         let state = match (from_derived, from_file) {
             (Some(derived), Some(file)) if derived.applied >= file.applied => {
                 CatalogueState { format: file.format, ..derived }
             }
             (_, Some(file)) => file,
-            (Some(derived), None) => derived,
+            (Some(derived), None) => CatalogueState { format: 0, ..derived },
             (None, None) => CatalogueState::default(),
         };
         published.add_recent_map(state.catalogue.map.share());
         published.publish(&state);
-        let mut machine =
-            MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published };
-        if locked > 0 {
-            machine.raise_format(locked)?;
-        }
-        Ok(machine)
+        Ok(MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published })
     }
 
-    fn write_derived(&mut self) -> Result<(), Fault> {
-        let state = encode(&self.state)?;
+    /// Keeps older programs from opening the folder. Call it before the node writes a log entry.
+    pub fn lock_at_start(&mut self) -> Result<(), Fault> {
+        // A Raft snapshot can have replaced the file after this node reported its lock.
+        self.raise_format(self.published.version.locked.load(Ordering::SeqCst).max(COMMAND_SET_MIN))?;
+        self.published.publish(&self.state);
+        Ok(())
+    }
+
+    fn write_derived(&mut self) {
+        let state = encode(&self.state);
         self.derived_bytes = state.len();
         self.derived_age = 0;
         // If the derived store fails, the next boot only replays more of the log.
         if let Err(error) = self.derived.set(&state) {
             tracing::warn!(error, "could not write the catalogue to the derived store");
         }
-        Ok(())
     }
 
     /// Keeps programs without this command set from opening the folder.
@@ -179,12 +166,20 @@ fn io_fault(file: &Path, error: &std::io::Error) -> Fault {
     Fault::Io { file: file.to_owned(), reason: error.to_string(), is_full }
 }
 
-/// File layout: magic (8 bytes), format (u32), CRC-32 of the body (u32), body (postcard).
+/// Returns the format of the file in `folder`; 0 if it does not exist.
+pub(crate) fn stored_format(folder: &Path) -> Result<u32, Fault> {
+    Ok(read_file(&folder.join(CATALOGUE))?.map_or(0, |state| state.format))
+}
+
 fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
     if !fs::exists(file).map_err(|e| io_fault(file, &e))? {
         return Ok(None);
     }
-    let bytes = fs::read(file).map_err(|e| io_fault(file, &e))?;
+    decode(file, &fs::read(file).map_err(|e| io_fault(file, &e))?).map(Some)
+}
+
+/// Layout: magic (8 bytes), format (u32), CRC-32 of the body (u32), body.
+fn decode(file: &Path, bytes: &[u8]) -> Result<CatalogueState, Fault> {
     let damaged = |offset, reason: &str| Fault::damaged(file, offset, reason);
     let (magic, rest) = bytes.split_first_chunk::<8>().ok_or_else(|| damaged(0, "too short"))?;
     if magic != MAGIC {
@@ -199,20 +194,19 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return Err(damaged(16, "the checksum does not match"));
     }
-    let state = encoding::decode(body).map_err(|e| damaged(16, &e.to_string()))?;
-    Ok(Some(CatalogueState { format: found, ..state }))
+    let is_legacy = found < format_of(COMMAND_SET_MIN);
+    let state = if is_legacy { CatalogueState::decode_legacy(body) } else { stored::decode(body) };
+    Ok(CatalogueState { format: found, ..state.map_err(|e| damaged(16, &e.to_string()))? })
 }
 
 fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
-    let body = encode(state)?;
-    let format = state.format.max(format_of(state.catalogue.command_set.max(COMMAND_SET_MIN)));
-    let bytes = [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat();
-    fs::write_atomic(file, &bytes).map_err(|e| io_fault(file, &e))
+    fs::write_atomic(file, &encode(state)).map_err(|e| io_fault(file, &e))
 }
 
-fn encode(state: &CatalogueState) -> Result<Vec<u8>, Fault> {
-    let encoded = encoding::encode(state, Vec::new());
-    encoded.map_err(|e| open_fault("catalogue", e))
+fn encode(state: &CatalogueState) -> Vec<u8> {
+    let body = stored::encode(state, Vec::new());
+    let format = state.format.max(format_of(state.catalogue.command_set.max(COMMAND_SET_MIN)));
+    [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat()
 }
 
 impl Machine for MetaMachine {
@@ -230,10 +224,10 @@ impl Machine for MetaMachine {
             _ => self.state.catalogue.command_set,
         };
         // A full disk only delays the lock: the leader repeats its change until this node reports it.
-        if let Err(fault) = self.raise_format(to_lock.max(COMMAND_SET_MIN)) {
+        if let Err(fault) = self.raise_format(to_lock) {
             tracing::warn!(%fault, "could not lock the data folder against older versions: retrying");
         }
-        let reply = self.state.catalogue.apply(command).map_err(|e| open_fault("catalogue", e))?;
+        let reply = self.state.catalogue.apply(command);
         // Each node publishes other epochs, and a router can continue with any node.
         self.published.add_recent_map(self.state.catalogue.map.share());
         Ok(Reply::Catalogue(reply))
@@ -268,9 +262,9 @@ impl Machine for MetaMachine {
             && self.state.catalogue.map.collections.len() <= DERIVED_COLLECTIONS_MAX
         {
             if self.derived_bytes > DERIVED_BYTES_PER_CHANGE {
-                task::block_in_place(|| self.write_derived())?;
+                task::block_in_place(|| self.write_derived());
             } else {
-                self.write_derived()?;
+                self.write_derived();
             }
         }
         self.published.publish(&self.state);
@@ -305,7 +299,7 @@ mod tests {
 
     fn add_node_command(id: u64) -> Bytes {
         let node = Node::new(NodeId(0), uuid::Uuid::from_u128(id.into()), "inproc");
-        Change::AddNode(node).encode().unwrap()
+        Change::AddNode(node).encode()
     }
 
     fn step(machine: &mut MetaMachine, index: LogIndex) {
@@ -319,7 +313,7 @@ mod tests {
         let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
         assert!(machine.try_apply(1, &add_node_command(1), &mut 0).is_some());
         let update = Change::Update { name: "c".to_owned(), change: Default::default() };
-        assert!(machine.try_apply(2, &update.encode().unwrap(), &mut 0).is_none());
+        assert!(machine.try_apply(2, &update.encode(), &mut 0).is_none());
     }
 
     #[test]
@@ -345,43 +339,43 @@ mod tests {
     }
 
     #[test]
-    fn first_change_locks_an_old_folder_against_older_versions() {
+    fn start_locks_an_old_folder_against_older_versions() {
         let folder = tempfile::tempdir().unwrap();
+        // Log index 5, an empty mark, and a catalogue with the epoch 7 that has no nodes.
+        let body = [5, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0];
+        let crc = crc32fast::hash(&body).to_le_bytes();
         let file = folder.path().join(CATALOGUE);
-        write_file(&file, &CatalogueState::default()).unwrap();
-        let mut bytes = std::fs::read(&file).unwrap();
-        bytes[MAGIC.len()] = COMPATIBLE_FORMAT as u8;
-        std::fs::write(&file, bytes).unwrap();
+        std::fs::write(&file, [&MAGIC[..], &COMPATIBLE_FORMAT.to_le_bytes(), &crc, &body].concat()).unwrap();
         let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
-        assert_eq!(read_file(&file).unwrap().unwrap().format, 8);
-        step(&mut machine, 1);
+        assert_eq!(stored_format(folder.path()).unwrap(), 8);
+        machine.lock_at_start().unwrap();
         let stored = read_file(&file).unwrap().unwrap();
-        assert_eq!((stored.format, stored.applied), (16, 0), "the format of 0.2.0, with the former content");
+        assert_eq!((stored.format, stored.applied, stored.catalogue.map.epoch), (20, 5, Epoch(7)));
     }
 
     #[test]
     fn command_set_becomes_active_after_all_nodes_have_locked_it() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
         let sets = |machine: &MetaMachine| {
             let ClusterVersion { locked, active } = &*machine.published.version;
             [locked, active].map(|set| set.load(Ordering::SeqCst))
         };
-        let mut machine = open();
+        machine.lock_at_start().unwrap();
+        assert_eq!(sets(&machine), [17, 0]);
         step(&mut machine, 1);
         step(&mut machine, 2);
-        assert_eq!(sets(&machine), [13, 0]);
-        for (nodes, expected) in [(1, [14, 0]), (2, [14, 14])] {
+        assert_eq!(sets(&machine), [17, 17]);
+        let next = crate::COMMAND_SET + 1;
+        for (nodes, expected) in [(1, [next, 17]), (2, [next, next])] {
             let change =
-                Change::RaiseCommandSet { command_set: 14, locked: (1..=nodes).map(NodeId).collect() };
-            machine.apply(2 + nodes, &change.encode().unwrap()).unwrap();
+                Change::RaiseCommandSet { command_set: next, locked: (1..=nodes).map(NodeId).collect() };
+            machine.apply(2 + nodes, &change.encode()).unwrap();
             machine.publish(2 + nodes, vec![0]).unwrap();
             assert_eq!(sets(&machine), expected);
-            assert_eq!(read_file(&machine.file).unwrap().unwrap().format, 17);
+            // This program is the older one for that set.
+            assert!(matches!(read_file(&machine.file), Err(Fault::OtherFormat { .. })));
         }
-        machine.checkpoint().unwrap();
-        drop(machine);
-        assert_eq!(sets(&open()), [14, 14]);
     }
 
     #[test]
@@ -392,7 +386,7 @@ mod tests {
         machine.derived_bytes = 3 * DERIVED_BYTES_PER_CHANGE;
         let written = |machine: &MetaMachine| {
             let bytes = machine.derived.get().unwrap();
-            postcard::from_bytes::<CatalogueState>(&bytes).unwrap().applied
+            decode(&machine.file, &bytes).unwrap().applied
         };
         let applied = (2..7).map(|index| {
             step(&mut machine, index);

@@ -1,4 +1,4 @@
-//! Reads the replica of the meta group on a stopped node, for a recovery from a lost quorum.
+//! Reads the replica of the meta group on a stopped node, for an upgrade or a recovery from a lost quorum.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use flotilla_raft::snapshot_receiver;
 
 use super::catalogue::Catalogue;
 use super::machine::{MetaMachine, PublishedCatalogue};
-use crate::machine::open_fault;
+use crate::command_sets::{COMMAND_SET_MIN, format_of};
+use crate::machine::{open_fault, stored_format};
 
 /// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries
 /// that are not committed yet, because a recovery commits them.
@@ -25,6 +26,12 @@ pub async fn read(folder: &Path, lanes: &Lanes) -> Result<(StoppedLog, Catalogue
     // No caller waits for the outcomes.
     let log = StoppedLog::read(log, &mark, |command| drop(catalogue.apply(command))).await;
     Ok((log.map_err(|error| Fault::io(folder, &error))?, catalogue))
+}
+
+/// Whether only programs with the present internal protocols open the catalogue in `folder`.
+pub fn is_upgraded(folder: &Path) -> Result<bool, Fault> {
+    snapshot_receiver::recover(folder).map_err(|error| Fault::io(folder, &error))?;
+    Ok(stored_format(folder)? >= format_of(COMMAND_SET_MIN))
 }
 
 /// Deletes the derived store in `folder`. Call it before a forced entry is appended: the store can be ahead

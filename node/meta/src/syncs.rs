@@ -21,7 +21,6 @@ use tokio::sync::{Mutex, watch};
 
 use crate::MetaGroup;
 use crate::catalogue::Change;
-use crate::command_sets::SYNC_SCHEMAS_COMMAND_SET;
 
 /// A runner counts as stopped after this time without a report.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -82,7 +81,6 @@ impl MetaGroup {
             Action::Unspecified => return Err(Violation::new("action", "is missing").into()),
             Action::Define => {
                 let spec = sent.spec.unwrap_or_default();
-                self.check_upgraded(&spec)?;
                 sync = self.with_report(sync);
                 define(&map, &mut sync, spec)?;
             }
@@ -126,16 +124,6 @@ impl MetaGroup {
             };
         });
         Ok(term)
-    }
-
-    fn check_upgraded(&self, spec: &v1::SyncSpec) -> Result<(), ApiError> {
-        let has_new_options = !spec.schemas.is_empty()
-            || spec.tables.iter().any(|table| !table.key.is_empty() || table.every_seconds > 0);
-        if has_new_options && !self.node_context.peers.version().is_active(SYNC_SCHEMAS_COMMAND_SET) {
-            let reason = "schemas, keys and intervals require that all nodes are upgraded; retry afterwards";
-            return Err(ApiError::Unavailable(reason.to_owned()));
-        }
-        Ok(())
     }
 
     /// See `Meta.AwaitPosition`.

@@ -4,7 +4,7 @@
 //! quiet time differs. There is none if the stop was at least one lease ago, because the node remembers
 //! that time.
 //!
-//! The owner leaves a *note* behind the committed mark, where earlier versions ignore it. The note is valid
+//! The owner leaves a *note* behind the committed mark. The note is valid
 //! while the log ends with the entry of that mark. So it cannot describe an outdated state, also after a
 //! crash or in a copy of the data folder.
 

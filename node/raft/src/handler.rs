@@ -55,17 +55,6 @@ fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, ApiError> {
     postcard::from_bytes(bytes).map_err(|e| ApiError::Internal(format!("cannot decode a raft message: {e}")))
 }
 
-/// Version 0.2.0 marks a transfer with a flag, and does not name the leader that requested it. Such a request
-/// is attributed to the leader of `own_vote`.
-pub(super) fn decode_vote_request(bytes: &Bytes, own_vote: Vote) -> Result<VoteRequest<Types>, ApiError> {
-    match postcard::from_bytes_exact(bytes) {
-        Ok((vote, last_log_id, true)) => {
-            Ok(VoteRequest { vote, last_log_id, leadership_transfer_from: Some(own_vote) })
-        }
-        _ => decode(bytes),
-    }
-}
-
 fn encode_response<T: Serialize>(value: &T) -> Result<Bytes, ApiError> {
     encode(value).map_err(|e| ApiError::Internal(e.to_string()))
 }
@@ -140,7 +129,7 @@ impl RaftHandler for Group {
 
     async fn vote(&self, request: Bytes, pre: bool) -> Result<Bytes, ApiError> {
         let own_vote = self.raft.metrics().borrow_watched().vote;
-        let request = decode_vote_request(&request, own_vote)?;
+        let request: VoteRequest<Types> = decode(&request)?;
         let mut floor = self.peers.guard().floor(self.id)?;
         floor.last = floor.last.max(self.join_floor.get());
         let higher = floor.higher_vote(&request.vote);

@@ -34,7 +34,7 @@ pub struct LogStore {
     log: GroupLog,
     /// The last entry in the machine's state on disk, if known.
     durable: Option<Arc<AtomicU64>>,
-    /// Follows the vote in its record. Earlier versions ignore it.
+    /// Follows the vote in its record.
     join_floor: JoinFloor,
     /// See [`LogStore::limit_replay`].
     replay_end: Option<LogId>,

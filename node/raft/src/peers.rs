@@ -38,7 +38,7 @@ use parking_lot::{Mutex, RwLock};
 use tonic::transport::Endpoint;
 use uuid::Uuid;
 
-use self::append_queue::{AppendClient, AppendQueue, check_version};
+use self::append_queue::{AppendClient, AppendQueue};
 use self::contacts::Contacts;
 use crate::rollback::RollbackGuard;
 
@@ -66,9 +66,6 @@ pub struct Peers {
     wakeups: AtomicU64,
     version: Arc<ClusterVersion>,
 }
-
-/// The command set of version 0.2.0. This program always writes it, so it works with no older node.
-pub const COMMAND_SET_MIN: u32 = 13;
 
 /// The command sets that the meta group has established on this node. Both only increase.
 #[derive(Debug, Default)]
@@ -280,14 +277,7 @@ impl Peers {
         let channels =
             std::iter::once(calls.clone()).chain(std::iter::repeat_with(connect)).take(CONNECTIONS);
         let append_queues = channels
-            .map(|channel| {
-                AppendQueue::new(
-                    channel,
-                    self.recipient(node, META_GROUP),
-                    self.guard.clone(),
-                    self.version.clone(),
-                )
-            })
+            .map(|channel| AppendQueue::new(channel, self.recipient(node, META_GROUP), self.guard.clone()))
             .collect();
         Ok(PeerConnections {
             peer_address: peer_address.to_owned(),
@@ -333,16 +323,6 @@ impl Peers {
     pub fn has_answered_since(&self, node: NodeId, time: clock::Instant) -> bool {
         let is_later = |queue: &AppendQueue| queue.answered_at() > Some(time);
         self.with_peer(node, |peer| peer.append_queues.iter().any(is_later)).unwrap_or(false)
-    }
-
-    /// Returns the reason to refuse a node from before 0.2.0, if one responds within `timeout`.
-    pub async fn find_unsupported_version(&self, timeout: Duration) -> Option<String> {
-        let checks = self.nodes().into_iter().map(async |node| {
-            let check = check_version(self.raft(node).ok()?, self.recipient(node, META_GROUP));
-            let status = tokio::time::timeout(timeout, check).await.ok()?.err()?;
-            (status.code() == tonic::Code::FailedPrecondition).then(|| status.message().to_owned())
-        });
-        futures::future::join_all(checks).await.into_iter().flatten().next()
     }
 
     /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append

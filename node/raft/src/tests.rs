@@ -262,25 +262,6 @@ impl Group {
 }
 
 #[test]
-fn messages_keep_the_encoding_of_version_0_2() {
-    use network::AppendResponse;
-    use types::{Vote, encode};
-    let (candidate, leader) = (Vote::new(4, 2), Vote::new_committed(3, 1));
-    assert_eq!(encode(&AppendResponse::Success).unwrap(), [0][..]);
-    assert_eq!(encode(&AppendResponse::Conflict).unwrap(), [2][..]);
-    assert_eq!(encode(&AppendResponse::HigherVote(candidate)).unwrap(), [3, 4, 2, 0][..]);
-
-    let authority = |bytes: &'static [u8]| {
-        let request = handler::decode_vote_request(&Bytes::from_static(bytes), leader).unwrap();
-        assert_eq!((request.vote, request.last_log_id), (candidate, None));
-        request.leadership_transfer_from
-    };
-    assert_eq!(authority(&[4, 2, 0, 0, 0]), None);
-    assert_eq!(authority(&[4, 2, 0, 0, 1]), Some(leader));
-    assert_eq!(authority(&[4, 2, 0, 0, 1, 2, 3, 1]), Some(Vote::new_committed(2, 3)));
-}
-
-#[test]
 fn entry_encoding_round_trips_and_rejects_garbage() {
     use openraft::vote::RaftLeaderId as _;
     use openraft::{EntryPayload, Membership};

@@ -14,6 +14,7 @@ use flotilla_model::patch::{PayloadEdit, ValueUpdates};
 use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::{FieldType, VectorSlot};
+use flotilla_model::stored::closed;
 use flotilla_storage::InPlace;
 use flotilla_storage::row::{StoredRow, StoredVector};
 use flotilla_storage::store::SegmentList;
@@ -41,13 +42,11 @@ pub struct Command {
     /// The vectors that the leader knew, if the collection has added or dropped any. Replicas declare them
     /// before the operation.
     pub vectors: Vec<VectorSlot>,
-    /// Lowers the bytes of rejected records that the partition keeps for retries. Older layouts omit it.
+    /// Lowers the bytes of rejected records that the partition keeps for retries.
     pub rejection_bytes_max: Option<usize>,
-    /// For the history. The log stores it separately, at the end of the entry.
-    #[serde(skip)]
+    /// For the history.
     pub stamp: Option<Stamp>,
-    /// Lets the command patch rows in place. The log stores it separately too.
-    #[serde(skip)]
+    /// Lets the command patch rows in place.
     pub in_place: Option<InPlace>,
 }
 
@@ -102,6 +101,7 @@ pub struct LeaderSegments {
     /// The segments, and the log index of their state.
     pub list: SegmentList,
 }
+closed!(LeaderSegments);
 
 /// The declared fields that the leader used to interpret a filter.
 pub type FieldTypes = BTreeMap<String, FieldType>;
@@ -288,11 +288,9 @@ pub struct PayloadRules {
     pub lenient_fields: BTreeSet<String>,
     /// Whether other fields are rejected.
     pub strict: bool,
-    /// The log stores them separately, after the command.
-    #[serde(skip)]
+    /// The derived vectors of the collection.
     pub derived: DerivedVectors,
-    /// The changes of counters and lists, by the position of their patch. Stored separately too.
-    #[serde(skip)]
+    /// The changes of counters and lists, by the position of their patch.
     pub updates: BTreeMap<usize, ValueUpdates>,
 }
 

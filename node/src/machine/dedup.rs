@@ -48,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
+use flotilla_model::stored::{closed, message};
 use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::WriteCount;
 use serde::{Deserialize, Serialize};
@@ -63,13 +64,14 @@ const PIECES_MAX: usize = 64;
 const CLIENTS_PER_PART_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct ClientResults {
+pub(super) struct ClientResults {
     last_index: LogIndex,
     /// The highest serial that was evicted from `done`.
     forgotten: u64,
     /// The replies by serial.
     done: BTreeMap<u64, StoredReply>,
 }
+closed!(ClientResults);
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct StoredReply {
@@ -89,13 +91,14 @@ impl StoredReply {
 }
 
 /// The results of recent requests.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq)]
 pub struct DedupWindow {
-    clients: HashMap<u64, ClientResults>,
+    pub(super) clients: HashMap<u64, ClientResults>,
     /// (log index of a client's latest request, client)
-    by_index: BTreeSet<(LogIndex, u64)>,
-    lists: RejectionLists,
+    pub(super) by_index: BTreeSet<(LogIndex, u64)>,
+    pub(super) lists: RejectionLists,
 }
+message!(DedupWindow { clients = 1, by_index = 2, lists = 3 });
 
 impl DedupWindow {
     /// Returns the reply to `request` if it was already applied or is too old; `None` if it is new. Rejects
@@ -189,14 +192,15 @@ impl DedupWindow {
 }
 
 /// The window of a piece that was received by a move.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq)]
 pub struct ReceivedPiece {
-    id: u64,
-    area: KeySet,
-    window: DedupWindow,
+    pub(super) id: u64,
+    pub(super) area: KeySet,
+    pub(super) window: DedupWindow,
     /// Log index of the last import that transferred replies. This partition gave all later replies itself.
-    imported_at: LogIndex,
+    pub(super) imported_at: LogIndex,
 }
+message!(ReceivedPiece { id = 1, area = 2, window = 3, imported_at = 4 });
 
 /// A part of the source partition's window, transferred with an area.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -213,13 +217,14 @@ pub struct TransferredRejections {
 }
 
 /// The deduplication windows of a partition.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Dedup {
     /// The window of the keys that the partition always owned.
     pub own: DedupWindow,
     /// The received pieces, newest last. Their areas do not overlap.
     pub pieces: Vec<ReceivedPiece>,
 }
+message!(Dedup { own = 1, pieces = 2 });
 
 /// Selects a window: `None` for the partition's own keys, otherwise the index of a piece.
 pub type WindowId = Option<usize>;

@@ -16,8 +16,7 @@ use super::persisted_state::{self, PersistedState};
 pub fn machine_state(bytes: &[u8]) {
     let Ok(state) = PersistedState::decode(bytes) else { return };
     let PersistedState { mark, dedup, digest, moves, touched, replaces, shared } = state;
-    let encoded = persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces, &shared)
-        .expect("a decoded state encodes");
+    let encoded = persisted_state::encode(&mark, &dedup, digest, &moves, &touched, &replaces, &shared);
     let decoded = PersistedState::decode(&encoded).expect("an encoded state decodes");
     assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (mark, dedup, digest));
     assert_eq!((decoded.moves, decoded.touched, decoded.shared), (moves, touched, shared));
@@ -34,7 +33,7 @@ pub fn sample_state() -> Vec<u8> {
     let moves = SlotMoves { layout: 7, ..SlotMoves::default() };
     let touched = TouchedKeys::from([(vec![1, 2], 5)]);
     let PersistedState { digest, replaces, shared, .. } = PersistedState::default();
-    persisted_state::encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &shared).unwrap()
+    persisted_state::encode(b"mark", &dedup, digest, &moves, &touched, &replaces, &shared)
 }
 
 /// **Property.** Decoding returns a value or an error and never panics, even if the input claims to be deeply

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use flotilla_model::ids::{Epoch, LogIndex, PartitionId};
 use flotilla_model::key_set::KeySet;
+use flotilla_model::stored::{closed, message};
 pub use flotilla_raft::machine::StepRejection;
 use flotilla_storage::OwnershipDiff;
 use flotilla_storage::row::StoredRow;
@@ -154,6 +155,7 @@ pub enum ImportCursor {
     /// All data has arrived, and no changes will follow.
     Complete,
 }
+closed!(ImportCursor);
 
 impl Default for ImportCursor {
     fn default() -> ImportCursor {
@@ -162,7 +164,7 @@ impl Default for ImportCursor {
 }
 
 /// The slot moves of a partition.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SlotMoves {
     /// The move that gives an area away.
     pub outgoing: Option<OutgoingMove>,
@@ -177,12 +179,14 @@ pub struct SlotMoves {
     /// Increases whenever the right to write some key changes.
     pub layout: u64,
     /// The amount by which the version of a write to the `received` keys exceeds its log index.
-    #[serde(skip)]
     pub version_offset: u64,
 }
+message!(SlotMoves {
+    outgoing = 1, incoming = 2, dropping = 3, received = 4, moved_away = 5, layout = 6, version_offset = 7,
+});
 
 /// A move of an area to another partition.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct OutgoingMove {
     /// ID of the move in the placement map.
     pub id: u64,
@@ -205,9 +209,13 @@ pub struct OutgoingMove {
     /// Whether that maximum was exceeded.
     pub is_overflowed: bool,
 }
+message!(OutgoingMove {
+    id = 1, to = 2, area = 3, epoch = 4, begun = 5, fence = 6, frozen = 7, is_handed_over = 8,
+    touched_max = 9, is_overflowed = 10,
+});
 
 /// A move of an area to this partition.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct IncomingMove {
     /// ID of the move in the placement map.
     pub id: u64,
@@ -228,6 +236,9 @@ pub struct IncomingMove {
     /// Number of received rows, including repeated ones.
     pub rows: u64,
 }
+message!(IncomingMove {
+    id = 1, from = 2, area = 3, epoch = 4, begun = 5, fence = 6, sequence = 7, cursor = 8, rows = 9,
+});
 
 impl SlotMoves {
     /// Returns the differences between the keys that the partition owns and its stored rows.

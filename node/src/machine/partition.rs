@@ -27,7 +27,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use flotilla_env::objects;
 use flotilla_meter::{self as meter, MILLISECOND, Usage};
-use flotilla_model::EncodeError;
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
@@ -324,19 +323,14 @@ impl PartitionMachine {
     }
 
     fn freeze(&mut self, freeze: fn(&Store, LogIndex, Vec<u8>) -> bool) -> Result<(), Fault> {
-        let state = self.encode().map_err(|e| Fault::Io {
-            file: self.store.manifest_path(),
-            reason: format!("cannot encode the machine's state: {e}"),
-            is_full: false,
-        })?;
-        if freeze(&self.store, self.applied, state) {
+        if freeze(&self.store, self.applied, self.encode()) {
             self.signals.frozen.notify_one();
         }
         Ok(())
     }
 
     /// Encodes the machine's state for the manifest.
-    fn encode(&self) -> Result<Vec<u8>, EncodeError> {
+    fn encode(&self) -> Vec<u8> {
         #[cfg(feature = "planted")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::WindowDropped) {
             return self.encode_with(&Dedup::default());
@@ -345,7 +339,7 @@ impl PartitionMachine {
     }
 
     /// Encodes the machine's state with these deduplication windows.
-    fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, EncodeError> {
+    fn encode_with(&self, dedup: &Dedup) -> Vec<u8> {
         let touched = self.published_state.touched.lock();
         let shared = SharedFiles {
             segments: self.signals.sharing.segments.lock().as_deref().cloned(),

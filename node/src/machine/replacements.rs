@@ -35,6 +35,7 @@ use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
 use flotilla_model::placement::ReplacementId;
 use flotilla_model::schema::FieldType;
+use flotilla_model::stored::message;
 pub use flotilla_raft::machine::ReplaceRejection;
 use flotilla_storage::row::StoredRow;
 use serde::{Deserialize, Serialize};
@@ -87,7 +88,7 @@ pub enum ReplacementStep {
 }
 
 /// The staged records of a replacement.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct StagedReplacement {
     /// Identifies this attempt of the client's request.
     pub id: ReplacementId,
@@ -103,15 +104,16 @@ pub struct StagedReplacement {
     /// Sequence number of the last part.
     pub sequence: u64,
     /// The staged records that no segment contains, by key.
-    #[serde(with = "as_list")]
     pub buffer: BTreeMap<Vec<u8>, StoredRow>,
     /// The memory that the differences staged since the start of the replica will need as patches, in bytes.
-    #[serde(skip)]
     pub patch_bytes: u64,
 }
+message!(StagedReplacement {
+    id = 1, epoch = 2, begun = 3, filter = 4, fields = 5, sequence = 6, buffer = 7; patch_bytes
+});
 
 /// The result of a replacement.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedReplacement {
     /// Identifies the committed attempt of the client's request.
     pub id: ReplacementId,
@@ -124,16 +126,17 @@ pub struct AppliedReplacement {
     /// Log index of the replacement.
     pub index: LogIndex,
     /// Number of records that equal the stored ones.
-    #[serde(skip)]
     pub unchanged: u64,
     /// Number of records that users wrote after `Begin`, and that the replacement would otherwise have
     /// written or removed.
-    #[serde(skip)]
     pub kept: u64,
 }
+message!(AppliedReplacement {
+    id = 1, written = 2, inserted = 3, removed = 4, index = 5, unchanged = 6, kept = 7,
+});
 
 /// The staged and the applied replacements of a partition.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PartitionReplacements {
     /// The partition's generation: the number of the collection's committed replacements, up to the last one
     /// applied here.
@@ -145,6 +148,7 @@ pub struct PartitionReplacements {
     /// Total size of the buffers in bytes.
     pub(super) bytes: u64,
 }
+message!(PartitionReplacements { generation = 1, staged = 2, applied = 3, bytes = 4 });
 
 /// The state that other components on this node see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -263,25 +267,4 @@ impl PartitionReplacements {
 /// Returns the approximate size of the rows in bytes.
 fn size<'a>(rows: impl Iterator<Item = &'a StoredRow>) -> u64 {
     rows.map(|row| row.size() as u64).sum()
-}
-
-/// Stores a buffer as the list of its rows. In a list of version 0.1.0, the last row of each key counts.
-mod as_list {
-    use serde::{Deserializer, Serializer};
-
-    use super::{BTreeMap, Deserialize as _, StoredRow};
-
-    type Buffer = BTreeMap<Vec<u8>, StoredRow>;
-
-    pub fn serialize<S: Serializer>(buffer: &Buffer, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(buffer.values())
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Buffer, D::Error> {
-        let mut buffer = Buffer::new();
-        buffer.extend(
-            Vec::<StoredRow>::deserialize(deserializer)?.into_iter().map(|row| (row.key.clone(), row)),
-        );
-        Ok(buffer)
-    }
 }

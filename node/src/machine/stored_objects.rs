@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use flotilla_env::objects::ObjectId;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::closed;
 use flotilla_storage::store::StoredFile;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,7 @@ pub struct StoredObjects {
     /// The log index of the last `Release`; 0 if no object was ever released.
     pub released_at: LogIndex,
 }
+closed!(StoredObjects);
 
 impl StoredObjects {
     fn apply(&mut self, index: LogIndex, step: ObjectStep) {

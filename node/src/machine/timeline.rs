@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::key_set::KeySet;
-use flotilla_model::{DecodeError, EncodeError};
+use flotilla_model::stored::{closed, message};
 use flotilla_storage::PastState;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,7 @@ pub enum EventKind {
     #[display("fill")]
     EndOfFill,
 }
+closed!(EventKind);
 
 impl EventKind {
     /// Whether the server makes this change by itself. It then prevents no promotion.
@@ -101,7 +102,7 @@ pub enum HistoryStep {
 }
 
 /// A destructive call, or several other writes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// Of the first write, in milliseconds since 1970.
     pub time_ms: u64,
@@ -114,21 +115,22 @@ pub struct Event {
     /// See [`Stamp::call`]; 0 unless the call is destructive.
     pub call: u64,
     /// The log index before the first write.
-    before: LogIndex,
+    pub(super) before: LogIndex,
     /// The time of the last write.
-    #[serde(skip)]
-    last_ms: u64,
+    pub(super) last_ms: u64,
 }
+message!(Event { time_ms = 1, caller = 2, kind = 3, records = 4, call = 5, before = 6, last_ms = 7 });
 
 /// A consistent state of all partitions.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Moment {
     /// Of the last write, in milliseconds since 1970. Each moment has a later one than the previous.
     pub time_ms: u64,
     /// The log index and the hidden keys of each partition.
-    states: Vec<(LogIndex, KeySet)>,
-    schema_hash: u64,
+    pub(super) states: Vec<(LogIndex, KeySet)>,
+    pub(super) schema_hash: u64,
 }
+message!(Moment { time_ms = 1, states = 2, schema_hash = 3 });
 
 impl Moment {
     /// Iterates over the states of the partitions.
@@ -148,16 +150,16 @@ impl Moment {
 }
 
 /// See the module.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
     /// Oldest first.
     pub events: VecDeque<Event>,
-    moments: VecDeque<Moment>,
-    schemas: BTreeMap<u64, Bytes>,
+    pub(super) moments: VecDeque<Moment>,
+    pub(super) schemas: BTreeMap<u64, Bytes>,
     /// The newest epoch of a write, and the length of the history in it.
-    settings: (Epoch, u64),
+    pub(super) settings: (Epoch, u64),
     /// The time until which writes join the last moment.
-    open_until_ms: u64,
+    pub(super) open_until_ms: u64,
     /// The log index of the last write of a user.
     pub last_write: LogIndex,
     /// The time of the last change by a user or by the server, in milliseconds since 1970.
@@ -167,46 +169,22 @@ pub struct Timeline {
     /// Writes up to this epoch are rejected, since this time.
     pub fence: Option<(Epoch, u64)>,
     /// The log index of the last change by the server.
-    #[serde(skip)]
-    last_server_work: LogIndex,
+    pub(super) last_server_work: LogIndex,
     /// The first and the last log index of the latest runs of upserts that have replaced no record. A record
     /// with such a version derives from no earlier one. Erasures need this fact beyond the history.
-    #[serde(skip)]
     pub inserts: BTreeMap<LogIndex, LogIndex>,
     /// The hashes of the first keys that a branch has added, each with its log index. Unlike `inserts`, they
     /// outlast changes of their records.
-    #[serde(skip)]
     pub new_keys: BTreeMap<u64, LogIndex>,
     /// See [`Timeline::find_wrong_times`]. No command depends on it.
-    #[serde(skip)]
-    wrong_times: Option<(u64, u64)>,
+    pub(super) wrong_times: Option<(u64, u64)>,
 }
+message!(Timeline {
+    events = 1, moments = 2, schemas = 3, settings = 4, open_until_ms = 5, last_write = 6, last_write_ms = 7,
+    forked_at = 8, fence = 9, last_server_work = 10, inserts = 11, new_keys = 12; wrong_times
+});
 
 impl Timeline {
-    /// Appends the timeline. The fields that older versions lack follow the others.
-    pub fn encode(&self, bytes: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
-        let durations: Vec<u64> =
-            self.events.iter().map(|event| event.last_ms.saturating_sub(event.time_ms)).collect();
-        postcard::serialize_with_flavor(
-            &(self, self.last_server_work, &self.inserts, &self.new_keys, durations),
-            bytes,
-        )
-    }
-
-    /// Decodes the timeline of this or an older version.
-    pub fn decode(bytes: &[u8]) -> Result<Timeline, DecodeError> {
-        let (mut timeline, rest) = postcard::take_from_bytes::<Timeline>(bytes)?;
-        let mut durations = vec![0; timeline.events.len()];
-        if !rest.is_empty() {
-            (timeline.last_server_work, timeline.inserts, timeline.new_keys, durations) =
-                postcard::from_bytes(rest)?;
-        }
-        for (event, duration_ms) in timeline.events.iter_mut().zip(durations) {
-            event.last_ms = event.time_ms.saturating_add(duration_ms);
-        }
-        Ok(timeline)
-    }
-
     /// Returns the log index of the last change by a user or by the server.
     pub fn last_change(&self) -> LogIndex {
         self.last_write.max(self.last_server_work)

@@ -74,8 +74,8 @@ pub(crate) struct ClosingNote {
 
 impl ClosingNote {
     pub fn read(lanes: &Lanes, id: PartitionId) -> Option<ClosingNote> {
-        // Older notes lack the last field.
-        postcard::from_bytes(&[&read_note(&lanes.group(id.0).ok()?)?[..], &[0]].concat()).ok()
+        // A note in another layout counts as missing. The replica then opens, and writes a new one.
+        postcard::from_bytes_exact(&read_note(&lanes.group(id.0).ok()?)?).ok()
     }
 }
 

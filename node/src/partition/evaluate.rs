@@ -110,7 +110,7 @@ fn check_entry_size(command: &Command) -> Result<(), ApiError> {
     let mut verdicts = command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
     let has_rows = verdicts.any(|verdict| verdict.row.is_some())
         || command.in_place.as_ref().is_some_and(|in_place| !in_place.rows.is_empty());
-    if has_rows && encoded_size(&(command, &command.in_place)) > PATCHED_BYTES_MAX {
+    if has_rows && encoded_size(command) > PATCHED_BYTES_MAX {
         return Err(ApiError::LimitReached(format!(
             "the patched records of a partition exceed the limit of {} MiB for a log entry: send fewer patches in one request",
             PATCHED_BYTES_MAX >> 20

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_model::history::format_time;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::CollectionPlacement;
@@ -28,29 +27,22 @@ pub fn call_of(request: RequestId) -> u64 {
     (request.client ^ request.serial.rotate_left(32)).max(1)
 }
 
-fn kind_of(operation: &Operation) -> Option<EventKind> {
-    Some(match operation {
-        Operation::Upsert(_) => EventKind::Upsert,
-        Operation::Patch(PatchTarget::Keys(.., Author::User), _) => EventKind::Patch,
-        Operation::Patch(PatchTarget::Matching(..), _) => EventKind::PatchMatching,
-        Operation::Delete(DeleteTarget::Keys(_)) => EventKind::Delete,
-        Operation::Delete(DeleteTarget::Matching { .. }) => EventKind::DeleteMatching,
-        Operation::Replace(ReplacementStep::Settle { .. }) => EventKind::Replace,
-        Operation::History(HistoryStep::Event) => EventKind::UpdateSchema,
-        _ => return None,
-    })
-}
-
-/// Like [`kind_of`], with the kinds that need [`STEPS_COMMAND_SET`].
-fn kind_in_role(operation: &Operation, role: WriteRole) -> Option<EventKind> {
+fn kind_of(operation: &Operation, role: WriteRole) -> Option<EventKind> {
     Some(match (operation, role) {
-        (Operation::Patch(PatchTarget::Keys(.., Author::Server), _), _) => EventKind::Fill,
-        (Operation::History(HistoryStep::Event), WriteRole::Automatic) => EventKind::EndOfFill,
-        (Operation::Delete(_), WriteRole::Automatic) => EventKind::SyncDelete,
         (Operation::Upsert(_), WriteRole::Step(_)) => EventKind::StepUpsert,
+        (Operation::Upsert(_), _) => EventKind::Upsert,
+        (Operation::Patch(PatchTarget::Keys(.., Author::Server), _), _) => EventKind::Fill,
         (Operation::Patch(PatchTarget::Keys(..), _), WriteRole::Step(_)) => EventKind::StepPatch,
+        (Operation::Patch(PatchTarget::Keys(..), _), _) => EventKind::Patch,
+        (Operation::Patch(PatchTarget::Matching(..), _), _) => EventKind::PatchMatching,
+        (Operation::Delete(_), WriteRole::Automatic) => EventKind::SyncDelete,
         (Operation::Delete(DeleteTarget::Keys(_)), WriteRole::Step(_)) => EventKind::StepDelete,
-        _ => return kind_of(operation),
+        (Operation::Delete(DeleteTarget::Keys(_)), _) => EventKind::Delete,
+        (Operation::Delete(DeleteTarget::Matching { .. }), _) => EventKind::DeleteMatching,
+        (Operation::Replace(ReplacementStep::Settle { .. }), _) => EventKind::Replace,
+        (Operation::History(HistoryStep::Event), WriteRole::Automatic) => EventKind::EndOfFill,
+        (Operation::History(HistoryStep::Event), _) => EventKind::UpdateSchema,
+        _ => return None,
     })
 }
 
@@ -68,11 +60,7 @@ impl Replica {
         ownership: &Ownership,
     ) -> Stamp {
         let (schema_hash, schema) = ownership.schema.clone().unwrap_or_default();
-        let kind = if self.shared.home.peers.version().is_active(STEPS_COMMAND_SET) {
-            kind_in_role(operation, ownership.role)
-        } else {
-            kind_of(operation)
-        };
+        let kind = kind_of(operation, ownership.role);
         let call = match ownership.role {
             // A write first applies the committed replacements of other calls.
             WriteRole::Step(step) if kind != Some(EventKind::Replace) => step,

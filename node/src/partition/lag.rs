@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_meta::LEARNERS_COMMAND_SET;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::LAG_MS_DEFAULT;
 use flotilla_proto::peer;
@@ -315,15 +314,12 @@ pub(super) async fn update_lag(
     indexes
 }
 
-/// Uses the stream of the heartbeats, which costs a fraction of a call. Version 0.2.0 only has the call.
+/// Uses the stream of the heartbeats, which costs a fraction of a call.
 async fn ask_leader(
     peers: &Peers,
     leader: NodeId,
     request: peer::ReadIndexesRequest,
 ) -> Result<peer::ReadIndexesResponse, Status> {
-    if !peers.version().is_active(LEARNERS_COMMAND_SET) {
-        return Ok(peers.peer(leader)?.read_indexes(request).await?.into_inner());
-    }
     let head = request.encode_to_vec().into();
     let append = Append { group: READ_INDEXES_GROUP, head, entries: Vec::new(), delay_max: Duration::ZERO };
     flotilla_proto::decode_message(peers.append_client(leader, None, 0)?.append(append).await?)

@@ -73,7 +73,8 @@ impl Replica {
         let slots = self.store.vector_slots();
         let bytes_max =
             PATCH_BYTES_MAX.min(self.shared.resources.memory_per_replica() / PATCH_MEMORY_DIVISOR);
-        let may_patch = self.may_patch() && self.published_state.replaces.borrow().patch_bytes < bytes_max;
+        let may_patch =
+            self.store.is_worth_patching() && self.published_state.replaces.borrow().patch_bytes < bytes_max;
         // A difference with its former values can be larger than its row, but the command must fit a message.
         let mut spare_bytes = (MESSAGE_BYTES_MAX / 2).saturating_sub(rows.iter().map(StoredRow::size).sum());
         self.compute(move || {

@@ -66,12 +66,7 @@ pub enum StagingStep {
     /// Writes pieces of files.
     Write(Vec<v1::FilePiece>),
     /// Applies a page of changes.
-    Apply {
-        /// The page and its number.
-        changes: v1::StagedChanges,
-        /// Whether all nodes open a folder with patched rows.
-        may_patch: bool,
-    },
+    Apply(v1::StagedChanges),
     /// Applies a page of kept keys.
     KeptKeys(v1::StagedChanges),
     /// Makes the data durable, and returns its digest.
@@ -218,9 +213,9 @@ impl Staging {
                     pieces.iter().try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data))
                 })?;
             }
-            StagingStep::Apply { changes, may_patch } => {
+            StagingStep::Apply(changes) => {
                 if let Some(folder) = &mut staged.folder {
-                    folder.apply(changes.sequence, ChangePage::decode(&changes.page)?, may_patch)?;
+                    folder.apply(changes.sequence, ChangePage::decode(&changes.page)?)?;
                 }
             }
             StagingStep::KeptKeys(kept) => {

@@ -129,12 +129,6 @@ impl ReplicaTestNode {
             patch_memory: Default::default(),
             open_limits,
         };
-        shared
-            .home
-            .peers
-            .version()
-            .active
-            .store(flotilla_meta::COMMAND_SET, std::sync::atomic::Ordering::SeqCst);
         let registry = Arc::new(Registry::new(dir.join("partitions"), lanes.clone(), shared));
         ReplicaTestNode { lanes, registry, permits, resources, query_cache }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_meta::PATCHES_COMMAND_SET;
 use flotilla_model::EncodeError;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
@@ -210,7 +209,7 @@ impl Replica {
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
         let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
-        let in_place = self.in_place_rules(&body)?;
+        let in_place = self.in_place_rules(&body);
         let mut command = Command {
             vectors,
             rejection_bytes_max,
@@ -231,27 +230,16 @@ impl Replica {
         self.propose_entry(entry, rows, None).await
     }
 
-    /// Whether new commands patch rows in place.
-    pub(super) fn may_patch(&self) -> bool {
-        self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET) && self.store.is_worth_patching()
-    }
-
     /// Returns the rules by which the operation patches rows in place; `None` if it writes whole rows.
-    fn in_place_rules(&self, body: &Operation) -> Result<Option<InPlace>, ApiError> {
-        if matches!(body, Operation::Patch(_, rules) if !rules.updates.is_empty())
-            && !self.shared.home.peers.version().is_active(PATCHES_COMMAND_SET)
-        {
-            let reason = "increment, add and remove require that all nodes are upgraded; retry afterwards";
-            return Err(ApiError::Unavailable(reason.to_owned()));
-        }
+    fn in_place_rules(&self, body: &Operation) -> Option<InPlace> {
         let uses_rows = body.needs_evaluation() || matches!(body, Operation::Upsert(_));
-        Ok((uses_rows && self.may_patch()).then(|| {
+        (uses_rows && self.store.is_worth_patching()).then(|| {
             let ordinals = body.replaced_vectors();
             let slots = if ordinals.is_empty() { Vec::new() } else { self.store.spec().stored_vectors() };
             let replaced = (0..).zip(slots).filter(|(ordinal, _)| ordinals.contains(ordinal));
             let replaced_vectors = replaced.map(|(_, slot)| slot.column).collect();
             InPlace { replaced_vectors, ..InPlace::new(!self.store.uses_objects()) }
-        }))
+        })
     }
 
     /// Proposes an encoded command with this number of rows. `pause` is that of the caller, if it has one.

@@ -12,13 +12,13 @@ use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{Node, NodeKind, PlacementMap};
 use flotilla_model::ring::HASH_VERSION;
-use flotilla_proto::access::Rights;
+use flotilla_proto::access::{Rights, older_peer};
 use flotilla_proto::api_error::{self, ApiError};
 use flotilla_proto::convert::{map_from_wire, node_to_wire};
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::peer_server::PeerServer;
-use flotilla_raft::peers::{COMMAND_SET_MIN, Peers, endpoint};
+use flotilla_raft::peers::{Peers, endpoint};
 use flotilla_security::ClusterTrust;
 use flotilla_storage::Fault;
 use tokio::sync::watch;
@@ -185,7 +185,8 @@ pub(super) async fn call_members(
                     SeedCluster::Unknown
                 };
                 let is_denied = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
-                let rejection = trust.certificate_rejection(address, &status).await;
+                let rejection =
+                    trust.certificate_rejection(address, &status).await.or_else(|| older_peer(&status));
                 let is_permanent = is_denied || rejection.is_some();
                 let reason = rejection.unwrap_or_else(|| api_error::status_text(&status));
                 no_answer.record(found, is_permanent, format!("{address}: {reason}"));
@@ -286,17 +287,6 @@ pub(super) async fn announce(
     let boot = registry.quotas().boot();
     // The loop ends only if the cluster has removed or replaced this node.
     let removal = loop {
-        // The node stays unready, which also halts a rollout.
-        if !peers.version().is_active(COMMAND_SET_MIN)
-            && let Some(reason) = peers.find_unsupported_version(PAUSE * 5).await
-        {
-            if !std::mem::replace(&mut is_rejected, true) {
-                tracing::error!(reason, "this node cannot work with the cluster");
-            }
-            join_rejection.set_rejection(Some(reason));
-            clock::sleep(PAUSE * 5).await;
-            continue;
-        }
         let result = match meta.group().leader() {
             // The leader may have only the former address of this node, so members are also called directly.
             Some(_) => announce_to_leader(&meta, &peers, &member, boot).await,

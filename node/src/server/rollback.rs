@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::contacts::ContactCaller;
 
 /// File in the data folder: a CRC-32, [`StoredMarks`], then the inode and the creation time of this file.
-/// Older versions neither write nor read the last part.
+/// The files of older versions lack the last part.
 const MARKS_FILE: &str = "MARKS";
 /// Minimum time between two writes of new marks. A crash loses the marks of this time.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
-use flotilla_meta::PATCHES_COMMAND_SET;
 use flotilla_meta::catalogue::restore::RestoredCollection;
 use flotilla_meta::catalogue::{Change, Owner};
 use flotilla_model::Violation;
@@ -320,15 +319,12 @@ impl backups_server::Backups for BackupService {
                 StagingStep::Begin(Arc::new(schema_from_wire(&schema).map_err(invalid)?.0))
             }
             Step::Write(files) => StagingStep::Write(files.pieces),
-            Step::Apply(changes) => {
-                let may_patch = self.shard.meta.group().peers().version().is_active(PATCHES_COMMAND_SET);
-                StagingStep::Apply { changes, may_patch }
-            }
+            Step::Apply(changes) => StagingStep::Apply(changes),
             Step::KeptKeys(kept) => StagingStep::KeptKeys(kept),
             Step::Finish(_) => StagingStep::Finish,
             Step::Discard(_) => StagingStep::Discard,
         };
-        if matches!(step, StagingStep::Write(_) | StagingStep::Apply { .. }) {
+        if matches!(step, StagingStep::Write(_) | StagingStep::Apply(_)) {
             self.shard.registry.resources().check_write_capacity()?;
         }
         let response = with_timeout(timeout, async {

@@ -4,7 +4,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_meta::catalogue::lost_nodes::EPOCH_GAP;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
 use flotilla_model::Violation;
@@ -326,11 +325,7 @@ impl meta_server::Meta for MetaService {
     ) -> RpcResult<v1::UpdateAliasesResponse> {
         let timeout = time_left(&request);
         let changes = alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?;
-        let change = if self.node.peers.version().is_active(STEPS_COMMAND_SET) {
-            Change::UpdateAliasesAt(changes, flotilla_env::clock::unix_millis())
-        } else {
-            Change::UpdateAliases(changes)
-        };
+        let change = Change::UpdateAliasesAt(changes, flotilla_env::clock::unix_millis());
         let epoch = with_timeout(timeout, self.node.meta.change_map(change)).await?;
         Ok(Response::new(v1::UpdateAliasesResponse { epoch: epoch.0 }))
     }
@@ -452,11 +447,7 @@ impl meta_server::Meta for MetaService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::PlacementMap, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
-        let v1::WatchRequest { after_epoch: after, accepts_parts, known_epoch } = request.into_inner();
-        if !accepts_parts {
-            let reason = "the router runs a version before 0.2.0: upgrade the router";
-            return Err(ApiError::FailedPrecondition(reason.to_owned()).into());
-        }
+        let v1::WatchRequest { after_epoch: after, known_epoch, .. } = request.into_inner();
         // After a restart, the map can lack its last changes. A router would report that new collections do
         // not exist.
         self.node.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
@@ -477,7 +468,7 @@ impl meta_server::Meta for MetaService {
         let parts = maps.map(move |map: Arc<PlacementMap>| {
             // After a recovery, the caller can have changes that only the lost nodes had stored.
             let base = sent.replace(map.clone()).filter(|base| map.epoch.0 < base.epoch.0 + EPOCH_GAP);
-            let parts = MapParts::new(&map, base.as_deref(), accepts_parts).map_err(invalid);
+            let parts = MapParts::new(&map, base.as_deref(), true).map_err(invalid);
             parts.map(|parts| futures::stream::iter(parts.map(Ok::<_, Status>)))
         });
         let newer = parts.try_flatten();

@@ -468,7 +468,7 @@ mod tests {
     use super::*;
 
     fn apply(catalogue: &mut Catalogue, change: &Change) -> Outcome {
-        let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
+        let reply = catalogue.apply(&change.encode());
         decode_outcome(&reply).unwrap().unwrap()
     }
 

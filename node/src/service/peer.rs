@@ -11,7 +11,6 @@ use flotilla_model::ring::HASH_VERSION;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{map_to_wire, node_from_wire};
 use flotilla_proto::peer::{self, peer_server};
-use flotilla_raft::peers::COMMAND_SET_MIN;
 use flotilla_raft::rollback::COMMAND_SET_HEADER;
 use tonic::{Request, Response};
 
@@ -30,7 +29,7 @@ pub(crate) struct PeerService {
 impl PeerService {
     /// Rejects a program that would skip log entries of this cluster.
     fn check_command_set(&self, supported: u32) -> Result<(), Violation> {
-        if supported >= self.node.peers.locked_command_set(self.node.peers.node()).max(COMMAND_SET_MIN) {
+        if supported >= self.node.peers.locked_command_set(self.node.peers.node()) {
             return Ok(());
         }
         Err(Violation::new(

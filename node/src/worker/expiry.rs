@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_meta::STEPS_COMMAND_SET;
 use flotilla_model::EncodeError;
 use flotilla_storage::Fault;
 use flotilla_storage::store::Store;
@@ -74,9 +73,6 @@ impl WorkerState {
 
     fn encode_expiry(&self, body: Operation) -> Result<Bytes, EncodeError> {
         let command = Command::new(self.collection, None, body);
-        if !self.group.peers().version().is_active(STEPS_COMMAND_SET) {
-            return command.encode();
-        }
         let spec = self.store.spec();
         let now = clock::read();
         let stamp = Stamp {

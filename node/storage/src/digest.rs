@@ -17,6 +17,7 @@
 
 use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::closed;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128, xxh3_128_with_seed};
 
@@ -26,6 +27,7 @@ use super::{Fault, StoredRow, View};
 /// The sum of the rows' marks; zero without rows. See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(pub(super) u128);
+closed!(Digest);
 
 impl Digest {
     pub(super) fn add(&mut self, mark: u128) {

@@ -36,6 +36,7 @@ mod growing;
 mod io_context;
 mod layers;
 mod lazy_codes;
+mod legacy;
 mod manifest;
 mod masked;
 mod ownership;

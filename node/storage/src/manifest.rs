@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use flotilla_model::DecodeError;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::{self, closed, message};
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
@@ -25,15 +25,12 @@ use crate::past::HistoryEntry;
 
 pub(super) const MANIFEST: &str = "MANIFEST";
 
-/// The format version also applies to the state machine's state in the file.
-pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 7 };
-/// A manifest without patches keeps the format of version 0.2.0.
-const FORMAT_WITHOUT_PATCHES: FileFormat = FileFormat { version: 6, ..FORMAT };
-/// The oldest readable version. Each later one appends a part to the body: the [`SegmentOrigin`] of each
-/// segment, the inline rows, and the history if there is one. Version 7 has the patches before the history.
+pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 8 };
+/// The oldest readable version, and the oldest one that is not in postcard.
 const VERSION_MIN: u32 = 3;
+const MESSAGE_VERSION_MIN: u32 = 8;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Manifest {
     /// Log index of the state; 0 if no command was applied.
     pub applied: LogIndex,
@@ -45,27 +42,27 @@ pub(super) struct Manifest {
     pub segments: Vec<SegmentEntry>,
     /// The vectors at `applied`; empty in the first manifest.
     pub shapes: Vec<crate::shape::VectorShape>,
-    #[serde(skip)]
     pub rows: InlineRows,
-    #[serde(skip)]
     pub history: Option<HistoryEntry>,
     /// By the number of a present or a past segment.
-    #[serde(skip)]
     pub patches: BTreeMap<u64, PatchEntry>,
 }
+message!(Manifest {
+    applied = 1, machine = 2, next_number = 3, segments = 4, shapes = 5, rows = 6, history = 7, patches = 8,
+});
 
 /// A sealed segment in the manifest.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct SegmentEntry {
     /// Number of the segment and its folder.
     pub number: u64,
     pub rows: u32,
     pub graphs: Vec<GraphEntry>,
     /// The deleted rows, as a serialized roaring bitmap.
-    tombstones: Vec<u8>,
-    #[serde(skip)]
+    pub tombstones: Vec<u8>,
     pub origin: SegmentOrigin,
 }
+message!(SegmentEntry { number = 1, rows = 2, graphs = 3, tombstones = 4, origin = 5 });
 
 /// The work that has created a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -78,6 +75,7 @@ pub(super) enum SegmentOrigin {
     /// It was staged, and its rows are visible since this log index.
     Committed(LogIndex),
 }
+closed!(SegmentOrigin);
 
 impl Manifest {
     /// Returns the manifest of an empty store.
@@ -93,42 +91,18 @@ impl Manifest {
 
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
-        let mut format = FORMAT_WITHOUT_PATCHES;
-        let mut body = postcard::to_vec(&(self, origins, &self.rows));
-        if !self.patches.is_empty() {
-            format = FORMAT;
-            body = body.and_then(|body| postcard::serialize_with_flavor(&self.patches, body));
-        }
-        if let Some(history) = &self.history {
-            body = body.and_then(|body| postcard::serialize_with_flavor(history, body));
-        }
-        let body = body.map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
-        format.encode(Path::new(MANIFEST), &body)
-    }
-
-    fn decode(version: u32, body: &[u8]) -> Result<Manifest, DecodeError> {
-        let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(body)?;
-        if !rest.is_empty() {
-            let (origins, rest) = postcard::take_from_bytes::<Vec<SegmentOrigin>>(rest)?;
-            manifest.segments.iter_mut().zip(origins).for_each(|(segment, origin)| segment.origin = origin);
-            if !rest.is_empty() {
-                let mut history;
-                (manifest.rows, history) = postcard::take_from_bytes(rest)?;
-                if version > FORMAT_WITHOUT_PATCHES.version {
-                    (manifest.patches, history) = postcard::take_from_bytes(history)?;
-                }
-                manifest.history =
-                    (!history.is_empty()).then(|| postcard::from_bytes(history)).transpose()?;
-            }
-        }
-        Ok(manifest)
+        FORMAT.encode(Path::new(MANIFEST), &stored::encode(self, Vec::new()))
     }
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
         let (version, body) = FORMAT.read_with_version(&dir.join(MANIFEST), VERSION_MIN)?;
-        let manifest = Manifest::decode(version, &body).map_err(|error| damaged(dir, error.to_string()))?;
+        let manifest = if version >= MESSAGE_VERSION_MIN {
+            stored::decode(&body)
+        } else {
+            Manifest::decode_legacy(version, &body)
+        };
+        let manifest = manifest.map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
     }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use flotilla_env::fs;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::message;
 use roaring::RoaringBitmap;
-use serde::{Deserialize, Serialize};
 
 use crate::Fault;
 use crate::io_context::{IoContext, remove_folder};
@@ -27,11 +27,11 @@ const DELETIONS: &str = "DELETIONS";
 const FORMAT: FileFormat = FileFormat { magic: *b"FLOTPAST", version: 1 };
 
 /// A past segment in the manifest.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct PastEntry {
     pub number: u64,
-    graphs: Vec<GraphEntry>,
-    committed_at: LogIndex,
+    pub graphs: Vec<GraphEntry>,
+    pub committed_at: LogIndex,
     pub is_packed: bool,
     /// The log index of the first deletion or patch in its files, even if the history does not need it.
     pub first_mark: LogIndex,
@@ -40,18 +40,22 @@ pub(super) struct PastEntry {
     /// When its last rows have left the present segments, in milliseconds since 1970.
     pub retired_ms: u64,
 }
+message!(PastEntry {
+    number = 1, graphs = 2, committed_at = 3, is_packed = 4, first_mark = 5, last_mark = 6, retired_ms = 7,
+});
 
 /// A vector that a command has dropped. Segments keep its values while the history contains earlier states.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct VectorDrop {
     pub ordinal: usize,
     pub index: LogIndex,
     /// In milliseconds since 1970.
     pub time_ms: u64,
 }
+message!(VectorDrop { ordinal = 1, index = 2, time_ms = 3 });
 
 /// The history in the manifest.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct HistoryEntry {
     /// The oldest readable log index.
     pub start: LogIndex,
@@ -63,6 +67,7 @@ pub(super) struct HistoryEntry {
     pub segments: Vec<PastEntry>,
     pub drops: Vec<VectorDrop>,
 }
+message!(HistoryEntry { start = 1, marks = 2, inline_marks = 3, segments = 4, drops = 5 });
 
 /// See the module.
 #[derive(Debug)]

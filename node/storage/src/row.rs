@@ -18,6 +18,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record, Vector};
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
+use flotilla_model::stored::{closed, message};
 use flotilla_model::{DecodeError, EncodeError};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,7 @@ pub struct StoredRow {
     /// The version that the record keeps when the server writes it. 0: the write assigns a new version.
     pub version: u64,
 }
+message!(StoredRow { key = 1, vectors = 2, payload = 3, version = 4 });
 
 /// Marks an encoded key that is preceded by the version of its row. No key starts with this byte.
 const VERSION_PREFIX: u8 = 0xff;
@@ -83,6 +85,7 @@ pub struct StoredVector {
     #[serde(with = "as_floats")]
     pub values: Vec<f32>,
 }
+closed!(StoredVector);
 
 /// The bits of the norm of a kept vector: a NaN, which no real vector has.
 const KEPT_NORM: u32 = u32::MAX;

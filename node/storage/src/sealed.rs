@@ -90,7 +90,8 @@ use flotilla_env::segment_file::SparseNumbers;
 use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
-pub(super) use folded::{Folded, GroupFolder};
+use flotilla_model::stored::closed;
+pub(super) use folded::{Folded, FoldedEntry, GroupFolder};
 pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
@@ -138,6 +139,7 @@ pub(super) struct GraphEntry {
     /// The file's name, length and checksum.
     pub file: FileEntry,
 }
+closed!(GraphEntry);
 
 /// The files of a segment.
 #[derive(Debug)]

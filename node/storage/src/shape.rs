@@ -11,6 +11,7 @@ use flotilla_index::any_index::IndexBuildParams;
 use flotilla_index::{Clusters, Distance, Quantization, hnsw, lsh, quantized_graph};
 use flotilla_model::schema;
 use flotilla_model::schema::{Hnsw, IndexKind, VectorSlot, VectorSpec};
+use flotilla_model::stored::closed;
 use serde::{Deserialize, Serialize};
 
 use super::{StoredRow, vectors};
@@ -28,6 +29,7 @@ pub(super) struct VectorShape {
     /// Whether the vector was dropped. New segments then omit its values.
     pub is_dropped: bool,
 }
+closed!(VectorShape);
 
 /// The size of a collection, which determines the kind of new indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,12 +4,21 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use crate::stored::{Field, InvalidMessage, Stored};
 
-/// See the module. It is serialized like the value itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+/// See the module. It is stored like the value itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyOnWrite<T>(Arc<T>);
+
+impl<T: Stored> Stored for CopyOnWrite<T> {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        self.0.write(number, out);
+    }
+
+    fn read(field: Field<'_>) -> Result<CopyOnWrite<T>, InvalidMessage> {
+        T::read(field).map(CopyOnWrite::from)
+    }
+}
 
 impl<T> CopyOnWrite<T> {
     /// Returns the current state. Later changes do not affect it.

@@ -53,6 +53,7 @@ use crate::limits::*;
 use crate::record::{Key, PathRoot, Payload, Value};
 pub use crate::scalar::{Scalar, range_bound};
 use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path};
+use crate::stored::closed;
 use crate::{Violation, charged_sort, similar_names};
 
 /// A condition on records.
@@ -153,6 +154,7 @@ pub enum Filter {
     /// [`Filter::Element`].
     ValueAt(ValueSelector, #[serde(deserialize_with = "crate::nesting::deeper")] Box<Filter>),
 }
+closed!(Filter);
 
 /// The bounds of a range.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

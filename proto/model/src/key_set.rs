@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::SLOTS;
 use crate::ring::{slot_of_bytes, slot_of_shard_key};
 use crate::schema::Strategy;
+use crate::stored::closed;
 
 const WORDS: usize = SLOTS / 64;
 
@@ -30,6 +31,7 @@ pub enum KeySet {
     /// delimiter, and one bit per slot.
     ShardKeys(u8, [u64; WORDS]),
 }
+closed!(KeySet);
 
 /// A half-open range of encoded keys ([`Key::to_bytes`](crate::record::Key::to_bytes)).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

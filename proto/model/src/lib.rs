@@ -1,7 +1,7 @@
 //! The data model: records, schemas, filters, full-text search ([`fulltext`]), aggregations, the assignment
 //! of keys to slots and partitions ([`ring`]), the placement map, and limits ([`limits`]).
 //!
-//! Pure: no I/O, no async runtime, no clock, and no wire format. Code belongs here if two processes that
+//! Pure: no I/O, no async runtime, no clock, and no RPC messages. Code belongs here if two processes that
 //! disagree on it would lose data or return different results.
 
 pub mod action;
@@ -22,6 +22,7 @@ pub mod ids;
 pub mod json_path;
 pub mod key_set;
 mod language;
+pub mod legacy;
 pub mod limits;
 mod nesting;
 pub mod order;
@@ -41,6 +42,7 @@ mod scalar;
 pub mod schema;
 pub mod similar_names;
 mod stop_lists;
+pub mod stored;
 pub mod stored_key;
 pub mod template;
 pub mod tenant;

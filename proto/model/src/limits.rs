@@ -178,8 +178,7 @@ pub const HIGHLIGHT_MARK_BYTES_MAX: usize = 64;
 pub const FILTER_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of collections per cluster.
 pub const COLLECTIONS_MAX: usize = 1_000_000;
-/// Maximum number of collections in a placement map that is sent as one message, and in a cluster with nodes
-/// of older versions.
+/// Maximum number of collections in a placement map that is sent as one message.
 pub const SMALL_MAP_COLLECTIONS_MAX: usize = 10_000;
 /// Partitions of an earlier backup that one cut compares with their present state.
 pub const CUT_FINGERPRINTS_MAX: usize = 4_096;

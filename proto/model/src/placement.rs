@@ -20,10 +20,11 @@ use crate::limits::{PARTITIONS_MAX, SLOTS};
 use crate::record::Key;
 use crate::ring;
 use crate::schema::{CollectionSpec, Strategy};
+use crate::stored::{closed, message};
 use crate::tenant::Tenancy;
 
 /// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
+#[derive(Clone, Debug, PartialEq, SmartDefault)]
 pub struct Node {
     /// Number that the catalogue assigned to the node.
     pub id: NodeId,
@@ -45,6 +46,9 @@ pub struct Node {
     /// Ordinal in a StatefulSet, if any.
     pub ordinal: Option<u32>,
 }
+message!(Node {
+    id = 1, uuid = 2, address = 3, weight = 4, peer_address = 5, zone = 6, role = 7, state = 8, ordinal = 9,
+});
 
 /// The kind of replicas that a node holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -56,6 +60,7 @@ pub enum NodeKind {
     /// Learners only.
     Replica,
 }
+closed!(NodeKind);
 
 /// Whether a node can get more replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +71,7 @@ pub enum NodeState {
     /// The node gets no new replicas, and its replicas move to other nodes.
     Draining,
 }
+closed!(NodeState);
 
 impl Node {
     /// Creates an active shard node without a zone.
@@ -80,7 +86,7 @@ impl Node {
 }
 
 /// A partition and its replicas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Partition {
     /// Id of the partition and of its Raft group.
     pub id: PartitionId,
@@ -91,9 +97,10 @@ pub struct Partition {
     /// Current change of the voting replicas.
     pub change: Option<ReplicaChange>,
 }
+message!(Partition { id = 1, replicas = 2, learners = 3, change = 4 });
 
 /// Adds a voting replica, removes one, or both. If both are on the same node, the node rebuilds its replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaChange {
     /// Id of the move that causes the change.
     pub id: u64,
@@ -102,6 +109,7 @@ pub struct ReplicaChange {
     /// Node that loses its replica.
     pub remove: Option<NodeId>,
 }
+message!(ReplicaChange { id = 1, add = 2, remove = 3 });
 
 impl Partition {
     /// Creates a partition without a change in progress.
@@ -131,7 +139,7 @@ impl Partition {
 }
 
 /// Moves slots from one partition of a collection to another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMove {
     /// Id of the move in the catalogue.
     pub id: u64,
@@ -142,9 +150,10 @@ pub struct SlotMove {
     /// The slots, ascending.
     pub slots: Vec<u16>,
 }
+message!(SlotMove { id = 1, from = 2, to = 3, slots = 4 });
 
 /// A collection, its partitions and the owners of its slots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionPlacement {
     /// Id of the collection; unique for each creation.
     pub id: CollectionId,
@@ -163,13 +172,16 @@ pub struct CollectionPlacement {
     /// The tenant that owns the collection, if any.
     pub tenancy: Option<Tenancy>,
 }
+message!(CollectionPlacement {
+    id = 1, spec = 2, epoch = 3, partitions = 4, slots = 5, slot_move = 6, replacements = 7, tenancy = 8,
+});
 
 /// Id of a replacement, or of the request that it belongs to: client and serial. Each attempt of a request is
 /// another replacement, so that the records of several attempts never mix.
 pub type ReplacementId = (u64, u64);
 
 /// A replacement that can still be committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenReplacement {
     /// Identifies this attempt of the client's request.
     pub id: ReplacementId,
@@ -178,9 +190,10 @@ pub struct OpenReplacement {
     /// Time of the start, in milliseconds since 1970.
     pub opened_ms: u64,
 }
+message!(OpenReplacement { id = 1, request = 2, opened_ms = 3 });
 
 /// A replacement that the partitions apply or have applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedReplacement {
     /// The generation that it started.
     pub generation: u64,
@@ -191,13 +204,14 @@ pub struct CommittedReplacement {
     /// The hash of its filter and records.
     pub content_hash: u64,
 }
+message!(CommittedReplacement { generation = 1, id = 2, request = 3, content_hash = 4 });
 
 /// The open and the recently committed replacements of a collection.
 ///
 /// A partition buffers records for an open replacement and applies committed ones in order. It discards the
 /// buffer of a replacement that is neither open nor committed. Changes of the fields or slots of the
 /// collection close all open replacements.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replacements {
     /// Number of replacements committed so far.
     pub generation: u64,
@@ -206,6 +220,7 @@ pub struct Replacements {
     /// Replacements that can still be committed.
     pub open: Vec<OpenReplacement>,
 }
+message!(Replacements { generation = 1, committed = 2, open = 3 });
 
 impl Replacements {
     /// Returns the replacement with this id, if it was committed recently.
@@ -292,7 +307,7 @@ impl CollectionPlacement {
 }
 
 /// The placement map. See the module.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlacementMap {
     /// Version of the map.
     pub epoch: Epoch,
@@ -305,9 +320,9 @@ pub struct PlacementMap {
     /// The name of the collection of each alias.
     pub aliases: AliasTable,
     /// Further replicated state, such as API keys. Routers receive it, but clients never do.
-    #[serde(skip)]
     pub entries: MapEntries,
 }
+message!(PlacementMap { epoch = 1, nodes = 2, collections = 3, meta = 4, aliases = 5, entries = 6 });
 
 /// Encoded values by name: see [`PlacementMap::entries`].
 pub type MapEntries = imbl::OrdMap<String, Bytes>;
@@ -335,6 +350,7 @@ pub enum AliasChange {
         alias: String,
     },
 }
+closed!(AliasChange);
 
 impl PlacementMap {
     /// Returns the collection with this name, or `None` if it does not exist.
@@ -515,16 +531,13 @@ mod tests {
     }
 
     #[test]
-    fn only_large_tables_omit_their_slots() {
-        let small = collection("a".into(), 1);
-        let table = CollectionTable::from([small.clone()]);
-        assert_eq!(postcard::to_vec(&table), postcard::to_vec(&vec![small]));
-        let ids = 0..=crate::limits::SMALL_MAP_COLLECTIONS_MAX as u64;
+    fn stored_table_omits_the_slots_of_the_ring() {
+        let ids = 0..10_u64;
         let mut table: CollectionTable = ids.map(|id| collection(id.to_string(), id)).collect();
         table.get_mut("7").unwrap().slots[5] = 1;
-        let bytes = postcard::to_vec(&table).unwrap();
-        assert!(bytes.len() < 100 * table.len());
-        assert!(postcard::from_bytes(&bytes) == Ok(table));
+        let bytes = crate::stored::encode(&table, Vec::new());
+        assert!(bytes.len() < 200 * table.len() + 3 * 1024);
+        assert!(crate::stored::decode(&bytes) == Ok(table));
     }
 
     #[test]

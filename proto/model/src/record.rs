@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::stored::closed;
 use derive_more::{Display, From};
 use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ pub enum Key {
     /// [`Key::from`] to create it.
     Text(String),
 }
+closed!(Key);
 
 /// Floats below this number represent each integer exactly.
 pub const FLOAT_INTEGERS_END: u64 = 1 << 53;

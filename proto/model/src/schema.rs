@@ -9,7 +9,6 @@ mod datetime;
 mod embedding;
 mod field;
 mod payload_check;
-mod readable_only;
 mod target_recall;
 mod text_settings;
 mod vector;
@@ -37,6 +36,7 @@ pub use crate::checks::{
 use crate::limits::*;
 use crate::record::{Key, Record, Vector};
 use crate::ring::slot_of_shard_key;
+use crate::stored::{closed, message};
 use crate::tenant::check_name_or_pattern;
 use crate::{Violation, similar_names};
 
@@ -231,20 +231,24 @@ pub struct CollectionSpec {
     #[serde(default)]
     pub vector_slots: Vec<VectorSlot>,
     /// The target recall of vectors with an approximate index, by name. The others have the default: see
-    /// [`CollectionSpec::target_recall`]. Binary serialization omits this field.
-    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    /// [`CollectionSpec::target_recall`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub target_recalls: BTreeMap<String, TargetRecall>,
-    /// The settings of text fields that differ from the defaults, by dotted path. Binary serialization omits
-    /// this field.
-    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    /// The settings of text fields that differ from the defaults, by dotted path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub text_settings: BTreeMap<String, TextSettings>,
-    /// Texts that nodes do not interpret: see [`AnnotationSubject`]. Binary serialization omits this field.
-    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    /// Texts that nodes do not interpret: see [`AnnotationSubject`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: Annotations,
-    /// The definitions of the derived vectors, by name. Binary serialization omits this field.
-    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    /// The definitions of the derived vectors, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub embeddings: BTreeMap<String, Embedding>,
 }
+message!(CollectionSpec {
+    name = 1, vectors = 2, fields = 3, partitions = 4, strict = 5, replication_factor = 6, strategy = 7,
+    lenient_fields = 8, idf_vectors = 9, vector_slots = 10, target_recalls = 11, text_settings = 12,
+    annotations = 13, embeddings = 14,
+});
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,6 +268,7 @@ pub enum Strategy {
         delimiter: u8,
     },
 }
+closed!(Strategy);
 
 impl Strategy {
     /// A placeholder in requests to create a collection: the server chooses the strategy. Never the strategy

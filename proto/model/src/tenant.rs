@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Violation;
 use crate::checks::{check_max, check_name};
+use crate::stored::{closed, message};
 
 /// Maximum size of a tenant name, in bytes. The name is also the name of a folder.
 pub const TENANT_BYTES_MAX: usize = 63;
@@ -96,6 +97,7 @@ pub enum TenantClass {
     /// A class that the configuration defines: its name, padded with zeros.
     Custom([u8; CLASS_BYTES_MAX]),
 }
+closed!(TenantClass);
 
 impl TenantClass {
     /// The classes that exist without configuration.
@@ -151,7 +153,7 @@ impl TenantClass {
 }
 
 /// The limits of a tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum number of collections.
     pub max_collections: u64,
@@ -163,10 +165,14 @@ pub struct Limits {
     /// Maximum number of requests per minute, over all routers.
     pub max_requests_per_minute: u64,
 }
+message!(Limits {
+    max_collections = 1, max_vectors_per_collection = 2, max_storage_bytes = 3, max_requests_per_minute = 4,
+});
 
 /// Limits by class. A class without an entry has its default limits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassLimits(pub BTreeMap<TenantClass, Limits>);
+message!(ClassLimits { 0 = 1 });
 
 impl Default for ClassLimits {
     fn default() -> ClassLimits {
@@ -192,6 +198,7 @@ pub enum Isolation {
     /// Each tenant has its own namespace and its own folders.
     Storage,
 }
+closed!(Isolation);
 
 impl Isolation {
     /// Returns whether each tenant has its own namespace.
@@ -201,7 +208,7 @@ impl Isolation {
 }
 
 /// The tenant that owns a collection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tenancy {
     /// Name of the tenant.
     pub tenant: String,
@@ -214,6 +221,7 @@ pub struct Tenancy {
     /// The tenant has reached `max_storage_bytes`.
     pub is_full: bool,
 }
+message!(Tenancy { tenant = 1, class = 2, isolation = 3, limits = 4, is_full = 5 });
 
 impl Tenancy {
     /// Rejects a tenancy that is inconsistent with the name of its collection.

@@ -63,6 +63,10 @@ fn unknown_methods_are_rejected() {
     assert!(error.contains("clients use the port of a router"), "{error}");
     let error = check_port("flotilla.peer.v2.Raft/Vote", Rights::DATA).unwrap_err().to_string();
     assert!(error.contains("use the peer port"), "{error}");
+    for method in ["flotilla.peer.v1.Raft/Append", "flotilla.shard.v1.Meta/Watch"] {
+        let error = check_port(method, Rights::CLUSTER).unwrap_err().to_string();
+        assert!(error.contains("older version") && error.contains("stop all nodes and routers"), "{error}");
+    }
 }
 
 /// A service that answers every call with "accepted", or with the name and right of the authorized caller.

@@ -443,25 +443,6 @@ impl Placement {
         let request = v1::WatchRequest { after_epoch: 0, accepts_parts: true, known_epoch };
         let mut maps = deadline.enforce(meta.watch(request)).await?.into_inner();
         let mut next = deadline.enforce(maps.message()).await?;
-        if self.map().is_none() {
-            // Nodes before 0.2.0 would ignore parts of requests. Only they lack this call.
-            let result = deadline.enforce(meta.list_syncs(v1::ListSyncsRequest::default())).await;
-            match result {
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    return Err(Status::failed_precondition(
-                        "the node runs a version before 0.2.0: upgrade the node",
-                    ));
-                }
-                // Without an answer, the version is still unknown.
-                Err(status)
-                    if status.code() == tonic::Code::DeadlineExceeded
-                        || std::error::Error::source(&status).is_some() =>
-                {
-                    return Err(status);
-                }
-                _ => {}
-            }
-        }
         while let Some(part) = next {
             if let Some(map) = receiver.receive(part).map_err(invalid)? {
                 self.install_received(map);

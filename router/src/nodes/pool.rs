@@ -14,6 +14,7 @@ use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::PlacementMap;
 use flotilla_port::OwnerConnections;
 use flotilla_port::schedule::PacedExecutor;
+use flotilla_proto::access::older_peer;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
@@ -205,7 +206,8 @@ impl Pool {
 
     /// Describes why a call to the node at `address` failed with `status`.
     pub(crate) async fn describe_failure(&self, address: &str, status: &Status) -> String {
-        let rejection = self.trust.certificate_rejection(address, status).await;
+        let rejection =
+            self.trust.certificate_rejection(address, status).await.or_else(|| older_peer(status));
         format!("{address}: {}", rejection.unwrap_or_else(|| status_text(status)))
     }
 

@@ -6,7 +6,7 @@
 //!
 //! **Invariants.**
 //! * Each row with a copy also has its own slot. A reader may therefore ignore the copies.
-//! * The link of a copy has the bit [`COPY`], so older versions take it for an empty slot.
+//! * The link of a copy has the bit [`COPY`].
 //! * The copies of a list follow its own rows.
 
 use super::points::Means;

@@ -7,9 +7,9 @@
 use flotilla_model::ids::{CollectionId, NodeId};
 use flotilla_model::limits::COLLECTION_ANNOTATIONS_BYTES_MAX;
 use flotilla_model::schema::{annotation_bytes, check_max};
+use flotilla_model::stored::{message, oneof};
 use flotilla_model::template::INCOMPLETE_ANNOTATION;
 use flotilla_model::tenant::WILDCARD;
-use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, Change, ChangeError, Outcome, Owner};
 
@@ -24,26 +24,30 @@ const REASON_CHARS_MAX: usize = 500;
 const STATUS_BYTES_MAX: usize = 4 << 10;
 
 /// An unfinished change of many collections.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum BulkChange {
     /// The template has the change, and its collections follow.
     UpdateTemplate(TemplateUpdate),
     /// This tenant still has collections.
     DeleteTenant(String),
 }
+oneof!(BulkChange { UpdateTemplate = 1 (update = 1), DeleteTenant = 2 (tenant = 1) });
 
 /// The progress of a template's change.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TemplateUpdate {
-    template: CollectionId,
-    /// The result of [`Change::encode`], because plain serialization omits settings.
-    command: Vec<u8>,
+    pub(crate) template: CollectionId,
+    /// The log entry of the change. Its size limits the steps, so all versions keep the same bytes.
+    pub(crate) command: Vec<u8>,
     /// Collections with this partition id or a higher one were created after the change.
-    next_partition: u64,
-    last_visited: String,
-    rejections: u64,
-    first_rejection: Option<String>,
+    pub(crate) next_partition: u64,
+    pub(crate) last_visited: String,
+    pub(crate) rejections: u64,
+    pub(crate) first_rejection: Option<String>,
 }
+message!(TemplateUpdate {
+    template = 1, command = 2, next_partition = 3, last_visited = 4, rejections = 5, first_rejection = 6,
+});
 
 impl Catalogue {
     /// Idempotent, because first writes can be concurrent.
@@ -63,8 +67,13 @@ impl Catalogue {
         Ok(Outcome::Epoch(self.map.epoch))
     }
 
-    /// `change` is a [`Change::Update`] or a [`Change::SetReplicationFactor`].
-    pub(super) fn update_template(&mut self, name: &str, change: &Change) -> Result<Outcome, ChangeError> {
+    /// `change` is a [`Change::Update`] or a [`Change::SetReplicationFactor`], and `command` its log entry.
+    pub(super) fn update_template(
+        &mut self,
+        name: &str,
+        change: &Change,
+        command: &[u8],
+    ) -> Result<Outcome, ChangeError> {
         self.check_no_bulk_change()?;
         let template = self.collection(name)?;
         let mut annotations = template.spec.annotations.clone();
@@ -74,7 +83,6 @@ impl Catalogue {
         annotations.remove(INCOMPLETE_ANNOTATION);
         let bytes_max = COLLECTION_ANNOTATIONS_BYTES_MAX - STATUS_BYTES_MAX;
         check_max("annotations", "bytes", bytes_max, annotation_bytes(&annotations))?;
-        let command = change.encode().map_err(|error| invalid_change(error.to_string()))?;
         let update = TemplateUpdate {
             template: template.id,
             command: command.to_vec(),

@@ -22,6 +22,8 @@ use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 /// The first command set with more than [`SMALL_MAP_COLLECTIONS_MAX`] collections. Until it is active, all
 /// nodes apply the limits of older versions, so that the replay of an older log has the same results.
 const LARGE_MAP_COMMAND_SET: u32 = 10;
+/// The first command set that places partitions in copy sets.
+const COPY_SETS_COMMAND_SET: u32 = 15;
 
 /// A limit on a part of the descriptions of all collections, because each process keeps them in memory.
 struct SpecQuota {
@@ -146,7 +148,7 @@ impl Catalogue {
             return Err(ChangeError::Invalid("spec.replication_factor".into(), reason));
         }
         // The replay of an older log must have the same results.
-        let siblings = (self.command_set >= crate::LEARNERS_COMMAND_SET).then_some(siblings);
+        let siblings = (self.command_set >= COPY_SETS_COMMAND_SET).then_some(siblings);
         let chosen =
             replica_placement::place_replicas(&self.map, &nodes, siblings, count as usize, replicas as usize);
         let learners = self.read_replicas();

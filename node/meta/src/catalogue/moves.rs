@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{NodeKind, NodeState, ReplicaChange, SlotMove};
+use flotilla_model::stored::{closed, message, oneof};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};
@@ -19,18 +20,19 @@ const MOVES_MAX: usize = 10_000;
 const ENDED_MAX: usize = 200;
 
 /// All queued, running and recently ended moves.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct MoveList {
-    last: u64,
-    list: BTreeMap<u64, Move>,
+    pub(crate) last: u64,
+    pub(crate) list: BTreeMap<u64, Move>,
     /// Whether moves are paused: queued ones do not start.
     pub is_paused: bool,
     /// Rate limit for copying, in bytes per second and node; 0: unlimited.
     pub bytes_per_second: u64,
 }
+message!(MoveList { last = 1, list = 2, is_paused = 3, bytes_per_second = 4 });
 
 /// The subject of a move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveKind {
     /// Adds a replica, removes one, or both.
     Replica {
@@ -51,6 +53,10 @@ pub enum MoveKind {
         slots: Vec<u16>,
     },
 }
+oneof!(MoveKind {
+    Replica = 1 { partition = 1, add = 2, remove = 3 },
+    Slots = 2 { from = 1, to = 2, slots = 3 },
+});
 
 impl MoveKind {
     /// Returns the partition, the former node and the new node of a replica that changes its node.
@@ -63,7 +69,7 @@ impl MoveKind {
 }
 
 /// A move that has no id yet, because it is not queued.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PlannedMove {
     /// The collection of the replica or the slots.
     pub collection: CollectionId,
@@ -74,6 +80,7 @@ pub struct PlannedMove {
     /// Purpose of the move, for operators.
     pub reason: String,
 }
+message!(PlannedMove { collection = 1, kind = 2, bytes = 3, reason = 4 });
 
 /// The stage of a move between its request and its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,9 +96,10 @@ pub enum MoveState {
     /// Aborted by an operator, without effect.
     Aborted,
 }
+closed!(MoveState);
 
 /// A move with its state.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Move {
     /// Unique number. Moves start in the order of their ids.
     pub id: u64,
@@ -104,6 +112,7 @@ pub struct Move {
     /// The condition that it waits for, or the reason of its failure.
     pub note: String,
 }
+message!(Move { id = 1, planned = 2, state = 3, permille = 4, note = 5 });
 
 /// An operator's command for moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +126,7 @@ pub enum MoveControl {
     /// Sets the rate limit in bytes per second; 0: unlimited.
     Rate(u64),
 }
+closed!(MoveControl);
 
 impl Move {
     /// Whether the move is done, failed or aborted.

@@ -7,17 +7,20 @@ use bytes::Bytes;
 use flotilla_model::history::{entry_name, is_hidden, removed_at_ms, removed_name, split_moment};
 use flotilla_model::ids::{CollectionId, Epoch, NodeId};
 use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::stored::message;
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::{TenantLimit, check_collection, split_qualified_name};
 use flotilla_proto::shard::Origin;
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 
 use super::restore::RestoredCollection;
 use super::{Catalogue, ChangeError, Outcome};
 
+/// The first command set in which a name change leaves the named moments of unrelated collections.
+const STEPS_COMMAND_SET: u32 = 14;
+
 /// The parts of a branch that a restored collection lacks.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct BranchOrigin {
     /// The collection with the linked files. Its deletion can have removed their objects.
     pub source: CollectionId,
@@ -28,9 +31,10 @@ pub struct BranchOrigin {
     /// The collection that has the name now.
     pub displaced: Option<Displacement>,
 }
+message!(BranchOrigin { source = 1, replicas = 2, entries = 3, displaced = 4 });
 
 /// Takes the name from a collection.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Displacement {
     /// The collection.
     pub id: CollectionId,
@@ -41,9 +45,10 @@ pub struct Displacement {
     /// The content of its entry `removal`, which only routers interpret.
     pub removal: Bytes,
 }
+message!(Displacement { id = 1, epoch = 2, time_ms = 3, removal = 4 });
 
 /// See [`Change::SetName`](super::Change::SetName).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct NameChange {
     /// A collection and its new name.
     pub renamed: Option<(CollectionId, String)>,
@@ -52,6 +57,7 @@ pub struct NameChange {
     /// The collection that has the name now, or the one to delete.
     pub displaced: Option<Displacement>,
 }
+message!(NameChange { renamed = 1, origin = 2, displaced = 3 });
 
 /// Returns the name of the entry with the objects of other partitions that a partition of a branch reads.
 pub fn objects_entry(collection: CollectionId, ordinal: usize) -> String {
@@ -157,8 +163,8 @@ impl Catalogue {
             }
             let Origin { ancestors, parent_line, .. } = self.origin(other.id);
             let mut sources = ancestors.iter().map(|ancestor| &ancestor.id).chain(&parent_line);
-            // Older versions move all named moments, and the replicas must agree.
-            self.command_set < crate::STEPS_COMMAND_SET || sources.any(|source| line.contains(source))
+            // The entries of an earlier set move all named moments, and the replicas must agree.
+            self.command_set < STEPS_COMMAND_SET || sources.any(|source| line.contains(source))
         });
         let hidden: Vec<(CollectionId, String)> =
             hidden.map(|other| (other.id, other.spec.name.replacen(former, name, 1))).collect();

@@ -23,6 +23,7 @@
 use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
 use flotilla_model::placement::{CommittedReplacement, OpenReplacement, PlacementMap, ReplacementId};
+use flotilla_model::stored::closed;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};
@@ -50,6 +51,7 @@ pub enum ReplacementPhase {
     /// Cancels it.
     Close,
 }
+closed!(ReplacementPhase);
 
 impl Catalogue {
     /// Applies a step of a replacement. Steps are idempotent: they return a committed replacement unchanged.

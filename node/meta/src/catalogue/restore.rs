@@ -3,12 +3,12 @@
 use flotilla_model::ids::{CollectionId, NodeId};
 use flotilla_model::placement::AliasChange;
 use flotilla_model::schema::CollectionSpec;
-use serde::{Deserialize, Serialize};
+use flotilla_model::stored::message;
 
 use super::{Catalogue, ChangeError, Outcome, Owner};
 
 /// A collection with staged partitions.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RestoredCollection {
     /// The id under which the nodes have staged the partitions.
     pub id: CollectionId,
@@ -23,6 +23,7 @@ pub struct RestoredCollection {
     /// Aliases to create. Names that are in use are skipped.
     pub aliases: Vec<String>,
 }
+message!(RestoredCollection { id = 1, spec = 2, slots = 3, nodes = 4, owner = 5, aliases = 6 });
 
 impl Catalogue {
     /// The new collection receives the present aliases of the replaced one. An error changes nothing.

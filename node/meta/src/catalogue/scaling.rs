@@ -13,19 +13,20 @@ use std::collections::BTreeSet;
 
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
-use serde::{Deserialize, Serialize};
+use flotilla_model::stored::message;
 
 use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome};
 
 /// A request for a number of shard nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScaleTarget {
     /// Requested number; `None` without a request.
     pub target: Option<u32>,
     /// Nodes that are draining because of the request.
     pub leaving: BTreeSet<NodeId>,
 }
+message!(ScaleTarget { target = 1, leaving = 2 });
 
 impl ScaleTarget {
     /// Removes a node that has left. After the last one, the request is complete.

@@ -62,7 +62,7 @@ fn rejected_changes_have_no_effect() {
     create(&mut catalogue, spec("a"));
     let before = catalogue.clone();
     let error_of = |catalogue: &mut Catalogue, change: Change| {
-        let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
+        let reply = catalogue.apply(&change.encode());
         decode_outcome(&reply).unwrap().expect_err("refused")
     };
     let again = Change::Create { id: Uuid::nil(), spec: spec("a"), alive: vec![NodeId(1)], owner: None };

@@ -23,7 +23,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::{COMMAND_SET_MIN, ClusterVersion};
 use crate::rollback::RollbackGuard;
 
 /// Maximum number of queued appends. If the queue is full, callers wait.
@@ -76,15 +75,10 @@ struct QueuedAppend {
 impl AppendQueue {
     /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append. `guard`
     /// receives the marks in the responses.
-    pub fn new(
-        channel: AuthenticatedChannel,
-        to: peer::To,
-        guard: Arc<RollbackGuard>,
-        version: Arc<ClusterVersion>,
-    ) -> AppendQueue {
+    pub fn new(channel: AuthenticatedChannel, to: peer::To, guard: Arc<RollbackGuard>) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let last_response = SharedResponse::default();
-        task::spawn(run(channel, to, receiver, last_response.clone(), guard, version));
+        task::spawn(run(channel, to, receiver, last_response.clone(), guard));
         AppendQueue { queue, last_response }
     }
 
@@ -129,47 +123,17 @@ fn stream_closed() -> Status {
     Status::unavailable("the stream to the node is closed")
 }
 
-/// Fails with `FailedPrecondition` if the recipient runs a version before 0.2.0.
-pub(super) async fn check_version(
-    mut client: RaftClient<AuthenticatedChannel>,
-    to: peer::To,
-) -> Result<(), Status> {
-    let node = to.node;
-    // Each version rejects an empty append, and adds its command set to the response. It sends none after
-    // the end of the stream, so the sender stays open.
-    let (sender, outgoing) = mpsc::channel(1);
-    let _ = sender.try_send(peer::Appends { to: Some(to), appends: vec![peer::Append::default()] });
-    let mut responses = client.append(ReceiverStream::new(outgoing)).await?.into_inner();
-    if responses.message().await?.ok_or_else(stream_closed)?.command_set >= COMMAND_SET_MIN {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(format!(
-        "node {node} runs a version before 0.2.0: stop all such nodes, and start them with this version"
-    )))
-}
-
 async fn run(
     channel: AuthenticatedChannel,
     to: peer::To,
     mut queue: mpsc::Receiver<QueuedAppend>,
     last_response: SharedResponse,
     guard: Arc<RollbackGuard>,
-    version: Arc<ClusterVersion>,
 ) {
     let client = RaftClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     while let Some(first) = queue.recv().await {
-        // An older node would skip the entries of this program, and then differ from the other replicas.
-        if !version.is_active(COMMAND_SET_MIN)
-            && let Err(status) = check_version(client.clone(), to.clone()).await
-        {
-            let _ = first.response.send(Err(status.clone()));
-            while let Ok(queued) = queue.try_recv() {
-                let _ = queued.response.send(Err(status.clone()));
-            }
-            continue;
-        }
         let mut stream = OpenStream {
             waiting: vec![first],
             last_response: last_response.clone(),
@@ -388,10 +352,6 @@ mod tests {
     }
 
     async fn queue_to_echo_server() -> (AppendQueue, Echo) {
-        queue_in_cluster(ClusterVersion { active: COMMAND_SET_MIN.into(), ..Default::default() }).await
-    }
-
-    async fn queue_in_cluster(version: ClusterVersion) -> (AppendQueue, Echo) {
         let echo = Echo::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -400,7 +360,7 @@ mod tests {
         let trust = flotilla_security::ClusterTrust::default();
         let channel = trust.connect_lazy(&crate::peers::endpoint(&address, &trust).unwrap());
         let guard = Arc::new(RollbackGuard::new(flotilla_model::ids::NodeId(1)));
-        (AppendQueue::new(channel, peer::To::default(), guard, Arc::new(version)), echo)
+        (AppendQueue::new(channel, peer::To::default(), guard), echo)
     }
 
     fn append(group: u64, head: &'static str, delay_max: Duration) -> Append {
@@ -413,15 +373,6 @@ mod tests {
     }
 
     const LONG: Duration = Duration::from_secs(3_600);
-
-    /// The server reports the command set of version 0.1.0.
-    #[tokio::test]
-    async fn node_of_an_unsupported_version_receives_no_append() {
-        let (queue, echo) = queue_in_cluster(ClusterVersion::default()).await;
-        let status = queue.client().append(append(1, "first", Duration::ZERO)).await.unwrap_err();
-        assert!(status.message().contains("before 0.2.0"), "{status}");
-        assert_eq!(*echo.0.lock(), [1], "only the check of the version");
-    }
 
     #[tokio::test]
     async fn delayed_appends_join_the_next_message() {

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::closed;
 use flotilla_raft::machine::RejectedRecord;
 use serde::{Deserialize, Serialize};
 
@@ -61,13 +62,14 @@ pub struct RequestRejections {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Vec<RequestRejections>", into = "Vec<RequestRejections>")]
-pub(super) struct RejectionLists {
+pub(crate) struct RejectionLists {
     /// (client, serial) -> (log index of the reply, rejected records). `None` if the list was evicted.
     lists: BTreeMap<(u64, u64), (LogIndex, Option<RejectedRecords>)>,
     /// The lists that are still stored, by log index.
     by_index: BTreeSet<(LogIndex, (u64, u64))>,
     bytes: usize,
 }
+closed!(RejectionLists);
 
 /// Used for requests without rejected records.
 static NO_REJECTIONS: RejectedRecords = RejectedRecords { listed: Vec::new(), unlisted: 0 };

@@ -1,9 +1,18 @@
 //! Pins the bytes of each layout. Logs of older versions contain them.
 
+use flotilla_model::filter::Filter;
 use flotilla_model::ids::CollectionId;
+use flotilla_model::patch::PayloadEdit;
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::Key;
+use flotilla_storage::StoredRow;
 
 use super::*;
 use crate::machine::RequestId;
+use crate::machine::command::*;
+use crate::machine::derived_vectors::DerivedVectors;
+use crate::machine::moves::MoveStep;
+use crate::machine::replacements::ReplacementStep;
 
 /// One row with the key `[9]`, no vectors and an empty payload.
 const ROWS: &[u8] = &[1, 1, 9, 0, 1, 0];
@@ -69,7 +78,7 @@ fn check(operation: Operation, entry: Vec<u8>) {
 }
 
 #[test]
-fn newest_version_has_one_layout_for_each_operation() {
+fn versions_7_and_9_have_one_layout_for_each_operation() {
     let cases: [(Operation, &[&[u8]]); 6] = [
         (upsert(None, None), &[&[0], ROWS, &[0, 0]]),
         (upsert(conditions(Some(filter())), Some(99)), &[&[0], ROWS, &[1, 1, 2, 5, 1], FILTER, &[0, 1, 99]]),
@@ -83,7 +92,18 @@ fn newest_version_has_one_layout_for_each_operation() {
         // No evaluation, and no limit for rejected records.
         expected.insert(1, 0);
         expected.push(0);
-        assert_eq!(command(operation).encode().unwrap(), expected);
+        let command = command(operation);
+        assert_eq!(Command::decode(&expected).as_ref(), Ok(&command));
+
+        if matches!(command.body, Operation::Patch(..)) {
+            // The rules end with no derived vectors, the highest number of vectors, and no updates.
+            let end = expected.len() - 2;
+            expected.splice(end..end, [&[0][..], &[0xff; 9], &[1, 0, 0]].concat());
+        }
+        expected[0] = 9;
+        // No stamp, and no patches in place.
+        expected.extend([0, 0]);
+        assert_eq!(command.encode().unwrap(), expected);
     }
 }
 
@@ -146,8 +166,8 @@ fn rules_for_patches_in_place_follow_the_command() {
         &ROWS[1..],
     ];
     expected.extend(parts.concat());
-    assert_eq!(command.encode().unwrap(), expected);
-    assert_eq!(Command::decode(&expected), Ok(command));
+    assert_eq!(Command::decode(&expected).as_ref(), Ok(&command));
+    assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_env::clock::{self, Instant};
 use flotilla_meta::catalogue::{Change, scaling};
 use flotilla_meta::plan::{PlanInput, balance};
-use flotilla_meta::{LEARNERS_COMMAND_SET, healing, learners};
+use flotilla_meta::{healing, learners};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 
@@ -84,9 +84,7 @@ impl MetaController {
     ) -> Result<(), ApiError> {
         let meta = &self.node.meta;
         let map = meta.map();
-        if !self.node.peers.version().is_active(LEARNERS_COMMAND_SET)
-            || meta.read_catalogue(|catalogue| catalogue.moves.is_paused)
-        {
+        if meta.read_catalogue(|catalogue| catalogue.moves.is_paused) {
             return Ok(());
         }
         // A restart must not cost a node its copies.

@@ -9,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::field_changes::FieldChanges;
 use crate::{Fault, StoredRow, View};
 
-/// Since version 2, rows contain their versions.
-const VERSION: u8 = 2;
-/// The version of a page with patches.
-const PATCHES_VERSION: u8 = 3;
+const VERSION: u8 = 3;
+/// The pages of kept keys have had one layout since version 1.
+const KEPT_VERSION: u8 = 2;
 /// A page ends with the row that reaches this size, in bytes.
 pub const PAGE_BYTES: usize = 4 << 20;
 
@@ -27,7 +26,6 @@ pub struct ChangePage {
     /// New and changed records.
     pub written: Vec<StoredRow>,
     /// Changes of records that the earlier pages or the files contain. They are applied last.
-    #[serde(skip)]
     pub patched: Vec<RecordPatch>,
 }
 
@@ -74,21 +72,14 @@ impl RecordPatch {
 impl ChangePage {
     /// Encodes the page for a backup.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        let encoded = if self.patched.is_empty() {
-            postcard::serialize_with_flavor(self, vec![VERSION])
-        } else {
-            postcard::serialize_with_flavor(&(self, &self.patched), vec![PATCHES_VERSION])
-        };
-        encoded.map_err(|error| damaged(error.to_string()))
+        postcard::serialize_with_flavor(self, vec![VERSION]).map_err(|error| damaged(error.to_string()))
     }
 
     /// Decodes a page. The rows are not validated yet.
     pub fn decode(bytes: &[u8]) -> Result<ChangePage, Fault> {
         let decoded = match bytes.split_first() {
-            Some((&PATCHES_VERSION, body)) => {
-                postcard::from_bytes(body).map(|(page, patched)| ChangePage { patched, ..page })
-            }
-            _ => postcard::from_bytes(body(bytes)?),
+            Some((&VERSION, body)) => postcard::from_bytes(body),
+            _ => ChangePage::decode_legacy(body(bytes)?),
         };
         decoded.map_err(|error| damaged(error.to_string()))
     }
@@ -108,7 +99,7 @@ impl KeptKeys {
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let plain = postcard::to_vec(self).map_err(|error| damaged(error.to_string()))?;
         let compressed = zstd::bulk::compress(&plain, 1).map_err(|error| damaged(error.to_string()))?;
-        Ok([&[VERSION][..], &compressed].concat())
+        Ok([&[KEPT_VERSION][..], &compressed].concat())
     }
 
     /// Decodes a page. The keys are not validated yet.
@@ -123,8 +114,8 @@ impl KeptKeys {
 
 fn body(page: &[u8]) -> Result<&[u8], Fault> {
     match page.split_first() {
-        Some((1..=VERSION, body)) => Ok(body),
-        Some((version, _)) => Err(Fault::other_format(NAME, (*version).into(), PATCHES_VERSION.into())),
+        Some((1..VERSION, body)) => Ok(body),
+        Some((version, _)) => Err(Fault::other_format(NAME, (*version).into(), VERSION.into())),
         None => Err(damaged("it is empty".to_owned())),
     }
 }

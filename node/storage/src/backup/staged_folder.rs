@@ -114,19 +114,17 @@ impl StagedFolder {
         Ok(())
     }
 
-    /// Applies the page with this number, unless it was applied already. Its patches become whole rows
-    /// unless `may_patch` allows their format.
+    /// Applies the page with this number, unless it was applied already.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if an earlier page is missing, or if a row does not fit the collection.
-    pub fn apply(&mut self, sequence: u64, page: ChangePage, may_patch: bool) -> Result<(), Fault> {
+    pub fn apply(&mut self, sequence: u64, page: ChangePage) -> Result<(), Fault> {
         if !self.is_next(sequence)? {
             return Ok(());
         }
         if !self.kept.is_empty() {
             return Err(page::damaged("the kept keys before it are incomplete".to_owned()));
         }
-        let in_place = may_patch.then(|| InPlace::new(true));
         let (store, last) = self.store()?;
         let keys: Option<Vec<Key>> = page.deleted.iter().map(|key| Key::from_bytes(key)).collect();
         let keys = keys.filter(|_| page.written.iter().all(|row| row.decode().is_ok()));
@@ -143,14 +141,11 @@ impl StagedFolder {
             while let Some(patch) = patches
                 .next_if(|next| rows.len() < PATCHES_PER_WRITE && rows.iter().all(|row| row.key != next.key))
             {
-                let [_, mut row] = patch.apply(&view)?;
+                let [_, row] = patch.apply(&view)?;
                 row.decode().map_err(|_| page::damaged("a patched payload is invalid".to_owned()))?;
-                if in_place.is_none() {
-                    view.copy_of(&patch.key)?.into_iter().for_each(|old| row.fill_kept_vectors(old));
-                }
                 rows.push(row);
             }
-            store.upsert_with(view.at.saturating_add(1), rows, in_place.as_ref())?;
+            store.upsert_with(view.at.saturating_add(1), rows, Some(&InPlace::new(true)))?;
             store.publish(view.at.saturating_add(1));
             // After a crash the page is repeated, and a patch has the same result again.
             seal_if_full(store, *last)?;

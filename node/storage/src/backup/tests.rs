@@ -58,7 +58,7 @@ fn restore(export: &Export, folder: &mut StagedFolder) {
                 (BlobKind::KeptKeys, page) => {
                     folder.keep(sequence, &KeptKeys::decode(&page).unwrap()).unwrap()
                 }
-                (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap(), n % 2 == 0).unwrap(),
+                (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap()).unwrap(),
             }
         }
     }
@@ -214,13 +214,13 @@ fn interrupted_series_of_kept_keys_is_repeated_whole() {
         || ChangePage { written: (0..4).map(|key| row(key, 1.0)).collect(), ..ChangePage::default() };
     let kept = |key, covered| KeptKeys { keys: vec![row(key, 1.0).key], covered };
     let mut folder = open();
-    folder.apply(1, written(), true).unwrap();
+    folder.apply(1, written()).unwrap();
     folder.keep(2, &kept(0, None)).unwrap();
-    assert!(folder.apply(3, written(), true).is_err());
+    assert!(folder.apply(3, written()).is_err());
     drop(folder);
     let mut folder = open();
     assert!(folder.sequence() < Some(2));
-    folder.apply(1, written(), true).unwrap();
+    folder.apply(1, written()).unwrap();
     assert!(folder.keep(2, &kept(9, None)).unwrap_err().to_string().contains("a kept record is missing"));
     folder.keep(2, &kept(0, None)).unwrap();
     folder.keep(2, &kept(1, None)).unwrap();

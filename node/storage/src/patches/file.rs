@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flotilla_env::{SegmentFile, clock, fs};
 use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
-use serde::{Deserialize, Serialize};
+use flotilla_model::stored::message;
 
 use super::{Patch, encode};
 use crate::Fault;
@@ -17,11 +17,11 @@ use crate::io_context::IoContext;
 const FILE_BYTES_MAX: usize = 8 << 20;
 
 /// A file in the manifest.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct PatchFileEntry {
-    number: u64,
+    pub number: u64,
     pub len: u64,
-    crc: u32,
+    pub crc: u32,
     /// The lowest [`Patch::overwrite_index`].
     pub first: LogIndex,
     /// The highest write index.
@@ -29,6 +29,7 @@ pub(crate) struct PatchFileEntry {
     /// When its last patches were saved, in milliseconds since 1970.
     pub time_ms: u64,
 }
+message!(PatchFileEntry { number = 1, len = 2, crc = 3, first = 4, last = 5, time_ms = 6 });
 
 impl PatchFileEntry {
     pub fn name(&self) -> String {

@@ -13,8 +13,8 @@ use flotilla_env::fs;
 use flotilla_index::Bitset;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
+use flotilla_model::stored::message;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::damage::FileCursor;
 use super::expiry_times::{EXPIRIES, ExpiryTimes};
@@ -35,13 +35,14 @@ pub(super) const PARTIAL_ROWS: &str = "partial_rows";
 const EMPTY_PAYLOAD_BYTES: usize = 6;
 
 /// The folded patches in the manifest.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FoldedEntry {
     /// The number of each layer of a vector, then the number and the roots of each group; the oldest first.
-    groups: Vec<(u64, BTreeSet<String>)>,
+    pub groups: Vec<(u64, BTreeSet<String>)>,
     /// The lowest [overwrite index](crate::patches::Patch::overwrite_index) of the patches.
     pub first: LogIndex,
 }
+message!(FoldedEntry { groups = 1, first = 2 });
 
 impl FoldedEntry {
     pub fn folder_names(&self) -> impl Iterator<Item = String> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use flotilla_env::fs;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::stored::message;
 use parking_lot::MutexGuard;
-use serde::{Deserialize, Serialize};
 
 use super::expiry_times::ExpiryTimes;
 use super::folded::{Folded, FoldedEntry};
@@ -19,12 +19,13 @@ use crate::shape::Shapes;
 use crate::{Fault, SegmentView};
 
 /// The patches of a segment in the manifest.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PatchEntry {
-    folded: Option<FoldedEntry>,
-    pending: Vec<PatchFileEntry>,
-    history: Vec<PatchFileEntry>,
+    pub folded: Option<FoldedEntry>,
+    pub pending: Vec<PatchFileEntry>,
+    pub history: Vec<PatchFileEntry>,
 }
+message!(PatchEntry { folded = 1, pending = 2, history = 3 });
 
 impl PatchEntry {
     /// Whether a file or folder of the segment contains patches, but not for this manifest.

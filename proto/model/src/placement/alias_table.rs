@@ -3,15 +3,25 @@
 use std::ops::Deref;
 
 use imbl::{OrdMap, OrdSet};
-use serde::{Deserialize, Serialize};
+
+use crate::stored::{Field, InvalidMessage, Stored};
 
 /// The name of the collection of each alias.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "OrdMap<String, String>", into = "OrdMap<String, String>")]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct AliasTable {
     by_alias: OrdMap<String, String>,
     /// Pairs of a collection and an alias.
     by_collection: OrdSet<(String, String)>,
+}
+
+impl Stored for AliasTable {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        self.by_alias.write(number, out);
+    }
+
+    fn read(field: Field<'_>) -> Result<AliasTable, InvalidMessage> {
+        OrdMap::read(field).map(AliasTable::from)
+    }
 }
 
 impl AliasTable {
@@ -55,11 +65,5 @@ impl From<OrdMap<String, String>> for AliasTable {
     fn from(by_alias: OrdMap<String, String>) -> AliasTable {
         let by_collection = by_alias.iter().map(|(alias, name)| (name.clone(), alias.clone())).collect();
         AliasTable { by_alias, by_collection }
-    }
-}
-
-impl From<AliasTable> for OrdMap<String, String> {
-    fn from(table: AliasTable) -> OrdMap<String, String> {
-        table.by_alias
     }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::{DiffItem, Values};
 use imbl::shared_ptr::DefaultSharedPtr;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CollectionPlacement, Partition, ring_slots};
 use crate::copy_on_write::CopyOnWrite;
 use crate::history::{MOMENT_SEPARATOR, is_hidden};
 use crate::ids::{CollectionId, PartitionId};
-use crate::limits::{SMALL_MAP_COLLECTIONS_MAX, UNCOUNTED_SETTINGS_BYTES_MAX};
+use crate::limits::UNCOUNTED_SETTINGS_BYTES_MAX;
 use crate::schema::{Embedding, annotation_bytes};
+use crate::stored::{Field, InvalidMessage, Stored, write_nested};
 use crate::tenant::Tenancy;
 
 /// A collection that several versions of the map share.
@@ -385,28 +385,34 @@ impl<const N: usize> From<[CollectionPlacement; N]> for CollectionTable {
     }
 }
 
-impl Serialize for CollectionTable {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // The slots are 90 % of a collection. Older versions need them, but never read a large table.
-        let is_large = self.len() > SMALL_MAP_COLLECTIONS_MAX;
-        serializer.collect_seq(self.iter().map(|collection| {
-            let mut stored = Cow::Borrowed(&**collection);
-            if is_large && collection.has_ring_slots() {
-                stored.to_mut().slots = CopyOnWrite::default();
-            }
-            stored
-        }))
-    }
-}
-
-impl<'de> Deserialize<'de> for CollectionTable {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<CollectionTable, D::Error> {
-        let mut collections = Vec::<SharedCollection>::deserialize(deserializer)?;
+impl CollectionTable {
+    /// Creates a table from stored collections. Those with the slots of the ring, or without slots, share one
+    /// copy of them.
+    pub(crate) fn with_shared_slots(mut collections: Vec<CollectionPlacement>) -> CollectionTable {
         for collection in &mut collections {
             if collection.slots.is_empty() || collection.has_ring_slots() {
                 collection.slots = ring_slots(collection.spec.partitions);
             }
         }
-        Ok(collections.into_iter().collect())
+        collections.into_iter().collect()
+    }
+}
+
+impl Stored for CollectionTable {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        write_nested(number, out, &|out| {
+            for collection in self.iter() {
+                let mut stored = Cow::Borrowed(&**collection);
+                // The slots would be 90 % of a collection.
+                if collection.has_ring_slots() {
+                    stored.to_mut().slots = CopyOnWrite::default();
+                }
+                stored.write(1, out);
+            }
+        });
+    }
+
+    fn read(field: Field<'_>) -> Result<CollectionTable, InvalidMessage> {
+        Vec::read(field).map(CollectionTable::with_shared_slots)
     }
 }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Annotations, CollectionSpec, Embedding, FieldType, TargetRecall, TextSettings, VectorSpec};
 use crate::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
+use crate::stored::{closed, message};
 
 /// Separates the name of an added vector from its ordinal, in its column name. Names cannot contain it.
 const ORDINAL_SEPARATOR: char = '#';
@@ -29,6 +30,7 @@ pub struct VectorSlot {
     /// Whether the vector was dropped. Segments then omit its values.
     pub is_dropped: bool,
 }
+closed!(VectorSlot);
 
 impl VectorSlot {
     /// Whether the vector has this name, or receives it when a change of the model completes.
@@ -55,7 +57,7 @@ pub fn next_name(name: &str) -> String {
 }
 
 /// A change of a collection. Removals apply first. All other settings remain.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CollectionChange {
     /// Fields to declare, by dotted path.
     pub add_fields: BTreeMap<String, FieldType>,
@@ -71,27 +73,24 @@ pub struct CollectionChange {
     pub idf: BTreeMap<String, bool>,
     /// New default `ef` of searches, by vector name.
     pub ef_search: BTreeMap<String, u32>,
-    /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this
-    /// field.
-    #[serde(skip)]
+    /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`].
     pub target_recalls: BTreeMap<String, Option<TargetRecall>>,
-    /// Settings of text fields, by dotted path. Absent parts keep their values. Serialization omits this
-    /// field.
-    #[serde(skip)]
+    /// Settings of text fields, by dotted path. Absent parts keep their values.
     pub text_settings: BTreeMap<String, TextSettings>,
-    /// Annotations to set. An empty value removes the key. Serialization omits this field.
-    #[serde(skip)]
+    /// Annotations to set. An empty value removes the key.
     pub annotations: Annotations,
     /// The definitions of the derived vectors among `add_vectors`, by name. A client can also name an
-    /// existing vector with [`Embedding::replaces`] set to that name, which changes its model. Serialization
-    /// omits this field.
-    #[serde(skip)]
+    /// existing vector with [`Embedding::replaces`] set to that name, which changes its model.
     pub embeddings: BTreeMap<String, Embedding>,
     /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the
-    /// background. Serialization omits this field, and [`CollectionSpec::changed`] ignores it.
-    #[serde(skip)]
+    /// background. [`CollectionSpec::changed`] ignores it.
     pub replication_factor: Option<u32>,
 }
+message!(CollectionChange {
+    add_fields = 1, is_lenient = 2, drop_fields = 3, add_vectors = 4, drop_vectors = 5, idf = 6,
+    ef_search = 7, target_recalls = 8, text_settings = 9, annotations = 10, embeddings = 11,
+    replication_factor = 12,
+});
 
 impl CollectionChange {
     /// Like [`CollectionSpec::name_after_fill`], for an added vector.

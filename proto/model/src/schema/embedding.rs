@@ -14,6 +14,7 @@ use super::{
 use crate::Violation;
 use crate::limits::{EMBEDDED_FIELDS_MAX, EMBEDDING_SETTING_BYTES_MAX, VECTORS_MAX};
 use crate::record::{Payload, Value, visit_values};
+use crate::stored::message;
 
 /// The definition of a derived vector. A request needs only `model` and `fields`; the server adds the other
 /// values.
@@ -39,6 +40,10 @@ pub struct Embedding {
     /// Whether records that are older than the vector may still lack it.
     pub is_filling: bool,
 }
+message!(Embedding {
+    model = 1, fields = 2, query_prefix = 3, passage_prefix = 4, replaces = 5, identity = 6, pooling = 7,
+    max_tokens = 8, is_filling = 9,
+});
 
 /// Joins the texts at these dotted paths by line breaks. Skips blank texts and values of other types. Returns
 /// `None` if no text remains. State machines compare the results, so they must never change.

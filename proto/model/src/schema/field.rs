@@ -16,6 +16,7 @@ use crate::analyzer::{Analyzer, NativeRules};
 use crate::language::Language;
 use crate::qdrant_rules::QdrantRules;
 use crate::record::{FLOAT_INTEGERS_END, Value};
+use crate::stored::closed;
 
 /// The type of a declared field. The field contains one value of this type, a list of them, or null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -40,6 +41,7 @@ pub enum FieldType {
     /// A point on the earth.
     Geo,
 }
+closed!(FieldType);
 
 /// A type in logs and files. Stored as the index of the variant: add new ones at the end.
 #[derive(Serialize, Deserialize)]

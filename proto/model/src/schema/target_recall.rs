@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CollectionSpec, IndexKind};
 use crate::Violation;
+use crate::stored::closed;
 
 /// Largest number of records for which the default is [`SMALL_COLLECTION_TARGET`].
 const SMALL_COLLECTION_RECORDS_MAX: u64 = 200_000;
@@ -16,6 +17,7 @@ const LARGE_COLLECTION_TARGET: f32 = 0.95;
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "f32", into = "f32")]
 pub struct TargetRecall(f32);
+closed!(TargetRecall);
 
 // The value is never NaN.
 impl Eq for TargetRecall {}

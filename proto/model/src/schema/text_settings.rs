@@ -12,6 +12,7 @@ use crate::Violation;
 use crate::checks::{check_max, check_path};
 use crate::fulltext::{Analyzer, Language, StopWords, Synonyms, bm25};
 use crate::limits::{COLLECTION_LISTS_BYTES_MAX, FIELD_K1_MAX, TEXT_LIST_BYTES_MAX};
+use crate::stored::{closed, message};
 
 /// The settings of a text field. An absent part has its default in a description, and keeps its value in a
 /// change.
@@ -26,6 +27,8 @@ pub struct TextSettings {
     /// Synonyms in Solr's format. The default is an empty list.
     pub synonyms: Option<WordList<Synonyms>>,
 }
+closed!(StopWordChoice, WordList<Synonyms>);
+message!(TextSettings { k1 = 1, b = 2, stop_words = 3, synonyms = 4 });
 
 // Valid settings contain no NaN.
 impl Eq for TextSettings {}

@@ -7,6 +7,7 @@ use super::{Distance, IndexKind, check_max};
 use crate::Violation;
 use crate::limits::*;
 use crate::record::{PassageVector, Vector};
+use crate::stored::closed;
 
 /// The storage type of a component. The names of files contain its displayed form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -121,6 +122,7 @@ pub struct VectorSpec {
     /// The kind of the vector.
     pub form: VectorForm,
 }
+closed!(VectorSpec);
 
 impl VectorSpec {
     /// Creates a description of a dense vector of 32-bit floats.

@@ -4,10 +4,10 @@ use flotilla_model::placement::Node;
 use flotilla_model::schema::{
     CollectionChange, CollectionSpec, Distance, Embedding, FieldType, IndexKind, VectorSpec,
 };
+use flotilla_model::stored::{decode, encode};
 use flotilla_model::tenant::{Isolation, TenantClass, split_qualified_name};
 use uuid::Uuid;
 
-use super::super::encoding::{decode, encode};
 use super::*;
 
 fn owner(name: &str) -> Option<Owner> {
@@ -31,11 +31,12 @@ fn first_write(catalogue: &mut Catalogue, name: &str) {
 }
 
 fn update(catalogue: &mut Catalogue, name: &str, change: &CollectionChange) -> Result<Outcome, ChangeError> {
-    catalogue.apply_change(Change::Update { name: name.to_owned(), change: change.clone() })
+    let command = Change::Update { name: name.to_owned(), change: change.clone() }.encode();
+    flotilla_model::stored::decode(&catalogue.apply(&command)).unwrap()
 }
 
 fn restart_and_continue(catalogue: &mut Catalogue) {
-    *catalogue = decode(&encode(catalogue, Vec::new()).unwrap()).unwrap();
+    *catalogue = decode(&encode(catalogue, Vec::new())).unwrap();
     catalogue.apply_change(Change::ContinueBulkChange).unwrap();
 }
 
