@@ -51,6 +51,8 @@ class Server:
         self.process = None
         self.address = None
         self.calls = None
+        # Apply to all later starts.
+        self.settings = {}
         self.models = http.server.ThreadingHTTPServer(("127.0.0.1", 0), ModelEndpoint)
         threading.Thread(target=self.models.serve_forever, daemon=True).start()
 
@@ -67,6 +69,7 @@ class Server:
             "log_segment_bytes": 1 << 18,
             # Keeps the deleted records in the segments, and the entries in the log.
             "storage_reclaim_seconds": 1_000_000,
+            **self.settings,
             **settings,
         }
         environment = {f"FLOTILLA_{name.upper()}": str(value) for name, value in settings.items()}
@@ -103,6 +106,14 @@ class Server:
             call = {"request": request, "caller": caller, "body": body, "status": status, "expected": expected}
             print(json.dumps(call, ensure_ascii=False, sort_keys=True, separators=(",", ":")), file=self.calls)
         return result
+
+    def metric(self, name):
+        with contextlib.closing(self.send("GET /metrics", {})) as connection:
+            lines = connection.getresponse().read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
+
+    def knows_counters(self):
+        return "--increment" in self.command("patch --help")
 
     @contextlib.contextmanager
     def recording(self, name):

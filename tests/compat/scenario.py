@@ -15,6 +15,7 @@ WRITE_RESULTS = {
 NOTE_FIELDS = {"n": "integer", "title": "text"}
 # The collections with notes, except those of tenants.
 NOTES = ["ranges", "shard-keys", "grown", "changed", "derived", "staged"]
+COLD = {"dims": 256}
 SERIALS = itertools.count(1)
 
 
@@ -78,7 +79,7 @@ def create_collections(server):
     create(server, "documents", **DOCUMENTS)
     load(server, "documents", map(document, range(150)))
     # A segment gets indexes from 1,000 vectors on.
-    create(server, "vectors", vectors=VECTORS)
+    create(server, "vectors", vectors=VECTORS, annotations={"flotilla.storage": "local"})
     load(server, "vectors", map(with_all_vectors, range(1010)))
     create(server, "many")
     load(server, "many", ({"key": n, "payload": {"a": 1} if n % 500 else {}} for n in range(10_001)))
@@ -95,6 +96,9 @@ def create_collections(server):
     create(server, "notes", "acme", fields=NOTE_FIELDS, vectors={"default": {"dims": 2}})
     load(server, "notes", map(note, range(16)), "acme")
     create(server, "deleted")
+    # Only files of at least 128 KiB move to an object store.
+    create(server, "cold", vectors={"default": COLD})
+    load(server, "cold", ({"key": n, "payload": {"n": n}, "vectors": {"default": vector(COLD, n)}} for n in range(200)))
     server.call("collections/update_aliases", {"changes": [{"alias": "next", "collection": "documents"}]})
 
 
@@ -120,6 +124,38 @@ def change_catalogue(server):
     server.call("PATCH /collections/points", {"metadata": {"step": 2}, "optimizers_config": {"default_segment_number": 3}})
     create(server, "notes", "globex", fields=NOTE_FIELDS, vectors={"default": {"dims": 2}})
     load(server, "notes", map(note, range(4, 12)), "globex")
+
+
+def fork(server, step):
+    """Creates a label and a branch, which then differs from its parent."""
+    server.call("collections/branch", {"source": "changed", "name": f"changed@label-{step}"})
+    server.call("collections/branch", {"source": "changed", "name": "draft"})
+    server.call("collections/rename", {"name": "draft", "to": f"branch-{step}"})
+    load(server, f"branch-{step}", [note(60 + step)])
+    write(server, "delete", f"branch-{step}", keys=[note(step)["key"]])
+    load(server, "changed", [note(70 + step)])
+
+
+def store_sync(server):
+    """The source is a socket that does not exist, so the sync never writes."""
+    table = {"table": "public.items", "collection": "items", "condition": "n > 1", "fields": {"n": "integer"}}
+    spec = {"source": "postgres://reader@%2Fnonexistent/shop", "tables": [table], "slot": "flotilla_shop", "stored": True}
+    server.call("cluster/update_sync", {"action": "define", "sync": {"name": "shop", "spec": spec}})
+
+
+def store_catalogue(server):
+    """A node writes the catalogue to its file after 1,000 changes. Until then, only the log contains them."""
+    for step in range(1000):
+        update(server, "ranges", annotations={"step": str(step)})
+    assert (server.folder / "data/meta/CATALOGUE").stat().st_size > 1000
+
+
+def change_counters(server, step):
+    """Patches sealed records, also in the object store. Version 0.2.0 has no counters."""
+    patches = [{"key": n, "increment": {"n": 1000}, "add": {"steps": [step]}} for n in range(step, 12)]
+    if not server.knows_counters():
+        patches = [{"key": patch["key"], "set": {"steps": [step]}} for patch in patches]
+    write(server, "patch", "cold", patches={"patches": patches})
 
 
 def write_documents(server, name, first):
@@ -232,6 +268,10 @@ def read_all(server, scanned):
     for name, params in VECTORS.items():
         search(server, "vectors", vector_name=name, vector=vector(params, 5001), exact=True)
     scan(server, "many", filter="exists a.b")
+    scan(server, "cold", filter="key in (1, 2, 11, 12, 199)")
+    search(server, "cold", vector=vector(COLD, 5002), exact=True)
+    for step in [1, 2]:
+        scan(server, f"branch-{step}")
     for name in NOTES:
         scan(server, name, filter="n < 100")
     scan(server, "shard-keys", key_prefix="user-3/")
@@ -243,7 +283,12 @@ def read_all(server, scanned):
 
 
 def read_files(server):
-    """The responses depend on the stored indexes, and on each byte of each record."""
+    """The responses depend on the stored indexes, on each byte of each record, and on parts that a restore omits."""
+    server.call("collections/history", {"name": "changed"}, "/moments /branches")
+    server.call("cluster/list_syncs", {}, "/syncs/0/name /syncs/0/spec")
+    for step in [1, 2]:
+        scan(server, f"changed@label-{step}")
+        server.call("collections/history", {"name": f"branch-{step}"}, "/parent")
     for name, params in VECTORS.items():
         if name not in ["flat", "sparse", "multi"]:
             search(server, "vectors", "/hits /plans/0/plan", vector_name=name, vector=vector(params, 501), ef=4, limit=1, explain=True)
@@ -292,9 +337,16 @@ def run(server):
     back_up(server)
     server.stop()
 
+    server.settings = {"storage_objects": "./objects", "storage_upload_seconds": 1}
     server.start(hub_tenant_isolation="storage")
     server.call(*recovery)
     change_catalogue(server)
+    fork(server, 1)
+    store_sync(server)
+    server.wait(lambda: server.metric("flotilla_partition_object_bytes") > 0)
+    change_counters(server, 1)
+    store_catalogue(server)
+    fork(server, 2)
     load(server, "documents", map(document, range(150, 280)))
     with server.recording("retries"):
         # The manifest contains the results and the deletions of these writes.
@@ -307,6 +359,7 @@ def run(server):
         server.start(backup_to="./backups", backup_continuous="true")
         replacement = begin_replacement(server)
         write_log_tail(server)
+        change_counters(server, 2)
     grow(server, "grown", 3)
     write_points(server, 1)
     now_ms = time.time() * 1000
@@ -325,6 +378,7 @@ def run(server):
         write_documents(server, "documents", 40)
         write_others(server, 2)
         write_points(server, 2)
+        change_counters(server, 3)
     with server.recording("later-reads"):
         read_all(server, "20 <= n < 60 or n > 275")
     with server.recording("snapshot"):
