@@ -38,6 +38,7 @@ mod storm;
 mod summary;
 mod sync;
 mod top;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;

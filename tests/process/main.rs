@@ -9,7 +9,7 @@
 //! - `FLOTILLA_TEST_KILLS` sets the number of kills in crash tests.
 //! - `FLOTILLA_TEST_STORM` sets the number of random faults.
 //! - `FLOTILLA_TEST_GROWTH=100000x768` sets the number of rows and dimensions for the memory accounting test.
-//! - `FLOTILLA_TEST_PREVIOUS` names the binary of the previous release, for the test of a rolling upgrade.
+//! - `FLOTILLA_TEST_PREVIOUS` names the binary of the previous release, for the test of an upgrade.
 //! - `FLOTILLA_TEST_LOG` sets `RUST_LOG` of the cluster members.
 //! - `FLOTILLA_TEST_LOGS` names a folder for the logs of failed tests.
 

@@ -80,8 +80,6 @@ pub struct WorkloadOptions {
     pub deadline: Duration,
     /// Whether clients also read from replicas, with commit tokens and with a bounded lag.
     pub has_replica_reads: bool,
-    /// Whether patches also increment counters. Release 0.2.0 cannot.
-    pub has_increments: bool,
     /// Maximum error of a server's wall clock.
     pub clock_error_max: Duration,
     /// A collection in which the clients replace groups of records; see [`groups`].
@@ -100,7 +98,6 @@ impl WorkloadOptions {
             pause: Duration::from_millis(6),
             deadline: Duration::from_secs(5),
             has_replica_reads: true,
-            has_increments: true,
             clock_error_max: Duration::ZERO,
             groups: None,
             hides_missing_partitions: false,

@@ -36,11 +36,15 @@ impl OldInstallation {
     }
 
     fn start(&self, data: &Path) -> Server {
-        let settings = format!(
+        let mut settings = format!(
             "hub:\n  enabled: true\nsecurity:\n  api_keys_file: {}\nmodels:\n  endpoints: {}\n",
             self.path("keys.json").display(),
             self.models.setting()
         );
+        // A restored server is another cluster, and must not use the same objects.
+        if data == self.path("data") && self.path("objects").exists() {
+            settings += &format!("storage:\n  objects: {}\n", self.path("objects").display());
+        }
         let config = self.path("flotilla.yaml");
         std::fs::write(&config, settings).unwrap();
         Server::start(crate::binary(), data, &["--config", config.to_str().unwrap()]).unwrap()
@@ -119,6 +123,34 @@ async fn old_backups_return_the_recorded_responses() {
         old.playback(&server).assert_responses("reads", Versions::Ignored);
         old.assert_usable(server).terminate().unwrap();
     }
+}
+
+/// An older node has no method of the present internal protocols.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_folder_is_not_upgraded_while_an_older_node_runs() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let seed = listener.local_addr().unwrap().to_string();
+    let refuse = async || tonic::Status::unimplemented("").into_http::<axum::body::Body>();
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let older = axum::serve(listener, axum::Router::new().fallback(refuse));
+    let older = tokio::spawn(older.with_graceful_shutdown(async move { drop(stopped.await) }).into_future());
+
+    let old = OldInstallation::unpack(fixtures().join("989ac2f9")).await;
+    let catalogue = || std::fs::read(old.path("data/meta/CATALOGUE")).ok();
+    let before = catalogue();
+    let data = old.path("data");
+    let arguments =
+        ["node", "--data", data.to_str().unwrap(), "--port", "0", "--peer-port", "0", "--seed", &seed];
+    let mut node = flotilla_tests::process::Service::spawn(command(crate::binary(), &arguments)).unwrap();
+    let step = format!("{seed}: the node runs an older version: stop all nodes and routers");
+    let probe = async || node.log().contains(&step).then_some(());
+    eventually("the node names the step", Duration::from_secs(60), probe).await.unwrap();
+    assert_eq!(catalogue(), before);
+
+    drop(stop);
+    older.await.unwrap().unwrap();
+    node.ready_line().unwrap();
+    assert_ne!(catalogue(), before);
 }
 
 /// The writes after the backup of version 0.1.0.

@@ -150,8 +150,7 @@ impl Client {
             }
         };
         let mut intended_writes: Vec<IntendedWrite> = keys.iter().map(intended).collect();
-        let counter =
-            (self.work.has_increments && variant % 2 == 1).then(|| format!("{COUNTER_PREFIX}{value:x}"));
+        let counter = (variant % 2 == 1).then(|| format!("{COUNTER_PREFIX}{value:x}"));
         let patch = |intended: &IntendedWrite| v1::Patch {
             key: Some(wire_key(intended.key)),
             set: set.clone().into_iter().chain(second.clone().zip(Some(api::int(value as i64)))).collect(),
