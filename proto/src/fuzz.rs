@@ -363,14 +363,13 @@ mod tests {
             forms: true,
             ..Default::default()
         };
-        let term = shard::TextTerm { word: "some".into(), edits: 1 };
-        let clauses = vec![shard::TextClause { terms: vec![term.clone()], weight: 0.5, forms: vec![term] }];
-        let request = shard::TextStatsRequest {
-            field: "t".into(),
+        let source = shard::StatsSource {
+            name: "t".into(),
+            words: vec![shard::Word { text: "some".into(), ..Default::default() }],
             expand: vec![expansion],
-            clauses,
             ..Default::default()
         };
+        let request = shard::TextStatsRequest { sources: vec![source], ..Default::default() };
         seed("text_stats", 24, &|| request.encode_to_vec());
         let query = v1::TextQuery { field: "t".into(), query: "some te".into(), ..Default::default() };
         let query = v1::TextQuery { prefix_last: true, fuzzy_edits: 2, ..query };

@@ -32,7 +32,7 @@ const FILES: [&str; 11] = [
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
 const QDRANT_FILES: [&str; 3] = ["qdrant/points.proto", "qdrant/health.proto", "qdrant/snapshots.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
-const SHARED: [&str; 20] = [
+const SHARED: [&str; 19] = [
     ".flotilla.peer.v2",
     ".flotilla.shard.v2.CallResult.read_response",
     ".flotilla.shard.v2.EncodedRead.request",
@@ -42,7 +42,6 @@ const SHARED: [&str; 20] = [
     ".flotilla.shard.v2.TablePage.data",
     ".flotilla.shard.v2.SearchResponse.records",
     ".flotilla.shard.v2.Records.records",
-    ".flotilla.shard.v2.RecordsIf.records",
     ".flotilla.shard.v2.ReplacePart.records",
     ".flotilla.v1.FilePiece.data",
     ".flotilla.v1.PatchRequest.table",

@@ -22,9 +22,6 @@ pub(super) async fn term_stats(
     read_terms: ReadTerms<'_>,
 ) -> Result<shard::TextStatsResponse, ApiError> {
     let text = request.shared_text.and_then(|shared| shared.0);
-    if request.sources.is_empty() && text.is_none() {
-        return Err(Violation::new("sources", "is missing: upgrade a router from before 0.2.0").into());
-    }
     check_max("sources", "fields", TEXT_FIELDS_MAX, request.sources.len())?;
     let spec = replica.spec();
     let mut memory = Reservation::empty();
@@ -63,7 +60,7 @@ pub(super) async fn term_stats(
     // The router keeps the words of all partitions.
     let terms = sources.iter().flat_map(|source| &source.expansions).flat_map(|terms| &terms.words);
     RequestAccount::reserve_for_response(terms.map(|term| size_of_val(term) + term.word.len()).sum())?;
-    Ok(shard::TextStatsResponse { log_index, sources, ..Default::default() })
+    Ok(shard::TextStatsResponse { log_index, sources })
 }
 
 /// The router has applied the limits.

@@ -421,7 +421,6 @@ impl shard_server::Shard for ShardService {
         }
         let parts =
             parts_from_wire(request.with_payload, &request.fields, request.with_vectors).map_err(invalid)?;
-        let then_by_count = request.then_by.len() as u32;
         let page = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
@@ -439,7 +438,6 @@ impl shard_server::Shard for ShardService {
             more: page.has_more,
             log_index: page.at,
             positions: page.positions,
-            then_by_count,
             table: page.table,
         }))
     }

@@ -47,22 +47,18 @@ fn set_expiry(records: &mut [Record], ttl_ms: u64) -> Result<(), Violation> {
     Ok(())
 }
 
-fn upsert_if(
-    command: shard::RecordsIf,
-    checked: Option<CheckedRecords>,
-) -> Result<ConvertedWrite, Violation> {
-    let shard::RecordsIf { records, mode, indexes: positions, ttl_ms, condition: filter } = command;
-    check_max("records", "records", BATCH_MAX, records.len())?;
-    check_positions(&positions, records.len())?;
+fn upsert(command: shard::Records, checked: Option<CheckedRecords>) -> Result<ConvertedWrite, Violation> {
+    let shard::Records { records, mode, indexes: positions, ttl_ms, condition: filter } = command;
     let mode = write_mode_from_wire(mode)?;
     let mut batch = RecordBatch::from_wire(&records, checked)?;
     set_expiry(&mut batch.records, ttl_ms)?;
     let filter = filter.map(filter_from_wire).transpose()?;
-    // A plain upsert also uses this message if it has a time to live.
-    let conditions = (filter.is_some() || mode != WriteMode::Upsert).then(|| {
+    let mut conditions = None;
+    if filter.is_some() || mode != WriteMode::Upsert {
+        check_positions(&positions, records.len())?;
         let by_row = batch.records.iter().map(|record| condition(mode, record)).collect();
-        UpsertConditions { by_row, filter, ..UpsertConditions::default() }
-    });
+        conditions = Some(UpsertConditions { by_row, filter, ..UpsertConditions::default() });
+    }
     Ok(ConvertedWrite { write: WriteOperation::Upsert(batch, conditions), positions })
 }
 
@@ -101,10 +97,12 @@ fn check_positions(positions: &[u32], items: usize) -> Result<(), Violation> {
 /// Estimates the work to convert, check and encode a command.
 pub(super) fn work(command: &Command) -> usize {
     match command {
-        Command::Upsert(shard::Records { records }) | Command::UpsertIf(shard::RecordsIf { records, .. }) => {
+        Command::Upsert(shard::Records { records, condition: None, .. }) => {
             records.iter().map(|record| record_work(record)).sum()
         }
-        Command::Delete(_) | Command::Patch(_) => command.encoded_len() * 10,
+        Command::Delete(_) | Command::Patch(shard::Patches { condition: None, change: None, .. }) => {
+            command.encoded_len() * 10
+        }
         // A filter must be compiled.
         _ => command.encoded_len() * 500,
     }
@@ -116,15 +114,10 @@ pub(super) fn write_from_wire(
     checked: Option<CheckedRecords>,
 ) -> Result<ConvertedWrite, Violation> {
     let write = match command {
-        Some(Command::Upsert(shard::Records { records })) => {
-            WriteOperation::Upsert(RecordBatch::from_wire(&records, checked)?, None)
-        }
+        Some(Command::Upsert(command)) => return upsert(command, checked),
         Some(Command::Delete(list)) => WriteOperation::Delete(keys_from_wire(list.keys)?),
         Some(Command::DeleteFilter(filter)) => WriteOperation::DeleteFilter(filter_from_wire(filter)?),
-        Some(Command::UpsertIf(command) | Command::UpsertMatching(command)) => {
-            return upsert_if(command, checked);
-        }
-        Some(Command::Patch(command) | Command::Change(command)) => return patch(command),
+        Some(Command::Patch(command)) => return patch(command),
         Some(Command::PatchMatching(command)) => patch_matching(command)?,
         Some(Command::Replace(_) | Command::History(_)) => {
             return Err(Violation::new("command", "cannot be a step"));

@@ -127,23 +127,20 @@ impl NodeQuery {
             return Err(Violation::new("search.recommend", "is only supported by routers"));
         }
         let effort = check_search_effort(search)?;
-        let counts_locally = request.counts_terms || request.unweighted.is_some();
         let ranking = match (request.terms.take(), search.sample_seed) {
             (Some(terms), _) => Ranking::Terms(Arc::new(term_query_from_wire(terms, spec)?)),
             (None, Some(seed)) => Ranking::Sample(seed),
-            (None, None) => {
-                let sums_squares = request.sum_squares.is_some();
-                let vector =
-                    request.unweighted.take().or(request.sum_squares.take()).or(search.vector.take());
-                let name = std::mem::take(&mut search.vector_name);
-                Ranking::Nearest { name, vector: vector_from_wire("vector", vector)?, sums_squares }
-            }
+            (None, None) => Ranking::Nearest {
+                name: std::mem::take(&mut search.vector_name),
+                vector: vector_from_wire("vector", search.vector.take())?,
+                sums_squares: request.sums_squares,
+            },
         };
         let without = request.without.drain(..).map(|key| key_from_wire("without", Some(key)));
         Ok(NodeQuery {
             ranking,
             effort,
-            counts_locally,
+            counts_locally: request.counts_locally,
             limit: search.limit.unwrap_or(LIMIT_DEFAULT),
             score_threshold: search.score_threshold,
             without: without.collect::<Result<_, _>>()?,
@@ -183,21 +180,14 @@ impl NodeQuery {
             Effort::Exact => search.exact = true,
         }
         request.without = self.without.iter().map(key_to_wire).collect();
+        request.counts_locally = self.counts_locally;
         match self.ranking {
             Ranking::Nearest { name, vector, sums_squares } => {
                 search.vector_name = name;
-                // Older nodes reject the first two fields, instead of computing other scores.
-                let field = match (self.counts_locally, sums_squares) {
-                    (true, _) => &mut request.unweighted,
-                    (false, true) => &mut request.sum_squares,
-                    (false, false) => &mut search.vector,
-                };
-                *field = Some(vector_to_wire(vector));
+                search.vector = Some(vector_to_wire(vector));
+                request.sums_squares = sums_squares;
             }
-            Ranking::Terms(terms) => {
-                request.terms = Some(term_query_to_wire(&terms));
-                request.counts_terms = self.counts_locally;
-            }
+            Ranking::Terms(terms) => request.terms = Some(term_query_to_wire(&terms)),
             Ranking::Sample(seed) => search.sample_seed = Some(seed),
         }
     }

@@ -74,7 +74,7 @@ macro_rules! local_messages {
     ($($shared:ident),*) => {$(
         impl prost::Message for $shared {
             fn encode_raw(&self, _: &mut impl BufMut) {
-                // An older node would ignore this field, and so a row filter too.
+                // The encoding would lose the content, such as a row filter.
                 assert_eq!(*self, $shared::default(), "a request was sent without `encode_shared`");
             }
 

@@ -76,7 +76,7 @@ pub struct WriteRequest {
     /// a sync or the server sends it, so it is not a step
     #[prost(bool, tag = "17")]
     pub is_automatic: bool,
-    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 14")]
+    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 7, 8, 9, 14")]
     pub command: ::core::option::Option<write_request::Command>,
 }
 /// Nested message and enum types in `WriteRequest`.
@@ -89,22 +89,12 @@ pub mod write_request {
         Delete(super::super::super::v1::KeyList),
         #[prost(message, tag = "5")]
         DeleteFilter(super::super::super::v1::Filter),
-        #[prost(message, tag = "6")]
-        UpsertIf(super::RecordsIf),
         #[prost(message, tag = "7")]
         Patch(super::Patches),
         #[prost(message, tag = "8")]
         PatchMatching(super::super::super::v1::PatchMatching),
         #[prost(message, tag = "9")]
         Replace(super::ReplaceStep),
-        /// Separate commands, so that a node without support for conditions and changes rejects them instead of ignoring them.
-        ///
-        /// with a condition
-        #[prost(message, tag = "11")]
-        UpsertMatching(super::RecordsIf),
-        /// with a condition or a change
-        #[prost(message, tag = "12")]
-        Change(super::Patches),
         #[prost(message, tag = "14")]
         History(super::HistoryStep),
     }
@@ -201,7 +191,7 @@ pub struct TimelineResponse {
     /// the hashes of some keys that a branch has added, each with its log index
     #[prost(btree_map = "fixed64, uint64", tag = "11")]
     pub new_keys: ::prost::alloc::collections::BTreeMap<u64, u64>,
-    /// the time of the cluster; 0: unknown
+    /// the time of the cluster
     #[prost(uint64, tag = "12")]
     pub now_ms: u64,
     /// a clock has jumped around `selected_ms`, so the times of the writes near it are unreliable
@@ -283,7 +273,8 @@ pub struct Origin {
     pub first_index: u64,
     #[prost(uint64, tag = "4")]
     pub time_ms: u64,
-    /// The id of the first collection in the line of its parent. Empty: it has no parent. Absent: from an older version.
+    /// The id of the first collection in the line of its parent. Empty: it has no parent.
+    /// Absent in some stored entries: derive it from `ancestors`.
     #[prost(string, optional, tag = "5")]
     pub parent_line: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -426,22 +417,14 @@ pub struct ReplaceSettle {
     #[prost(bool, tag = "1")]
     pub is_retry: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {
     /// encoded flotilla.v1.Record messages; the router forwards them without decoding
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-}
-/// A conditional upsert, or one with a time to live. It is a separate command, so that a node without support for it rejects it
-/// instead of ignoring the condition.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecordsIf {
-    /// encoded flotilla.v1.Record messages
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(enumeration = "super::super::v1::WriteMode", tag = "2")]
     pub mode: i32,
-    /// index of each record in the request of the client
+    /// with a mode or a condition: index of each record in the request of the client
     #[prost(uint32, repeated, tag = "3")]
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     /// time to live in milliseconds for records without expires_at_ms; 0: none
@@ -612,7 +595,7 @@ pub struct CallResult {
     /// ticket of the call
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
-    /// of a read. Absent: the node has not run it, for example because its version is older
+    /// of a read. Absent: the node has not run it
     #[prost(message, optional, tag = "5")]
     pub cost: ::core::option::Option<super::super::v1::RequestCost>,
     /// Absent: the response of a read is too large for the stream.
@@ -663,22 +646,15 @@ pub struct SearchRequest {
     /// log index of the view to search; 0: the current state
     #[prost(uint64, tag = "5")]
     pub view: u64,
-    /// with search.text: the form of `terms` for older versions
-    #[prost(message, optional, tag = "6")]
-    pub scoring: ::core::option::Option<TextScoring>,
-    /// A full-text search. With this field or `unweighted`, search.text is an empty message unless `scoring` is set, so that
-    /// older nodes reject the request.
+    /// instead of search.vector: a full-text search
     #[prost(message, optional, tag = "7")]
     pub terms: ::core::option::Option<TermQuery>,
-    /// `terms` has no statistics: the partition counts them, within search.statistics_filter
+    /// The partition counts the statistics of `terms` or of a sparse vector itself, within search.statistics_filter.
     #[prost(bool, tag = "8")]
-    pub counts_terms: bool,
-    /// Instead of search.vector: the partition multiplies its values by their inverse document frequencies, counted in the same way.
-    #[prost(message, optional, tag = "9")]
-    pub unweighted: ::core::option::Option<crate::vector_message::VectorMessage>,
-    /// Instead of search.vector, so that older nodes reject it: a Euclidean multi-vector of a query with `sum_squares`.
-    #[prost(message, optional, tag = "10")]
-    pub sum_squares: ::core::option::Option<crate::vector_message::VectorMessage>,
+    pub counts_locally: bool,
+    /// for a Euclidean multi-vector: see flotilla.v1.QueryRequest.sum_squares
+    #[prost(bool, tag = "9")]
+    pub sums_squares: bool,
     /// the node may omit hits that are probably not among the best of the collection
     #[prost(bool, tag = "11")]
     pub is_share: bool,
@@ -706,7 +682,7 @@ pub struct SearchBatchRequest {
     #[prost(message, repeated, tag = "4")]
     pub other_targets: ::prost::alloc::vec::Vec<Target>,
 }
-/// Partition by partition. The caller requests missing responses alone: older nodes ignore `other_targets`, and others can decline.
+/// Partition by partition. The caller requests missing responses alone, because a node can decline `other_targets`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchResponse {
     #[prost(message, repeated, tag = "1")]
@@ -831,63 +807,17 @@ pub struct Word {
     #[prost(uint64, tag = "3")]
     pub records: u64,
 }
-/// The words of a full-text query in one field and their weights, as older versions send and expect them.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TextScoring {
-    /// one for each word of the query
-    #[prost(message, repeated, tag = "1")]
-    pub clauses: ::prost::alloc::vec::Vec<TextClause>,
-    /// mean number of words in the field of a record, over all partitions
-    #[prost(double, tag = "2")]
-    pub mean_length: f64,
-}
-/// A word of the query and the words that it matches.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TextClause {
-    #[prost(message, repeated, tag = "1")]
-    pub terms: ::prost::alloc::vec::Vec<TextTerm>,
-    /// inverse document frequency over all partitions
-    #[prost(double, tag = "2")]
-    pub weight: f64,
-    /// words before stemming; none of them has a stem in `terms`
-    #[prost(message, repeated, tag = "3")]
-    pub forms: ::prost::alloc::vec::Vec<TextTerm>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TextTerm {
-    #[prost(string, tag = "1")]
-    pub word: ::prost::alloc::string::String,
-    /// edit distance from the word of the query
-    #[prost(uint32, tag = "2")]
-    pub edits: u32,
-}
 /// Requests the text statistics of one partition. The router adds them up before the search.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextStatsRequest {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<Target>,
-    /// with `expand` and `clauses`: the form of `sources` for older versions
-    #[prost(string, tag = "2")]
-    pub field: ::prost::alloc::string::String,
-    /// words to expand: list the terms that match them
-    #[prost(message, repeated, tag = "3")]
-    pub expand: ::prost::alloc::vec::Vec<TextExpansion>,
-    /// clauses to count: return the number of records that contain one of their words
-    #[prost(message, repeated, tag = "4")]
-    pub clauses: ::prost::alloc::vec::Vec<TextClause>,
     /// log index of the view to read; 0: the current state
     #[prost(uint64, tag = "5")]
     pub view: u64,
-    /// Instead of field: the name of a sparse vector. The response counts the records with it, and those with each of `indices`.
-    #[prost(string, tag = "6")]
-    pub vector: ::prost::alloc::string::String,
-    /// ascending
-    #[prost(uint32, repeated, tag = "7")]
-    pub indices: ::prost::alloc::vec::Vec<u32>,
-    /// Replaces the fields 2 to 4, 6 and 7. A node that predates it rejects a request without them.
     #[prost(message, repeated, tag = "8")]
     pub sources: ::prost::alloc::vec::Vec<StatsSource>,
-    /// with `sources`: count only the records that match
+    /// count only the records that match
     #[prost(message, optional, tag = "9")]
     pub filter: ::core::option::Option<super::super::v1::Filter>,
     #[prost(message, optional, tag = "10")]
@@ -951,19 +881,7 @@ pub struct TextStatsResponse {
     /// log index of the view
     #[prost(uint64, tag = "1")]
     pub log_index: u64,
-    /// live records with at least one word in the field
-    #[prost(uint64, tag = "2")]
-    pub records: u64,
-    /// sum of the text lengths of these records, in words
-    #[prost(uint64, tag = "3")]
-    pub words: u64,
-    /// for each clause: live records that contain one of its words
-    #[prost(uint64, repeated, tag = "4")]
-    pub containing: ::prost::alloc::vec::Vec<u64>,
-    /// for each word to expand: the terms that match it
-    #[prost(message, repeated, tag = "5")]
-    pub expansions: ::prost::alloc::vec::Vec<ExpandedTerms>,
-    /// for each source of the request; replaces the fields 2 to 5
+    /// for each source of the request
     #[prost(message, repeated, tag = "6")]
     pub sources: ::prost::alloc::vec::Vec<SourceStats>,
 }
@@ -1103,7 +1021,7 @@ pub struct ScanRequest {
     pub then_by: ::prost::alloc::vec::Vec<super::super::v1::SortField>,
     #[prost(message, optional, tag = "16")]
     pub shared_filter: ::core::option::Option<crate::shared_query::SharedFilter>,
-    /// return records before this key. The router also checks it, for older nodes
+    /// return records before this key
     #[prost(message, optional, tag = "17")]
     pub before: ::core::option::Option<super::super::v1::Key>,
     /// Return a table instead of records: with a schema as an IPC stream, a record batch, and without one the types of the rows.
@@ -1124,10 +1042,7 @@ pub struct ScanResponse {
     /// with order_by: the encoded sort position of each record
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub positions: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// number of further fields in the order; 0 from a node that ignores them
-    #[prost(uint32, tag = "5")]
-    pub then_by_count: u32,
-    /// instead of records; absent without rows, and from a node that ignores table_schema
+    /// instead of records; absent without rows
     #[prost(message, optional, tag = "6")]
     pub table: ::core::option::Option<TablePage>,
 }
@@ -1355,21 +1270,9 @@ pub struct LeaseRequest {
     /// steps of admitted requests that ran without a reservation; charged first
     #[prost(uint64, tag = "4")]
     pub overdrawn: u64,
-    /// instead of `wanted` and `overdrawn`, which older leaders count as requests
-    #[prost(message, optional, tag = "5")]
-    pub model_tokens: ::core::option::Option<ModelTokenLease>,
-}
-/// The same for max_model_tokens_per_minute.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ModelTokenLease {
-    /// the limit in the configuration of the router
-    #[prost(uint64, tag = "1")]
-    pub per_minute: u64,
-    #[prost(uint64, tag = "2")]
-    pub wanted: u64,
-    /// tokens that models have read beyond the estimates
-    #[prost(uint64, tag = "3")]
-    pub overdrawn: u64,
+    /// The limit in the configuration of the router. If present, all numbers of the call are model tokens instead of requests.
+    #[prost(uint64, optional, tag = "5")]
+    pub model_tokens_per_minute: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseResponse {
@@ -1379,14 +1282,12 @@ pub struct LeaseResponse {
     /// if nothing was granted: time until requests are available, in milliseconds
     #[prost(uint64, tag = "2")]
     pub retry_after_ms: u64,
+    /// absent for model tokens
     #[prost(message, optional, tag = "3")]
     pub limits: ::core::option::Option<super::super::v1::TenantLimits>,
     /// requests reserved by all routers in the last minute
     #[prost(uint64, tag = "4")]
     pub last_minute: u64,
-    /// the numbers are model tokens instead of requests
-    #[prost(bool, tag = "5")]
-    pub counts_model_tokens: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeRequest {
@@ -1431,7 +1332,7 @@ pub struct NodeResponse {
     /// absent if the node keeps its replicas open
     #[prost(message, optional, tag = "10")]
     pub closed: ::core::option::Option<ClosedPartitions>,
-    /// the time of the cluster, in milliseconds since 1970; 0: unknown
+    /// the time of the cluster, in milliseconds since 1970
     #[prost(uint64, tag = "11")]
     pub time_ms: u64,
     /// the slow nodes, each with its reason

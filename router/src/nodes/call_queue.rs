@@ -97,9 +97,11 @@ impl CallQueue {
     /// call, which the node meters and schedules for its caller.
     pub(crate) fn admit(&self, write: &shard::WriteRequest) -> Option<SemaphorePermit<'_>> {
         let is_cheap = match &write.command {
-            None | Some(Command::Upsert(_) | Command::UpsertIf(_) | Command::Delete(_)) => true,
+            None | Some(Command::Upsert(shard::Records { condition: None, .. }) | Command::Delete(_)) => true,
             // The cost of a patch depends on the stored record.
-            Some(Command::Patch(list)) => list.patches.len() == 1,
+            Some(Command::Patch(shard::Patches { patches, condition: None, change: None, .. })) => {
+                patches.len() == 1
+            }
             Some(_) => false,
         };
         let bytes = is_cheap.then(|| write.encoded_len()).filter(|bytes| *bytes <= CALL_BYTES_MAX)?;

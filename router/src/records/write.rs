@@ -272,7 +272,7 @@ async fn apply_restricted(
         has_own_condition: request.filter.as_ref() != restriction.filter(),
     };
     request.filter = restricted::add_conditions(change, request.filter, restriction, &placement.spec).await?;
-    // The message of a plain upsert has no condition.
+    // The restriction is a condition, and so changes the hash of the write.
     checked.is_plain = false;
     let mut outcome = apply(router, placement, request, checked, deadline).await?;
     rules.apply(&mut outcome.conflicts, restriction, context).await?;
@@ -315,7 +315,7 @@ pub(super) async fn apply(
     }
     // Keys depend on all records, but derived vectors only on those that the caller may read.
     let read_context = ReadContext { options: &request.read, ..read_context };
-    let mut pending = PendingWrite::new(request.action.change, request.filter, is_plain);
+    let mut pending = PendingWrite::new(request.action.change, request.filter);
     let mut derivation = (!placement.spec.embeddings.is_empty()).then(Derivation::default);
     if let Some(derivation) = &mut derivation {
         derivation.has_computed_vectors = has_computed_vectors;

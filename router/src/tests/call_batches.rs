@@ -54,7 +54,7 @@ impl TestQueue {
         };
         let record = record(n).field("padding", "x".repeat(padding));
         let records = vec![record_to_wire(record).encode_to_vec().into()];
-        let command = Some(Command::Upsert(shard::Records { records }));
+        let command = Some(Command::Upsert(shard::Records { records, ..Default::default() }));
         let write = shard::WriteRequest { target: Some(target), command, ..Default::default() };
         self.queue.write(write, timeout).await
     }

@@ -481,7 +481,6 @@ impl Shard for FakeNode {
             more: rest.next().is_some(),
             log_index,
             positions: places,
-            then_by_count: message.then_by.len() as u32,
             ..Default::default()
         }))
     }

@@ -31,7 +31,7 @@ const CONDITION_WORK: usize = 50_000;
 /// The properties of a valid write that determine how the router sends it.
 #[derive(Default)]
 pub(crate) struct CheckedWrite {
-    /// Whether it is an upsert without a condition, a mode or an expiry time.
+    /// Whether it is an upsert without a condition, a mode or an expiry time. The hash depends on it.
     pub(crate) is_plain: bool,
     /// Whether the keys are known to need no conversion.
     pub(crate) has_stored_keys: bool,

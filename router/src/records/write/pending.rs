@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_model::action::Change;
+use flotilla_model::action::{Change, WriteMode};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
@@ -30,16 +30,14 @@ pub(super) type WritePart = (PartitionId, Vec<usize>);
 pub(super) struct PendingWrite {
     pub(super) change: Change,
     filter: Option<Arc<Filter>>,
-    /// See [`CheckedWrite::is_plain`](super::check::CheckedWrite::is_plain).
-    is_plain: bool,
     /// The position of each item in the request.
     positions: Vec<u32>,
 }
 
 impl PendingWrite {
-    pub(super) fn new(change: Change, filter: Option<Arc<Filter>>, is_plain: bool) -> PendingWrite {
+    pub(super) fn new(change: Change, filter: Option<Arc<Filter>>) -> PendingWrite {
         let positions = (0..).take(change.item_count().unwrap_or(0)).collect();
-        PendingWrite { change, filter, is_plain, positions }
+        PendingWrite { change, filter, positions }
     }
 
     /// Adds the derived vectors.
@@ -95,29 +93,23 @@ impl PendingWrite {
         (has_change || self.filter.is_some()).then(|| self.command(&[]).encoded_len())
     }
 
-    /// Encodes these items. Options have their own commands, so that an older node rejects them instead of
-    /// ignoring them.
+    /// Encodes these items.
     pub(super) fn command(&self, items: &[usize]) -> Command {
         let filter = self.filter.as_deref().map(filter_to_wire);
         match &self.change {
             Change::Upsert { records, mode, ttl_ms } => {
-                let records = select(records, items, Bytes::clone);
-                if self.is_plain {
-                    return Command::Upsert(shard::Records { records });
-                }
-                let indexes = select(&self.positions, items, u32::clone);
-                let batch = shard::RecordsIf {
-                    records,
+                let can_conflict = filter.is_some() || *mode != WriteMode::Upsert;
+                Command::Upsert(shard::Records {
+                    records: select(records, items, Bytes::clone),
                     mode: *mode as i32,
-                    indexes,
+                    indexes: if can_conflict {
+                        select(&self.positions, items, u32::clone)
+                    } else {
+                        Vec::new()
+                    },
                     ttl_ms: *ttl_ms,
                     condition: filter,
-                };
-                if batch.condition.is_some() {
-                    Command::UpsertMatching(batch)
-                } else {
-                    Command::UpsertIf(batch)
-                }
+                })
             }
             Change::Delete(keys) => Command::Delete(v1::KeyList { keys: select(keys, items, key_to_wire) }),
             // A node rejects the default, which is an empty message.
@@ -130,16 +122,14 @@ impl PendingWrite {
                         shard::TextHashes { by_vector: batch.text_hashes.get(position)?.clone() },
                     ))
                 });
-                let has_options = filter.is_some() || batch.change.is_some();
-                let list = shard::Patches {
+                Command::Patch(shard::Patches {
                     patches: select(&batch.patches, items, borrowed_patch_to_wire),
                     text_hashes: hashes.collect(),
                     indexes,
                     condition: filter,
                     change: batch.change.as_ref().map(change_to_wire),
                     is_fill: batch.is_fill,
-                };
-                if has_options { Command::Change(list) } else { Command::Patch(list) }
+                })
             }
             Change::PatchMatching(edit) => {
                 let (set, unset) = edit_to_wire(edit.clone());

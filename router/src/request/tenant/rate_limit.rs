@@ -51,12 +51,8 @@ impl LeaseClient<'_> {
         let LeaseClient { fanout, member, deadline } = self;
         let tenant = member.tenant.clone();
         let class = member.class.name().to_owned();
-        let message = if limit == TenantLimit::ModelTokens {
-            let model_tokens = Some(shard::ModelTokenLease { per_minute, wanted, overdrawn });
-            shard::LeaseRequest { tenant, class, wanted: 0, overdrawn: 0, model_tokens }
-        } else {
-            shard::LeaseRequest { tenant, class, wanted, overdrawn, model_tokens: None }
-        };
+        let model_tokens_per_minute = (limit == TenantLimit::ModelTokens).then_some(per_minute);
+        let message = shard::LeaseRequest { tenant, class, wanted, overdrawn, model_tokens_per_minute };
         deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, rpc!(lease))).await
     }
 }
@@ -130,8 +126,8 @@ impl BudgetState {
 
     /// The router has requested `extra` units beyond the usual reservation, for one large call.
     fn apply_lease(&mut self, response: &shard::LeaseResponse, extra: u64, now: Instant) {
-        if !response.counts_model_tokens {
-            self.per_minute = response.limits.as_ref().map_or(0, |limits| limits.max_requests_per_minute);
+        if let Some(limits) = &response.limits {
+            self.per_minute = limits.max_requests_per_minute;
         }
         self.leased += response.granted;
         // The bucket remains, so that each further failure does not start with a full one.
@@ -280,7 +276,6 @@ mod tests {
             retry_after_ms: wait.as_millis() as u64,
             limits: Some(limits_to_wire(limits)),
             last_minute: 0,
-            counts_model_tokens: false,
         }
     }
 
@@ -335,7 +330,7 @@ mod tests {
     fn large_call_waits_for_its_missing_tokens_and_blocks_no_small_one() {
         let start = Instant::now();
         let mut state = BudgetState { per_minute: 6_000, ..BudgetState::default() };
-        let partial = shard::LeaseResponse { granted: 999, counts_model_tokens: true, ..Default::default() };
+        let partial = shard::LeaseResponse { granted: 999, ..Default::default() };
         state.apply_lease(&partial, 2_999, start);
         assert_eq!(state.take(3_000, start), Some(Err(Duration::from_millis(20_250))));
         assert_eq!(state.take(999, start), Some(Ok(())));

@@ -95,7 +95,7 @@ pub(super) fn term_query(
     let search = request.search.as_ref().unwrap();
     let Some(wire) = request.terms.clone() else { return Ok(None) };
     let mut query = term_query_from_wire(wire, &placement.spec).unwrap();
-    if request.counts_terms {
+    if request.counts_locally {
         let (records, _) = node.matching(placement, partition, search.statistics_filter.clone())?;
         for field in 0..query.fields.len() {
             let words = query.words(field).map(word_to_wire).collect();
@@ -164,7 +164,7 @@ pub(super) fn text_stats(
     log_index: u64,
 ) -> shard::TextStatsResponse {
     let sources = request.sources.into_iter().map(|source| field_stats(spec, source, records)).collect();
-    shard::TextStatsResponse { log_index, sources, ..Default::default() }
+    shard::TextStatsResponse { log_index, sources }
 }
 
 fn field_stats(spec: &CollectionSpec, source: shard::StatsSource, records: &[Record]) -> shard::SourceStats {

@@ -229,7 +229,6 @@ impl Meta for FakeNode {
             retry_after_ms: wait.as_millis() as u64,
             limits: Some(limits_to_wire(&limits)),
             last_minute: *total,
-            counts_model_tokens: false,
         }))
     }
 

@@ -104,16 +104,22 @@ impl FakeNode {
         let records_before = store.records.len();
         let affected = match message.command.unwrap() {
             _ if !is_new => 0,
-            Command::Upsert(batch) => {
-                batch.records.iter().try_for_each(|record| store.put(record))?;
-                batch.records.len()
+            Command::Replace(_)
+            | Command::History(_)
+            | Command::Upsert(shard::Records { condition: Some(_), .. })
+            | Command::Patch(
+                shard::Patches { condition: Some(_), .. } | shard::Patches { change: Some(_), .. },
+            ) => {
+                return Err(Status::unimplemented("not supported by the fake node"));
             }
-            Command::UpsertIf(batch) => {
+            Command::Upsert(batch) => {
                 let requested = batch.records.len();
-                for (record, place) in batch.records.iter().zip(&batch.indexes) {
+                for (n, record) in batch.records.iter().enumerate() {
                     match store.conflict(record, batch.mode()) {
                         None => store.put(record)?,
-                        Some(conflict) => conflicts.push(v1::Conflict { index: *place, ..conflict }),
+                        Some(conflict) => {
+                            conflicts.push(v1::Conflict { index: batch.indexes[n], ..conflict })
+                        }
                     }
                 }
                 requested - conflicts.len()
@@ -137,9 +143,6 @@ impl FakeNode {
             Command::PatchMatching(matching) => {
                 let edit = edit_from_wire("m", matching.set, matching.unset).map_err(invalid)?;
                 matching_records.iter().filter(|record| store.edit(&record.key, &edit)).count()
-            }
-            Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) | Command::History(_) => {
-                return Err(Status::unimplemented("not supported by the fake node"));
             }
             Command::DeleteFilter(_) => {
                 matching_records.iter().filter(|r| store.records.remove(&r.key).is_some()).count()

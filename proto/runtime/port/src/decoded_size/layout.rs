@@ -17,11 +17,10 @@ const SHARED_BYTES: usize = 32;
 const WORD_BYTES: usize = 8;
 
 /// Lists whose elements the server decodes one at a time, with the type of these elements.
-const RECORD_LISTS: [(&str, &str); 6] = [
+const RECORD_LISTS: [(&str, &str); 5] = [
     (".flotilla.v1.UpsertRequest.records", ".flotilla.v1.Record"),
     (".flotilla.v1.ReplaceRequest.records", ".flotilla.v1.Record"),
     (".flotilla.shard.v2.Records.records", ".flotilla.v1.Record"),
-    (".flotilla.shard.v2.RecordsIf.records", ".flotilla.v1.Record"),
     (".flotilla.shard.v2.ReplacePart.records", ".flotilla.v1.Record"),
     (".qdrant.UpsertPoints.points", ".qdrant.PointStruct"),
 ];
