@@ -73,7 +73,7 @@ impl SingleNode {
 
     fn upsert(&self, key: u64) -> Option<shard::WriteRequest> {
         let records = vec![record_to_wire(Record::new(key)).encode_to_vec().into()];
-        let command = Some(Command::Upsert(shard::Records { records }));
+        let command = Some(Command::Upsert(shard::Records { records, ..Default::default() }));
         Some(shard::WriteRequest { target: Some(self.target.clone()), command, ..Default::default() })
     }
 

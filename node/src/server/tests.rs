@@ -178,7 +178,8 @@ impl TestCluster {
 
     async fn write(&self, leader: usize, key: u64) -> u64 {
         let records = vec![record_to_wire(Record::new(Key::Number(key))).encode_to_vec().into()];
-        let command = Some(shard::write_request::Command::Upsert(shard::Records { records }));
+        let command =
+            Some(shard::write_request::Command::Upsert(shard::Records { records, ..Default::default() }));
         let target = Some(self.target.clone());
         let request = shard::WriteRequest { target, command, ..Default::default() };
         let response = self.members[leader].shard.clone().write(request).await.unwrap();

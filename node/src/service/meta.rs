@@ -378,20 +378,23 @@ impl meta_server::Meta for MetaService {
 
     async fn lease(&self, request: Request<shard::LeaseRequest>) -> RpcResult<shard::LeaseResponse> {
         let timeout = time_left(&request);
-        let shard::LeaseRequest { tenant, class, wanted, overdrawn, model_tokens } = request.into_inner();
+        let shard::LeaseRequest { tenant, class, wanted, overdrawn, model_tokens_per_minute } =
+            request.into_inner();
         check_tenant("tenant", &tenant).map_err(invalid)?;
         let class = TenantClass::from_name("class", &class).map_err(invalid)?;
-        let (mut granted, limits) =
-            with_timeout(timeout, self.node.meta.lease(&tenant, class, wanted, overdrawn)).await?;
-        if let Some(shard::ModelTokenLease { per_minute, wanted, overdrawn }) = model_tokens {
-            granted = self.node.meta.lease_model_tokens(&tenant, per_minute, wanted, overdrawn)?;
-        }
+        let meta = &self.node.meta;
+        let (granted, limits) = if let Some(per_minute) = model_tokens_per_minute {
+            (meta.lease_model_tokens(&tenant, per_minute, wanted, overdrawn)?, None)
+        } else {
+            let (granted, limits) =
+                with_timeout(timeout, meta.lease(&tenant, class, wanted, overdrawn)).await?;
+            (granted, Some(limits_to_wire(&limits)))
+        };
         Ok(Response::new(shard::LeaseResponse {
             granted: granted.count,
             retry_after_ms: u64::try_from(granted.retry_after.as_millis()).unwrap_or(u64::MAX),
-            limits: Some(limits_to_wire(&limits)),
+            limits,
             last_minute: granted.last_minute,
-            counts_model_tokens: model_tokens.is_some(),
         }))
     }
 
