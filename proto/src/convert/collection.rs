@@ -254,7 +254,6 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
             _ if spec.strategy == Strategy::SERVER_DEFAULT => v1::Strategy::Unspecified.into(),
             Strategy::ConsistentHash => v1::Strategy::ConsistentHash.into(),
             Strategy::Range { .. } => v1::Strategy::Range.into(),
-            // Versions without support for the delimiter do not know this strategy and reject it.
             Strategy::ShardKey { .. } => v1::Strategy::ShardKey.into(),
         },
         split_points: match &spec.strategy {

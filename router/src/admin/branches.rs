@@ -200,13 +200,7 @@ async fn try_create(
     let committed =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(commit_branch)).await;
     // After any other error, the change can still be applied.
-    let rejections = [
-        Code::Aborted,
-        Code::AlreadyExists,
-        Code::InvalidArgument,
-        Code::ResourceExhausted,
-        Code::Unimplemented,
-    ];
+    let rejections = [Code::Aborted, Code::AlreadyExists, Code::InvalidArgument, Code::ResourceExhausted];
     if committed.as_ref().is_err_and(|status| rejections.contains(&status.code())) {
         fork.discard().await;
     }
@@ -534,7 +528,7 @@ pub(crate) async fn promote(
 }
 
 /// Deletes a collection so that an undo can restore it, and returns the moment for that. Returns `None` and
-/// changes nothing if the collection keeps no history, or if a leader of 0.2.0 has not activated it yet.
+/// changes nothing if the collection keeps no history.
 pub(super) async fn hide(
     router: &Router,
     placement: &PinnedPlacement,
@@ -549,10 +543,8 @@ pub(super) async fn hide(
     let time_ms = router.fanout.cluster_time(deadline).await? + 1;
     let displaced =
         Some(shard::Displacement { epoch: 0, ..displacement(placement, "delete_collection", time_ms) });
-    match set_name(router, shard::SetNameRequest { displaced, ..Default::default() }, None, deadline).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        result => result.map(|()| Some(moment_before_removal(router, Some(placement.id)))),
-    }
+    set_name(router, shard::SetNameRequest { displaced, ..Default::default() }, None, deadline).await?;
+    Ok(Some(moment_before_removal(router, Some(placement.id))))
 }
 
 /// Commits a restore in the place of a collection, so that an undo can bring that one back. Changes nothing
@@ -583,8 +575,6 @@ pub(crate) async fn restore_over(
         )),
         displaced: Some(shard::Displacement { epoch: 0, ..displacement(&replaced, "restore", time_ms) }),
     };
-    match router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(commit_branch)).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(()),
-        result => finish_change(router, result, None, deadline).await,
-    }
+    let result = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(commit_branch)).await;
+    finish_change(router, result, None, deadline).await
 }

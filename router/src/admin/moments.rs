@@ -285,9 +285,7 @@ pub(crate) async fn take_all(router: &Router, ids: Vec<CollectionId>) {
         if let Err(status) = deadline.enforce(take(router, id, deadline)).await {
             tracing::debug!(collection = %id, error = status.message(), "cannot take a moment");
             let is_deleted = router.placement.map().is_some_and(|map| map.collection_by_id(id).is_none());
-            if !is_deleted
-                && !matches!(status.code(), Code::NotFound | Code::FailedPrecondition | Code::Unimplemented)
-            {
+            if !is_deleted && !matches!(status.code(), Code::NotFound | Code::FailedPrecondition) {
                 router.moments.request(id);
             }
         }
@@ -402,10 +400,7 @@ async fn moment_at(
     let before_ms = time_ms.saturating_sub(ROUNDING_MS_MAX).max(aliased_ms);
     let request = shard::TimelineRequest { before_ms, selected_ms: time_ms, ..Default::default() };
     let partitions = timelines(router, placement, &request, deadline).await?;
-    let now_ms = match partitions.iter().map(|partition| partition.value.now_ms).max() {
-        None | Some(0) => router.fanout.cluster_time(deadline).await?,
-        Some(now_ms) => now_ms,
-    };
+    let now_ms = partitions.iter().map(|partition| partition.value.now_ms).max().unwrap_or(0);
     let now = partitions.iter().map(|partition| partition.value.last_write_ms).fold(now_ms, u64::max);
     if time_ms > now + CLOCK_SKEW_MS_MAX {
         let reason = format!("is in the future: it is now {}", format_time(now));

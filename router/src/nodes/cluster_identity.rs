@@ -70,7 +70,6 @@ impl ClusterIdentity {
         if clusters.is_empty() {
             return Err(no_answer(&errors));
         }
-        clusters.retain(|(_, cluster)| !cluster.is_empty());
         let first = clusters.first().map(|(_, cluster)| cluster.clone());
         if clusters.iter().any(|(_, cluster)| Some(cluster) != first.as_ref()) {
             return Err(conflict(&clusters));
@@ -89,9 +88,10 @@ impl ClusterIdentity {
         let followed = self.followed.lock().clone()?;
         let answers =
             futures::future::join_all(addresses.iter().map(|address| self.request_state(address))).await;
-        let clusters = addresses.iter().zip(answers).filter_map(|(address, answer)| {
-            Some((address.clone(), answer.ok()?.cluster)).filter(|(_, cluster)| !cluster.is_empty())
-        });
+        let clusters = addresses
+            .iter()
+            .zip(answers)
+            .filter_map(|(address, answer)| Some((address.clone(), answer.ok()?.cluster)));
         let clusters: Vec<(String, String)> = clusters.collect();
         let foreign = clusters.iter().filter(|(_, cluster)| *cluster != followed).count();
         (foreign > members).then(|| ConnectionFailure {
@@ -120,8 +120,7 @@ impl ClusterIdentity {
     /// the router does not send requests to this address until a node of the followed cluster answers there.
     pub(crate) fn accepts(&self, address: &str, node: &shard::NodeResponse) -> bool {
         let followed = self.followed.lock().clone();
-        let is_foreign =
-            !node.cluster.is_empty() && followed.as_ref().is_some_and(|cluster| *cluster != node.cluster);
+        let is_foreign = followed.as_ref().is_some_and(|cluster| *cluster != node.cluster);
         if self.pool.set_foreign(address, is_foreign) && is_foreign {
             tracing::warn!(
                 address,

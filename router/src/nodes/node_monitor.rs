@@ -203,7 +203,6 @@ impl NodeMonitor {
             let mut meta = MetaClient::new(self.pool.connection(&via.address).ok()?.relayed_to(node.id)?);
             let call = meta.node(request.clone());
             let answer = Deadline::after(RESPONSE_TIMEOUT).enforce(call).await.ok()?.into_inner();
-            // A node of an earlier version answers such a call itself.
             (answer.node == node.id.0).then_some((via, answer))
         };
         let Some((via, answer)) = relayed.await else {
@@ -226,7 +225,7 @@ impl NodeMonitor {
         match Deadline::after(RESPONSE_TIMEOUT).enforce(meta.node(request.clone())).await {
             Ok(response) => {
                 let answer = response.into_inner();
-                let is_same_node = answer.node == 0 || answer.node == node.id.0;
+                let is_same_node = answer.node == node.id.0;
                 // An outdated DNS entry can lead to the node that now has this IP address.
                 if !is_same_node
                     && map.node(NodeId(answer.node)).is_some_and(|other| other.address != address)

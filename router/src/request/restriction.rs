@@ -2,8 +2,8 @@
 //!
 //! `RecordRequest::restrict` adds the row filter to the filter of each request, and rejects requests that
 //! name a hidden field. The other functions cover the data that no filter selects: records by key, statistics
-//! of words, and the fields of returned records. Nodes receive only ordinary filters, so their caches and
-//! their older versions cannot miss a restriction.
+//! of words, and the fields of returned records. Nodes receive only ordinary filters, so their caches
+//! cannot miss a restriction.
 
 use std::borrow::Cow;
 

@@ -250,7 +250,7 @@ mod tests {
             .action
     }
 
-    /// Older routers compute these hashes, and a retry can reach either version.
+    /// Nodes store these hashes, and a retry can follow an upgrade.
     #[test]
     fn hash_covers_keys_as_sent_and_expressions_as_parsed() {
         let key = v1::Key { kind: Some(v1::key::Kind::Text("42".into())) };

@@ -78,7 +78,7 @@ struct ClusterState {
     /// The request bucket of each tenant, and the number of granted requests.
     buckets: Mutex<BTreeMap<String, (TokenBucket, u64)>>,
     began: tokio::time::Instant,
-    /// Id of the cluster; empty: the nodes do not send it.
+    /// Id of the cluster.
     id: Mutex<String>,
 }
 
@@ -95,6 +95,11 @@ struct Inner {
     kill: Mutex<Option<oneshot::Sender<()>>>,
     /// Notified when a hanging call is dropped.
     pub cancelled: Notify,
+}
+
+/// The router does not retry a moment after this error.
+fn no_history() -> Status {
+    ApiError::FailedPrecondition("the fake node has no history".to_owned()).into()
 }
 
 struct NotifyOnDrop<'a>(&'a Notify);
@@ -121,7 +126,7 @@ impl FakeNode {
             limits: Mutex::new(TenantClass::Default.limits()),
             buckets: Mutex::default(),
             began: tokio::time::Instant::now(),
-            id: Mutex::default(),
+            id: Mutex::new("fake".to_owned()),
         };
         FakeNode::with_cluster(id, Arc::new(common))
     }
@@ -225,6 +230,10 @@ impl FakeNode {
             .route_service("/flotilla.shard.v2.Shard/{*rest}", shard)
             .route_service("/flotilla.shard.v2.Writes/{*rest}", WritesServer::new(self.clone()))
             .route_service("/flotilla.shard.v2.Meta/{*rest}", MetaServer::new(self.clone()))
+            .route(
+                "/flotilla.shard.v2.Backups/{*rest}",
+                axum::routing::post(async || no_history().into_http::<axum::body::Body>()),
+            )
     }
 
     pub(crate) fn serve<I, IO>(&self, incoming: I) -> tokio::task::JoinHandle<()>
@@ -375,11 +384,11 @@ impl Shard for FakeNode {
         &self,
         _: Request<shard::TimelineRequest>,
     ) -> Result<Response<shard::TimelineResponse>, Status> {
-        Err(Status::unimplemented("the fake node has no history"))
+        Err(no_history())
     }
 
     async fn fork(&self, _: Request<shard::ForkRequest>) -> Result<Response<shard::ForkResponse>, Status> {
-        Err(Status::unimplemented("the fake node has no history"))
+        Err(no_history())
     }
 
     async fn search_batch(
@@ -457,6 +466,10 @@ impl Shard for FakeNode {
         let (mut records, log_index) = self.matching(&placement, partition, message.filter.clone())?;
         if !message.key_prefix.is_empty() {
             records.retain(|record| record.key.has_prefix(&message.key_prefix));
+        }
+        if message.before.is_some() {
+            let before = key_from_wire("before", message.before.clone()).unwrap();
+            records.retain(|record| record.key < before);
         }
         let key = |record: &Record| record.key.to_bytes();
         let shard::ScanRequest { order_by, descending, then_by, .. } = &message;

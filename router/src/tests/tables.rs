@@ -1,16 +1,16 @@
-//! Tables from nodes that return only records, like those of version 0.2.0.
+//! Tables that the router builds from the records of several partitions.
 
 use flotilla_table::{Decoder, TableRows};
 
 use super::*;
 
 #[tokio::test]
-async fn router_builds_the_table_for_older_nodes() {
+async fn router_builds_a_sorted_table() {
     let mut harness = TestRouter::new().await;
     let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))), exist_ok: false };
     harness.collections.create(request).await.unwrap();
     harness.records.upsert(upsert((0..100).map(record))).await.unwrap();
-    let table = Some(v1::TableOptions::default());
+    let table = Some(v1::TableOptions { sorted: true, ..Default::default() });
     let request = v1::ScanRequest {
         table,
         before_key: Some(key(60)),

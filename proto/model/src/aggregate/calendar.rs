@@ -64,7 +64,7 @@ impl DateIntervals {
     }
 
     /// Returns whether a partition can have computed a group with this start. In a named zone, the start
-    /// differs if the node has no support for such zones, or another version of their database.
+    /// differs if the node has another version of the database of zones.
     pub(super) fn is_valid_start(&self, start: i64) -> bool {
         // Near the ends of the range, starts saturate.
         let is_checked = matches!(self.zone, Zone::Named(_)) && (i64::MIN / 2..i64::MAX / 2).contains(&start);

@@ -1,7 +1,7 @@
 //! Continues the meter of a request on a node in another process.
 //!
 //! The call names its owner, so that the queues and the memory of the node are fair between the callers of
-//! all routers. The response contains the cost. Older versions ignore both headers.
+//! all routers. The response contains the cost.
 
 use std::future::poll_fn;
 use std::pin::pin;

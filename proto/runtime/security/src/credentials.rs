@@ -61,8 +61,7 @@ pub struct KeyRow {
     pub name: String,
     /// SHA-256 of the secret part, in hexadecimal.
     sha256: String,
-    /// Verifies [derived tokens](crate::derived_token); in hexadecimal. Only keys of a cluster have one, so
-    /// that older servers can still read the files that `flotilla keys` writes.
+    /// Verifies [derived tokens](crate::derived_token); in hexadecimal. Only keys of a cluster have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) public_key: Option<String>,
     /// In a copy of a key of a cluster: the [`KEY_ORIGIN_ENTRY`] of that cluster.

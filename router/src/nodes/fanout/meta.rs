@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 use super::retry_decision::{RetryDecision, is_not_received, is_unresponsive, status_for_caller};
 use super::{Attempt, Fanout, ROUND_PAUSE, ResponseSlot};
 use crate::nodes::backoff::Backoff;
-use crate::nodes::deadline::{Deadline, now_ms};
+use crate::nodes::deadline::Deadline;
 use crate::nodes::node_channel::NodeChannel;
 
 /// Whether a call may be sent again when the outcome of the first attempt is unknown.
@@ -47,9 +47,7 @@ impl Fanout {
     pub(crate) async fn cluster_time(&self, deadline: Deadline) -> Result<u64, Status> {
         let request = shard::NodeRequest { only_time: true, ..Default::default() };
         let call = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
-        let time_ms = self.meta(deadline, ResendPolicy::Always, request, call).await?.time_ms;
-        // Nodes of version 0.2.0 do not report it.
-        Ok(if time_ms == 0 { now_ms() } else { time_ms })
+        Ok(self.meta(deadline, ResendPolicy::Always, request, call).await?.time_ms)
     }
 
     async fn call_meta_leader<'a>(

@@ -45,7 +45,6 @@ use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::Status;
 
-use self::node_page::check_range;
 pub(crate) use self::node_page::{RecordPosition, check_page, starting_after};
 use self::table::NodePages;
 pub use self::table::plan;
@@ -332,7 +331,6 @@ impl ScanState {
                         Some(pages) => pages.run(value, last),
                         None => check_page(value, last, is_ordered),
                     };
-                    let run = run.and_then(|run| check_range(run, &self.request.action));
                     let run = run.map_err(|error| {
                         Status::from(ApiError::Internal(format!("partition {id}: {error}")))
                     })?;

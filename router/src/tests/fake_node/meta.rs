@@ -15,6 +15,7 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::FakeNode;
+use crate::nodes::deadline::now_ms;
 
 fn unsupported<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("the fake node does not implement this"))
@@ -29,11 +30,15 @@ impl Meta for FakeNode {
         unsupported()
     }
 
+    /// Only deletes a collection, and keeps no history of it.
     async fn set_name(
         &self,
-        _: Request<shard::SetNameRequest>,
+        r: Request<shard::SetNameRequest>,
     ) -> Result<Response<shard::SetNameResponse>, Status> {
-        unsupported()
+        let id = r.into_inner().displaced.unwrap().collection_id.parse().unwrap();
+        let name = self.map().collection_by_id(id).unwrap().spec.name.clone();
+        self.delete(Request::new(v1::DeleteCollectionRequest { name, ..Default::default() })).await?;
+        Ok(Response::new(shard::SetNameResponse { epoch: self.map().epoch.0 }))
     }
 
     async fn plan(&self, _: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
@@ -80,8 +85,12 @@ impl Meta for FakeNode {
     async fn node(&self, _: Request<shard::NodeRequest>) -> Result<Response<shard::NodeResponse>, Status> {
         let _ = self.0.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
         let cluster = self.0.common.id.lock().clone();
-        let node = if cluster.is_empty() { 0 } else { self.0.id.0 };
-        Ok(Response::new(shard::NodeResponse { cluster, node, ..Default::default() }))
+        Ok(Response::new(shard::NodeResponse {
+            cluster,
+            node: self.0.id.0,
+            time_ms: now_ms(),
+            ..Default::default()
+        }))
     }
 
     async fn scale(&self, _: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use flotilla_meter as meter;
 use flotilla_model::Violation;
-use flotilla_model::action::Scan;
 use flotilla_model::record::Key;
 use flotilla_proto::convert::{decode_key, key_to_wire};
 use flotilla_proto::shard;
@@ -52,28 +51,6 @@ pub(crate) fn check_page(
         return Err(Violation::new("page", "is empty, but is not the last one"));
     }
     Ok(run)
-}
-
-/// Checks that all keys have the prefix. Other keys come from a node version without support for prefixes.
-/// Also removes the records from `before_key` on, which older nodes return.
-pub(super) fn check_range(
-    mut run: FetchedRecords<RecordPosition, Bytes>,
-    scan: &Scan,
-) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
-    if let Some(end) = scan.before_key.clone().map(RecordPosition::Key) {
-        while run.records.pop_back_if(|(position, _)| *position >= end).is_some() {
-            run.more = false;
-        }
-    }
-    let prefix = scan.key_prefix.as_deref().unwrap_or_default();
-    if prefix.is_empty() || run.records.iter().all(|(position, _)| has_prefix(position, prefix)) {
-        return Ok(run);
-    }
-    Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
-}
-
-fn has_prefix(position: &RecordPosition, prefix: &str) -> bool {
-    matches!(position, RecordPosition::Key(key) if key.has_prefix(prefix))
 }
 
 /// Returns the request for the records after `last`.

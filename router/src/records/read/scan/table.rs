@@ -5,7 +5,7 @@
 //!
 //! The nodes build the pages, and the router passes them on. Each page takes the place of its last record in
 //! the merge. The router builds the pages from records only if it must merge single rows or remove hidden
-//! fields, or if a node is too old.
+//! fields.
 
 use std::sync::Arc;
 
@@ -54,7 +54,6 @@ pub(super) struct NodePages {
     /// The limit of the next calls.
     pub rows_per_call: u32,
     rows: u64,
-    has_old_node: bool,
 }
 
 impl NodePages {
@@ -65,7 +64,6 @@ impl NodePages {
         last: Option<&RecordPosition>,
     ) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
         let mut run = FetchedRecords { more: false, ..FetchedRecords::default() };
-        self.has_old_node |= !response.records.is_empty();
         let Some(page) = response.table else { return Ok(run) };
         let position = match response.positions.pop() {
             Some(position) => RecordPosition::Opaque(position),
@@ -101,7 +99,6 @@ impl TableScan {
     async fn open(
         router: &Router,
         mut request: RecordRequest<Scan>,
-        uses_nodes: bool,
         deadline: Deadline,
     ) -> Result<TableScan, Status> {
         if !request.action.next.is_empty() {
@@ -120,7 +117,7 @@ impl TableScan {
         state.read_partitions = options.schema.is_empty().then(Default::default);
         state.cursors = Some(state.open(placement.clone()).await?);
         let partitions = state.cursors.as_ref().map_or(1, |cursors| cursors.called.max(1)) as u64;
-        if uses_nodes && !has_hidden && (partitions == 1 || !is_sorted) {
+        if !has_hidden && (partitions == 1 || !is_sorted) {
             state.node_pages = Some(NodePages::default());
         }
         let rows = if options.split_rows == 0 { SPLIT_ROWS_DEFAULT } else { options.split_rows.into() };
@@ -158,7 +155,7 @@ impl TableScan {
         }
         coverage.warnings.append(&mut self.coverage.warnings);
         self.coverage = coverage;
-        if page.state_changed || self.has_old_node() {
+        if page.state_changed {
             return Ok(None);
         }
         self.rows =
@@ -171,10 +168,6 @@ impl TableScan {
         let mut pages = self.build_pages(&page.records).map_err(invalid)?;
         reserve_records(&mut pages)?;
         Ok(Some(pages))
-    }
-
-    fn has_old_node(&self) -> bool {
-        self.state.node_pages.as_ref().is_some_and(|pages| pages.has_old_node)
     }
 
     fn build_pages(&self, mut records: &[Bytes]) -> Result<Vec<Bytes>, Violation> {
@@ -305,14 +298,10 @@ pub(super) async fn stream(
     router: Arc<Router>,
     request: RecordRequest<Scan>,
 ) -> Result<BoxStream<'static, Result<passed::ScanResponse, Status>>, Status> {
-    let mut uses_nodes = true;
     for _ in 0..ATTEMPTS_MAX {
-        let open = |deadline| TableScan::open(&router, request.clone(), uses_nodes, deadline);
+        let open = |deadline| TableScan::open(&router, request.clone(), deadline);
         let mut scan = router.run_part(open).await?;
-        let Some(pages) = scan.start(&router).await? else {
-            uses_nodes &= !scan.has_old_node();
-            continue;
-        };
+        let Some(pages) = scan.start(&router).await? else { continue };
         let first = futures::stream::iter(scan.responses(pages));
         let rest = futures::stream::try_unfold((router, scan), async |(router, mut scan)| {
             if scan.is_over {
@@ -369,18 +358,14 @@ pub async fn plan(
         moment = moments::pin(router, &placement, deadline).await?;
         request.collection = format!("{}@{moment}", placement.spec.name);
     }
-    let mut uses_nodes = true;
     'attempts: for _ in 0..ATTEMPTS_MAX {
-        let mut scan = TableScan::open(router, request.clone(), uses_nodes, deadline).await?;
+        let mut scan = TableScan::open(router, request.clone(), deadline).await?;
         let mut shape = TableShape::default();
         let split_rows = if split_rows == 0 { SPLIT_ROWS_DEFAULT } else { split_rows.into() };
         let mut boundaries =
             Boundaries { keys: Vec::new(), split_rows, split_bytes: SPLIT_BYTES_MAX, rows: 0, bytes: 0 };
         while !scan.is_over {
-            let Some(pages) = scan.page(router, deadline).await? else {
-                uses_nodes &= !scan.has_old_node();
-                continue 'attempts;
-            };
+            let Some(pages) = scan.page(router, deadline).await? else { continue 'attempts };
             add_shapes(&mut shape, &pages).await?;
             if let (Some(RecordPosition::Key(last)), false) = (&scan.state.last, scan.is_over) {
                 boundaries.offer(last, &shape);
