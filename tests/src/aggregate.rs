@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::aggregate::{
-    Aggregation, AggregationKind, Datum, DistinctMode, Group, Groups, NamedAggregation, PartialAggregation,
-    PartialResult, truncate_chars,
+    Aggregation, AggregationKind, Datum, Group, Groups, NamedAggregation, PartialAggregation, PartialResult,
+    truncate_chars,
 };
 use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_model::record::{Payload, visit_values};
@@ -37,11 +37,8 @@ fn tally(records: &[&Payload], aggregation: &Aggregation) -> PartialAggregation 
                     PartialAggregation::Quantiles(quantiles) => {
                         datum.number().into_iter().for_each(|n| quantiles.add(n))
                     }
-                    PartialAggregation::Distinct(distinct) => {
-                        datum.hash().into_iter().for_each(|hash| distinct.add(hash, DistinctMode::Estimated))
-                    }
-                    PartialAggregation::ExactDistinct(distinct) => {
-                        datum.hash().into_iter().for_each(|hash| distinct.add(hash, DistinctMode::Exact))
+                    PartialAggregation::Distinct(distinct, mode) => {
+                        datum.hash().into_iter().for_each(|hash| distinct.add(hash, *mode))
                     }
                     PartialAggregation::Groups(_) => {
                         aggregation.groups_of(datum, &mut |name| {

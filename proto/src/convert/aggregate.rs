@@ -353,12 +353,10 @@ fn result_to_wire(
                 relative_error: quantiles.relative_error(),
             })
         }
-        (PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct), _) => {
-            result::Kind::Cardinality(result::Cardinality {
-                value: distinct.count(),
-                relative_error: distinct.relative_error(),
-            })
-        }
+        (PartialAggregation::Distinct(distinct, _), _) => result::Kind::Cardinality(result::Cardinality {
+            value: distinct.count(),
+            relative_error: distinct.relative_error(),
+        }),
         (PartialAggregation::Groups(groups), _) => {
             let groups = aggregation.insert_empty_groups(groups, budget)?;
             result::Kind::Buckets(buckets_to_wire(aggregation, groups, kind, budget)?)

@@ -36,7 +36,7 @@ impl Collector<'_> {
                     }
                 }
                 metered::each(20, counters)
-                    .map(|counter| PartialAggregation::of_distinct(counter, mode))
+                    .map(|counter| PartialAggregation::Distinct(counter, mode))
                     .collect()
             }
             Accumulators::Groups(groups) => {

@@ -21,7 +21,7 @@ const REGISTERS: usize = 1 << PRECISION;
 const RANK_MAX: usize = 64 - PRECISION as usize + 1;
 
 /// The number of values from which a counter estimates. All calls for one counter use the same mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DistinctMode {
     /// Estimates above [`EXACT_MAX`].
     Estimated,

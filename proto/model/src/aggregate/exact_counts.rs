@@ -3,7 +3,7 @@
 
 use flotilla_meter as meter;
 
-use super::{NamedAggregation, PartialAggregation};
+use super::{DistinctMode, NamedAggregation, PartialAggregation};
 use crate::Violation;
 use crate::limits::DISTINCT_VALUES_MAX;
 
@@ -29,7 +29,7 @@ pub fn check_exact_counts(
 fn find_estimate(aggregations: &[NamedAggregation], results: &[PartialAggregation]) -> Option<(String, u64)> {
     meter::charge(10 + 5 * results.len());
     aggregations.iter().zip(results).find_map(|(named, result)| match result {
-        PartialAggregation::ExactDistinct(counter) if counter.relative_error() > 0.0 => {
+        PartialAggregation::Distinct(counter, DistinctMode::Exact) if counter.relative_error() > 0.0 => {
             Some((named.name.clone(), counter.count()))
         }
         PartialAggregation::Groups(groups) => {
@@ -48,12 +48,15 @@ mod tests {
 
     use super::*;
     use crate::aggregate::distinct::hash;
-    use crate::aggregate::{Aggregation, AggregationKind, DistinctCounter, DistinctMode, PartialResult};
+    use crate::aggregate::{Aggregation, AggregationKind, DistinctCounter, PartialResult};
 
     fn partition_result(values: Range<u64>) -> PartialResult {
         let mut counter = DistinctCounter::default();
         values.for_each(|value| counter.add(hash(0, &value.to_le_bytes()), DistinctMode::Exact));
-        PartialResult { records: 0, aggregations: vec![PartialAggregation::ExactDistinct(counter)] }
+        PartialResult {
+            records: 0,
+            aggregations: vec![PartialAggregation::Distinct(counter, DistinctMode::Exact)],
+        }
     }
 
     #[test]
@@ -72,7 +75,7 @@ mod tests {
         let encoded = partition_result(0..10_000).encode().unwrap();
         merged.merge(PartialResult::decode(&encoded, &aggregations).unwrap()).unwrap();
         assert_eq!(check_exact_counts(&aggregations, &merged.aggregations), Ok(()));
-        let PartialAggregation::ExactDistinct(counter) = &merged.aggregations[0] else { panic!() };
+        let PartialAggregation::Distinct(counter, _) = &merged.aggregations[0] else { panic!() };
         assert_eq!((counter.count(), counter.relative_error()), (limit, 0.0));
 
         merged.merge(partition_result(limit..limit + 1)).unwrap();
@@ -81,8 +84,9 @@ mod tests {
         assert!(error.starts_with("aggregations.users.exact: about 10"), "{error}");
         assert!(error.contains("the limit of an exact count is 1000000"), "{error}");
 
-        let estimated = vec![PartialAggregation::Distinct(DistinctCounter::default())];
-        let of_older_node = PartialResult { records: 0, aggregations: estimated }.encode().unwrap();
-        assert!(PartialResult::decode(&of_older_node, &aggregations).is_err());
+        let estimated =
+            vec![PartialAggregation::Distinct(DistinctCounter::default(), DistinctMode::Estimated)];
+        let other_mode = PartialResult { records: 0, aggregations: estimated }.encode().unwrap();
+        assert!(PartialResult::decode(&other_mode, &aggregations).is_err());
     }
 }

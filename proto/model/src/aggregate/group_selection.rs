@@ -30,7 +30,7 @@ impl GroupMetric {
             (PartialAggregation::Quantiles(quantiles), AggregationKind::Percentiles(percents)) => {
                 Value::Float(quantiles.values(percents).first().copied()?)
             }
-            (PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct), _) => {
+            (PartialAggregation::Distinct(distinct, _), _) => {
                 return Some(count(distinct.count()));
             }
             _ => return None,

@@ -14,7 +14,7 @@ use crate::charged_sort;
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
 /// Version of the encoding between nodes and routers.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// The partial result of one aggregation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,12 +24,9 @@ pub enum PartialAggregation {
     /// Result of percentiles.
     Quantiles(Quantiles),
     /// Result of a cardinality.
-    Distinct(DistinctCounter),
+    Distinct(DistinctCounter, DistinctMode),
     /// Result of terms, ranges or histograms.
     Groups(Groups),
-    /// Result of an exact cardinality. A separate variant, so that the router rejects the estimate of an
-    /// older node.
-    ExactDistinct(DistinctCounter),
 }
 
 /// Groups of records.
@@ -87,20 +84,12 @@ impl PartialAggregation {
             AggregationKind::Metric(_) => PartialAggregation::Moments(Moments::default()),
             AggregationKind::Percentiles(_) => PartialAggregation::Quantiles(Quantiles::default()),
             AggregationKind::Cardinality(mode) => {
-                PartialAggregation::of_distinct(DistinctCounter::default(), *mode)
+                PartialAggregation::Distinct(DistinctCounter::default(), *mode)
             }
             AggregationKind::Terms { .. }
             | AggregationKind::Ranges(_)
             | AggregationKind::Histogram(_)
             | AggregationKind::DateHistogram(_) => PartialAggregation::Groups(Groups::default()),
-        }
-    }
-
-    /// Returns the result of a cardinality with this mode.
-    pub fn of_distinct(counter: DistinctCounter, mode: DistinctMode) -> PartialAggregation {
-        match mode {
-            DistinctMode::Estimated => PartialAggregation::Distinct(counter),
-            DistinctMode::Exact => PartialAggregation::ExactDistinct(counter),
         }
     }
 
@@ -114,11 +103,8 @@ impl PartialAggregation {
             (PartialAggregation::Quantiles(mine), PartialAggregation::Quantiles(theirs)) => {
                 mine.merge(&theirs)
             }
-            (PartialAggregation::Distinct(mine), PartialAggregation::Distinct(theirs)) => {
-                mine.merge(&theirs, DistinctMode::Estimated)
-            }
-            (PartialAggregation::ExactDistinct(mine), PartialAggregation::ExactDistinct(theirs)) => {
-                mine.merge(&theirs, DistinctMode::Exact)
+            (PartialAggregation::Distinct(mine, mode), PartialAggregation::Distinct(theirs, _)) => {
+                mine.merge(&theirs, *mode)
             }
             (PartialAggregation::Groups(mine), PartialAggregation::Groups(theirs)) => mine.merge(theirs)?,
             _ => return Err(ResultMismatch),
@@ -132,9 +118,7 @@ impl PartialAggregation {
             + match self {
                 PartialAggregation::Moments(moments) => moments.bytes(),
                 PartialAggregation::Quantiles(quantiles) => quantiles.bytes(),
-                PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct) => {
-                    distinct.bytes()
-                }
+                PartialAggregation::Distinct(distinct, _) => distinct.bytes(),
                 PartialAggregation::Groups(groups) => groups.list.iter().map(Group::bytes).sum(),
             }
     }
@@ -147,13 +131,8 @@ impl PartialAggregation {
             PartialAggregation::Quantiles(quantiles) => {
                 matches!(aggregation.kind, AggregationKind::Percentiles(_)) && quantiles.is_valid()
             }
-            PartialAggregation::Distinct(distinct) => {
-                aggregation.kind == AggregationKind::Cardinality(DistinctMode::Estimated)
-                    && distinct.is_valid(DistinctMode::Estimated)
-            }
-            PartialAggregation::ExactDistinct(distinct) => {
-                aggregation.kind == AggregationKind::Cardinality(DistinctMode::Exact)
-                    && distinct.is_valid(DistinctMode::Exact)
+            PartialAggregation::Distinct(distinct, mode) => {
+                aggregation.kind == AggregationKind::Cardinality(*mode) && distinct.is_valid(*mode)
             }
             PartialAggregation::Groups(groups) => {
                 aggregation.makes_groups()
