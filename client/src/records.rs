@@ -390,9 +390,6 @@ impl Client {
             .call_first_reachable(message, preference, None, rpc!(services::records, scan_stream))
             .await?;
         let start = responses.try_next().await?.unwrap_or_default().table;
-        if start.is_empty() {
-            return Err(Error::new(ErrorKind::FixRequest, "the server does not return tables; upgrade it"));
-        }
         let first = RecordBatch::new_empty(read_schema(&start).map_err(Error::invalid_response)?);
         let state = (responses, Decoder::default(), start);
         let batches = stream::try_unfold(state, async |(mut responses, mut decoder, mut data)| {

@@ -111,7 +111,7 @@ impl Lease {
         match self.request(PORT_REQUEST).await {
             Some(Notice::Listening(port)) => Ok(port),
             Some(Notice::Failed(reason)) => bail!(reason),
-            _ => bail!("cannot open a port: the server of this folder has stopped, or has an older version"),
+            _ => bail!("cannot open a port: the server of this folder has stopped"),
         }
     }
 

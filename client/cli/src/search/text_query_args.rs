@@ -132,11 +132,7 @@ impl TextQueryArgs {
 
     /// Applies the options that `--text` and `--highlight` share.
     fn plain_query(&self, text: &str) -> TextQuery {
-        let query = match self.text_fields.as_slice() {
-            // Routers of older versions accept only this form.
-            [WeightedField { path, weight: None }] => TextQuery::new(path, text),
-            fields => TextQuery::in_fields(fields.iter().map(SearchedField::from), text),
-        };
+        let query = TextQuery::in_fields(self.text_fields.iter().map(SearchedField::from), text);
         if self.keep_stop_words { query.keep_stop_words() } else { query }
     }
 

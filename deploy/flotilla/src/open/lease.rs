@@ -31,8 +31,7 @@ pub(super) enum Notice {
         /// `None` on Windows.
         socket: Option<String>,
         pid: u32,
-        /// The names of the allowed models. Older servers have none.
-        #[serde(default)]
+        /// The names of the allowed models.
         models: Vec<String>,
     },
     Listening(LoopbackPort),
