@@ -10,6 +10,7 @@ from pathlib import Path
 import yaml
 
 import manifests
+import stop_all
 from report import raise_findings
 from schemas import Schemas
 from suite import IS_LONG
@@ -487,6 +488,8 @@ def run(report):
     report.check("chart: bootstrap of a cluster", check_bootstrap, helm)
     report.check("chart: fewer shard nodes than the minimum", check_scale_in_policy, helm)
     report.check("chart: operator", check_operator, helm)
+    # Helm 4 would also ask the stub of the API server for its schemas.
+    report.check("chart: an upgrade stops all pods of another protocol", stop_all.check, there[0][1])
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)

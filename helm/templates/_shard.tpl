@@ -34,11 +34,19 @@
 {{/* The field `replicas` of the StatefulSet. It is empty if possible: the operator owns the field, and Helm would report a conflict or
      restore an old number. But a missing field means 1 in a new set, and in a set from which Helm removes it. */}}
 {{- define "flotilla.replicasField" -}}
+{{- $live := include "flotilla.liveShardSet" . | fromJson }}
+{{- $stopsPods := include "flotilla.hasOtherProtocol" (dict "root" . "component" "shard") }}
 {{- if or (not .Values.operator.enabled) .Values.shard.renderReplicas }}
-{{- include "flotilla.shardReplicas" . }}
+{{- $wanted := include "flotilla.shardReplicas" . | atoi }}
+{{- $present := dig "spec" "replicas" 0 $live | int }}
+{{- /* The scale-in policy would reject the new set only after recreate.yaml has stopped the database. */}}
+{{- if and $stopsPods (lt $wanted $present) }}
+{{- fail (printf "shard.replicas: this upgrade stops all shard nodes, so it cannot lower their number from %d to %d. Lower it in a later upgrade" $present $wanted) }}
+{{- end }}
+{{- $wanted }}
 {{- else }}
-{{- with include "flotilla.liveShardSet" . | fromJson }}
-{{- if or (include "flotilla.claimChanges" $) (not (include "flotilla.operatorOwnsReplicas" .)) }}
+{{- with $live }}
+{{- if or $stopsPods (include "flotilla.claimChanges" $) (not (include "flotilla.operatorOwnsReplicas" .)) }}
 {{- int .spec.replicas }}
 {{- end }}
 {{- else }}

@@ -1,5 +1,29 @@
-{{/* The protection against downgrades. A version is the tag or the digest of an image. Versions such as 1.2.3 are ordered by their
-     numbers, and all others by their first start in the release. */}}
+{{/* Upgrades that cannot roll, and the protection against downgrades. A version is the tag or the digest of an image. Versions such
+     as 1.2.3 are ordered by their numbers, and all others by their first start in the release. */}}
+
+{{/* The version of the internal gRPC packages, as in flotilla.peer.v2. Pods with data have it in the label flotilla/protocol. */}}
+{{- define "flotilla.protocol" -}}
+2
+{{- end -}}
+
+{{/* Not empty if a StatefulSet in the cluster, or one of its pods, has another protocol. Parameter: that of _pod.tpl. */}}
+{{- define "flotilla.hasOtherProtocol" -}}
+{{- $set := printf "%s-%s" (include "flotilla.fullname" .root) .component }}
+{{- $pods := list }}
+{{- with lookup "apps/v1" "StatefulSet" .root.Release.Namespace $set }}
+{{- $pods = append $pods .spec.template }}
+{{- end }}
+{{- range (lookup "v1" "Pod" .root.Release.Namespace "").items }}
+{{- if regexMatch (printf "^%s-[0-9]+$" $set) .metadata.name }}
+{{- $pods = append $pods . }}
+{{- end }}
+{{- end }}
+{{- range $pods }}
+{{- if ne (dig "metadata" "labels" "flotilla/protocol" "" .) (include "flotilla.protocol" .) }}
+{{- "true" }}
+{{- end }}
+{{- end }}
+{{- end -}}
 
 {{/* Parameter: the name of an image. */}}
 {{- define "flotilla.version" -}}

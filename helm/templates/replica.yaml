@@ -22,6 +22,7 @@ spec:
   template:
     metadata:
       labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
+        flotilla/protocol: {{ include "flotilla.protocol" . | quote }}
         {{- include "flotilla.backupLabels" $at | nindent 8 }}
       annotations:
         checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}

@@ -70,6 +70,7 @@ spec:
 {{- $full := include "flotilla.fullname" . -}}
 metadata:
   labels: {{- include "flotilla.podLabels" $at | nindent 4 }}
+    flotilla/protocol: {{ include "flotilla.protocol" . | quote }}
     {{- include "flotilla.backupLabels" $at | nindent 4 }}
   annotations:
     checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}

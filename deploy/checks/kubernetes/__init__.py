@@ -10,7 +10,7 @@ from tools import binary, quiet
 SHORT = [installation.lifecycle]
 LONG = [
     installation.pending_nodes, installation.wrong_storage_class, installation.crash_loop,
-    upgrades.rolling_upgrades, upgrades.rollout_with_dead_node,
+    upgrades.rolling_upgrades, upgrades.upgrade_without_operator, upgrades.rollout_with_dead_node,
     upgrades.downgrades, upgrades.downgrades_with_helm_3, upgrades.downgrade_of_single_node,
     scaling.autoscaling, scaling.several_routers, scaling.operator_kills, scaling.bad_input, scaling.scale_in_guard, scaling.without_operator,
     losses.lost_volume, losses.lost_node_and_zone,

@@ -1,4 +1,4 @@
-"""Rolling upgrades under load, and downgrades."""
+"""The upgrade that stops all nodes, rolling upgrades under load, and downgrades."""
 
 import json
 import re
@@ -33,12 +33,48 @@ def previous_binary():
     return Path(subprocess.check_output([ROOT / ".ci/previous"], text=True).strip())
 
 
-def rolling_upgrades(release):
-    """Each upgrade replaces the image of all pods."""
+def upgrade_from_previous(release, values):
+    """Installs the previous program with its chart, and upgrades it. All pods with data must stop before the first new one starts."""
+    old = release.kubernetes.image(previous_binary())
     release.use_chart(previous_source() / "helm")
-    release.install({"image": {"tag": release.kubernetes.image(previous_binary())}})
+    release.install(values | {"image": {"tag": old}, "replica": {"enabled": True, "replicas": 1}})
     release.use_chart(CHART)
     release.fill(20_000)
+
+    def uids(objects):
+        return {name: one["metadata"]["uid"] for name, one in objects.items()}
+
+    def data_pods():
+        return release.pods() | release.pods("replica")
+
+    def claims():
+        return uids(release.claims() | release.claims("replica"))
+
+    old_pods, old_claims = uids(data_pods()), claims()
+    with steady_load(release):
+        for tag in ("missing", old):
+            error = release.rejected(f"helm upgrade flotilla ./helm --reset-then-reuse-values --set image.tag={tag} --timeout 20s")
+            assert "flotilla-recreate-check" in error or "pre-upgrade" in error, error
+        assert "--stop-pods" in release.documented("kubectl logs job/flotilla-recreate-check --all-containers")
+        assert uids(data_pods()) == old_pods and all(map(is_ready, data_pods().values())), "a wrong image has stopped pods"
+
+    started = time.monotonic()
+    release.upgrade(f"--set image.tag={release.tag}")
+    assert not set(uids(data_pods()).values()) & set(old_pods.values()), "Helm has returned before all old pods have stopped"
+    until(600, "all pods run the new image", lambda: versions(release) == versions(release, "replica") == {release.tag})
+    release.connect()
+    release.settle(3)
+    seconds = round(time.monotonic() - started)
+    assert data_pods().keys() == old_pods.keys() and claims() == old_claims
+    release.verify()
+    assert "ctl scale" in release.rejected(f"kubectl scale statefulset {SHARDS} --replicas 1 --dry-run=server")
+    assert "refusing the downgrade" in release.rejected(f"helm upgrade flotilla ./helm --reset-then-reuse-values --set image.tag={old}")
+    return f"the upgrade from {PREVIOUS} stops all nodes, and takes {seconds} s"
+
+
+def rolling_upgrades(release):
+    """Only the first upgrade stops all nodes. Each upgrade replaces the image of all pods."""
+    first = upgrade_from_previous(release, {})
     seconds = []
     with steady_load(release, WRITE_MS_MAX) as load:
         for number in range(UPGRADES):
@@ -46,7 +82,11 @@ def rolling_upgrades(release):
             release.upgrade_image(f"{release.tag}-{number}")
             seconds.append(round(time.monotonic() - started))
             print(f"        {time.strftime('%H:%M:%S', time.gmtime())} upgrade {number + 1} took {seconds[-1]} s", flush=True)
-    return f"{UPGRADES} upgrades in a row, the first from {PREVIOUS}, in {min(seconds)} to {max(seconds)} s each; {load}"
+    return f"{first}; then {UPGRADES} upgrades in a row, in {min(seconds)} to {max(seconds)} s each; {load}"
+
+
+def upgrade_without_operator(release):
+    return upgrade_from_previous(release, {"operator": {"enabled": False}})
 
 
 def rollout_with_dead_node(release):

@@ -241,6 +241,21 @@ fn dead_node_restarts_first_and_then_blocks_the_rollout() {
 }
 
 #[test]
+fn operator_only_waits_while_an_upgrade_stops_all_pods() {
+    let mut stopping = Observation { database: None, ..healthy(5) };
+    stopping.pods.iter_mut().for_each(|pod| pod.is_terminating = true);
+    let stopped = Observation { pods: Vec::new(), ..stopping.clone() };
+    let pods = (0..5).map(|ordinal| ShardPod { ordinal, ..ShardPod::default() }).collect();
+    let starting = Observation { pods, ..stopped.clone() };
+    for cluster in [stopping, stopped, starting] {
+        for spec in [fixed(5), automatic(3, 9)] {
+            assert_eq!(cluster.next(&spec), Err(Reason::Waiting), "{cluster:?}");
+            assert!(!is_rolled_out(&cluster, &spec));
+        }
+    }
+}
+
+#[test]
 fn rollout_continues_without_metrics() {
     let cluster = Observation { metrics_error: Some("stale".to_owned()), ..outdated(3) };
     assert_eq!(cluster.next(&automatic(3, 9)), Ok(Step::RestartPod(2)));

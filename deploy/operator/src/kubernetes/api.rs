@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
@@ -14,7 +14,6 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::objects::Objects;
 use crate::Decision;
@@ -22,9 +21,7 @@ use crate::Decision;
 /// Name of the operator in events and in managed fields.
 const COMPONENT: &str = "flotilla-operator";
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long Kubernetes may need to detach the pods from a deleted StatefulSet.
-const ORPHAN_TIMEOUT: Duration = Duration::from_secs(120);
-const ORPHAN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The permissions of the operator: verb, API group, resource and subresource. The role in the chart grants
 /// exactly these.
@@ -81,15 +78,25 @@ impl ShardSetApi {
     /// This is the only way to change a claim template.
     ///
     /// # Errors
-    /// If Kubernetes rejects a call, or if the set still exists after 2 minutes.
+    /// If Kubernetes rejects a call.
     pub async fn orphan_pods(&self) -> anyhow::Result<()> {
-        call(self.sets.delete_opt(&self.name, &DeleteParams::orphan())).await?;
-        let deadline = Instant::now() + ORPHAN_TIMEOUT;
+        self.delete_set(&DeleteParams::orphan()).await
+    }
+
+    /// Deletes the StatefulSet, and waits until all its pods have stopped. They stop together, each with its
+    /// grace period. A PodDisruptionBudget does not apply, and the claims remain.
+    ///
+    /// # Errors
+    /// If Kubernetes rejects a call.
+    pub async fn stop_pods(&self) -> anyhow::Result<()> {
+        self.delete_set(&DeleteParams::foreground()).await
+    }
+
+    /// Has no deadline, because the grace period has no limit. The timeout of Helm ends the upgrade.
+    async fn delete_set(&self, params: &DeleteParams) -> anyhow::Result<()> {
+        call(self.sets.delete_opt(&self.name, params)).await?;
         while call(self.sets.get_opt(&self.name)).await?.is_some() {
-            if Instant::now() >= deadline {
-                bail!("the StatefulSet {} still exists {ORPHAN_TIMEOUT:?} after its deletion", self.name);
-            }
-            tokio::time::sleep(ORPHAN_POLL_INTERVAL).await;
+            tokio::time::sleep(DELETION_POLL_INTERVAL).await;
         }
         Ok(())
     }
