@@ -1,6 +1,6 @@
 //! The calls of the operator to the database.
 
-use flotilla_client::{Client, ErrorKind};
+use flotilla_client::Client;
 use flotilla_model::placement::{Node, NodeKind, PlacementMap};
 use flotilla_proto::v1;
 
@@ -12,11 +12,7 @@ use crate::{DatabaseState, Member, MemberState, Recommendation, ScalingStatus};
 pub async fn observe_database(client: &Client, request: v1::OperateRequest) -> Option<DatabaseState> {
     // Without a map, each of the other calls would wait for its timeout.
     let replication_factor_max = client.replication_factor_max().await.ok()?;
-    let status = match client.operate(request).await {
-        // Nodes of version 0.1.0 do not implement Operate.
-        Err(error) if *error.kind() != ErrorKind::Retry => client.status().await.ok(),
-        result => result.ok(),
-    };
+    let status = client.operate(request).await.ok();
     // This map is at least as new as the status, unless the router lags.
     let map = client.describe_only(Vec::new()).await.ok()?;
     let nodes = client.nodes().await.unwrap_or_default();
