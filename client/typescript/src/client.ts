@@ -123,17 +123,14 @@ export class Client {
   }
 
   async #listPages(filter: { prefix?: string }, options?: CallOptions) {
-    let page = await this.call("collections/list", { ...filter, limit: LIST_PAGE_SIZE }, options);
-    if (!page.next_after && page.total > LIST_PAGE_SIZE) {
-      // An older server has no cursor, and all its collections fit into one response.
-      page = await this.call("collections/list", filter, options);
-    }
-    const pages = [page];
-    while (page.next_after) {
-      const after: string = page.next_after;
-      page = await this.call("collections/list", { ...filter, after, page_size: LIST_PAGE_SIZE }, options);
+    const pages: v1.ListCollectionsResponse[] = [];
+    let after = "";
+    do {
+      const request = { ...filter, after, page_size: LIST_PAGE_SIZE };
+      const page = await this.call("collections/list", request, options);
       pages.push(page);
-    }
+      after = page.next_after;
+    } while (after);
     return pages;
   }
 

@@ -8,8 +8,6 @@ const SHOWN_CHARS_MAX = 200;
 
 export function searchResult<P>(response: v1.SearchResponse): SearchResult<P> {
   for (const hit of [response, ...response.groups].flatMap(({ hits }) => hits)) {
-    // Older servers omit the field.
-    hit.passages ??= [];
     // JSON contains an infinite score as text.
     for (const scored of [hit, ...hit.passages]) {
       scored.score = Number(scored.score);

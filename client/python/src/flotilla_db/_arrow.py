@@ -48,9 +48,7 @@ async def _read_message(connection: Connection, timeout: float) -> Any:
         raise _interruption()
     marker, size = _PREFIX.unpack(prefix)
     if marker != _CONTINUATION:
-        raise error_with_code(
-            "unimplemented", "the server does not return tables; upgrade it, or use to_list()"
-        )
+        raise error_with_code("internal", "the response is not a stream of Arrow")
     if not size:
         return None
     metadata = await connection.read(size, timeout)

@@ -252,17 +252,14 @@ class AsyncClient:
         """Returns the names and the aliases of all pages."""
         names: list[str] = []
         aliases: dict[str, str] = {}
-        request = present(prefix=prefix or None, limit=_LIST_PAGE_SIZE)
+        request: Message = {"prefix": prefix, "page_size": _LIST_PAGE_SIZE}
         while True:
             page = await self._caller.call("collections/list", request)
-            if "next_after" not in page and page["total"] > _LIST_PAGE_SIZE:
-                # An older server has no cursor, and all its collections fit into one response.
-                page = await self._caller.call("collections/list", {})
             names += [collection["spec"]["name"] for collection in page["collections"]]
             aliases |= page["aliases"]
-            if not page.get("next_after"):
+            if not page["next_after"]:
                 return names, aliases
-            request = {"prefix": prefix, "after": page["next_after"], "page_size": _LIST_PAGE_SIZE}
+            request = {**request, "after": page["next_after"]}
 
     async def models(self) -> list[str]:
         """Returns the sorted names of the models that the server allows for embeddings and reranking."""

@@ -455,9 +455,6 @@ class AsyncCollection:
         Raises:
             InvalidArgumentError: The vector has a wrong shape or dtype or NaN, or an option is invalid.
         """
-        if fusion is None and vector is not None and text is not None:
-            # Older routers require the message.
-            fusion = Fusion()
         request = present(
             collection=self.name,
             **await self._query_vector(vector, vector_name),
