@@ -6,7 +6,8 @@ import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { build } from "esbuild";
 
 rmSync("dist", { recursive: true, force: true });
-execFileSync(process.execPath, ["node_modules/typescript/bin/tsc"], { stdio: "inherit" });
+// The name `typescript` refers to version 6: TypeDoc and openapi-typescript need its API, which 7 lacks.
+execFileSync(process.execPath, ["node_modules/@typescript/native/bin/tsc"], { stdio: "inherit" });
 
 const license = readFileSync("node_modules/lossless-json/LICENSE.md", "utf8");
 const common = { bundle: true, footer: { js: `/*! Contains lossless-json.\n\n${license}*/` } };

@@ -2,7 +2,7 @@
 //
 // Usage: FLOTILLA_PACKAGES=DIR npm test [-- NAME.test.mjs...]
 //
-// FLOTILLA_NODE_PROJECT names a project that has installed them already, and TSC another compiler.
+// FLOTILLA_NODE_PROJECT names a project that has installed them already.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

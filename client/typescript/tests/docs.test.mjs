@@ -32,7 +32,7 @@ function programs(page) {
 
 function compile(...args) {
   const flags = ["--strict", "--noUncheckedIndexedAccess", "--skipDefaultLibCheck", "--target", "es2022"];
-  return run(process.env.TSC ?? join(SOURCE, "node_modules/.bin/tsc"), [...flags, ...args]);
+  return run(join(SOURCE, "node_modules/.bin/tsc"), [...flags, ...args]);
 }
 
 test("the examples of the guide compile and print the shown output", async (t) => {
