@@ -5,7 +5,7 @@
 #
 # A GPU needs drivers, so `--target gpu` builds a larger image with the same program on Debian.
 
-FROM rust:1.100-bookworm AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /src
 COPY . .
 # The final image does not contain this stage. The caches speed up the next build.
@@ -16,14 +16,14 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && install -D -m 644 -t /licenses LICENSE-APACHE LICENSE-MIT \
     && python3 deploy/release/notices.py "$(rustc --print host-tuple)" > /licenses/NOTICES
 
-FROM debian:bookworm-slim AS root
+FROM debian:trixie-slim AS root
 ARG OCR_PACKAGES
 RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates tesseract-ocr $OCR_PACKAGES
 COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY deploy/image-root.sh /image-root.sh
 RUN sh /image-root.sh /usr/local/bin/flotilla /rootfs
 
-FROM debian:bookworm-slim AS gpu
+FROM debian:trixie-slim AS gpu
 # Mesa supports AMD and Intel. NVIDIA's container runtime mounts its Vulkan driver, which needs libegl1 and libxext6.
 ARG OCR_PACKAGES
 RUN apt-get update \

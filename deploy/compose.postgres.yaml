@@ -18,6 +18,7 @@ x-flotilla: &flotilla
 
 services:
   postgres:
+    # The version that the tests of the sync use: the latest one in conda-forge.
     image: pgvector/pgvector:0.8.1-pg18
     restart: unless-stopped
     # The limit protects the disk while the sync is stopped.

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.minutes }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The check of rolling upgrades builds an earlier commit.
           fetch-depth: 0
@@ -33,7 +33,7 @@ jobs:
           rustup default "$version"
       - name: Install the software Vulkan device
         run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends mesa-vulkan-drivers
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - uses: Swatinem/rust-cache@v2
       - name: Name the tests that this machine cannot run
         run: |
@@ -41,7 +41,7 @@ jobs:
           echo 'deploy/kubernetes_the_cluster_runs: the machine has no cgroup v1' >> tests/allowed-skips.txt
       # A long run continues with the steps that the previous one has not reached.
       - if: inputs.mode == 'long'
-        uses: actions/cache/restore@v4
+        uses: actions/cache/restore@v6
         with:
           path: .ci/passed
           key: passed-${{ github.run_id }}
@@ -51,7 +51,7 @@ jobs:
         env:
           MODE: ${{ inputs.mode }}
       - if: always() && inputs.mode == 'long'
-        uses: actions/cache/save@v4
+        uses: actions/cache/save@v6
         with:
           path: .ci/passed
           key: passed-${{ github.run_id }}
