@@ -33,7 +33,7 @@ def previous_binary():
     return Path(subprocess.check_output([ROOT / ".ci/previous"], text=True).strip())
 
 
-def upgrade_from_previous(release, values):
+def upgrade_from_previous(release, values, flags=""):
     """Installs the previous program with its chart, and upgrades it. All pods with data must stop before the first new one starts."""
     old = release.kubernetes.image(previous_binary())
     release.use_chart(previous_source() / "helm")
@@ -59,7 +59,7 @@ def upgrade_from_previous(release, values):
         assert uids(data_pods()) == old_pods and all(map(is_ready, data_pods().values())), "a wrong image has stopped pods"
 
     started = time.monotonic()
-    release.upgrade(f"--set image.tag={release.tag}")
+    release.upgrade(f"--set image.tag={release.tag} {flags}")
     assert not set(uids(data_pods()).values()) & set(old_pods.values()), "Helm has returned before all old pods have stopped"
     until(600, "all pods run the new image", lambda: versions(release) == versions(release, "replica") == {release.tag})
     release.connect()
@@ -74,7 +74,7 @@ def upgrade_from_previous(release, values):
 
 def rolling_upgrades(release):
     """Only the first upgrade stops all nodes. Each upgrade replaces the image of all pods."""
-    first = upgrade_from_previous(release, {})
+    first = upgrade_from_previous(release, {}, "--wait --timeout 10m")
     seconds = []
     with steady_load(release, WRITE_MS_MAX) as load:
         for number in range(UPGRADES):
