@@ -115,6 +115,9 @@ def check(helm: Path) -> str:
 
     objects = upgrade(helm, old)
     assert commands(objects) == stop_all, commands(objects)
+    jobs = [job["metadata"] for job in of_kind(objects, "Job")]
+    kept = [job["name"] for job in jobs if "failed" not in job["annotations"]["helm.sh/hook-delete-policy"]]
+    assert kept == ["flotilla-recreate-check"], "a job that deletes sets outlives a failed upgrade"
     assert shard_replicas(objects) == 5, "the new set must keep the number of shard nodes"
     assert commands(upgrade(helm, old, f"replica.enabled=false,{larger}")) == stop_all
     assert commands(upgrade(helm, of_kind(old, "Pod") + of_kind(new, "StatefulSet"))) == stop_all

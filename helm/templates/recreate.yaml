@@ -84,5 +84,11 @@ labels: {{- include "flotilla.labels" (first .) | nindent 2 }}
 annotations:
   helm.sh/hook: pre-upgrade
   helm.sh/hook-weight: {{ last . | quote }}
+  {{- if eq (last .) 2 }}
+  {{- /* A job that remains after a timeout could delete the sets of a later upgrade. Recent versions of Helm first print its log. */}}
+  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+  helm.sh/hook-output-log-policy: hook-failed
+  {{- else }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- end }}
 {{- end -}}
