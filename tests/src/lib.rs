@@ -7,6 +7,7 @@
 //!   method by name.
 //! - [`http`] fetches plain HTTP pages.
 //! - [`seed::Seed`] seeds every random choice, and prints the replay command when a test fails.
+//! - [`size`] selects the number of seeds, records and repetitions.
 //! - [`wait`] waits for conditions, never for a fixed time.
 //! - [`load`] runs concurrent clients and records their calls as a [`history`], which [`checker`] verifies.
 //! - [`proxy`] is a TCP proxy that injects link faults.
@@ -30,4 +31,5 @@ pub mod replay;
 pub mod rpc;
 pub mod seed;
 pub mod server;
+pub mod size;
 pub mod wait;

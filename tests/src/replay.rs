@@ -54,9 +54,11 @@ pub fn store_input(target: &str, name: &str, bytes: &[u8]) {
 /// The environment variable that sets the number of mutated inputs, for long runs.
 pub const VARIABLE: &str = "FLOTILLA_TEST_CHANGES";
 
-/// Passes every stored input of `target` to `parse`, then `copies` mutated inputs. The environment can set
-/// the number of copies ([`VARIABLE`]) and the seed ([`crate::seed::VARIABLE`]).
+/// Passes every stored input of `target` to `parse`, then mutated inputs: `copies` in a long run, and
+/// otherwise a quarter of them. The environment can set the number of copies ([`VARIABLE`]) and the seed
+/// ([`crate::seed::VARIABLE`]).
 pub fn replay(target: &str, copies: usize, parse: impl Fn(&[u8])) {
+    let copies = crate::size::default_or_long(copies.div_ceil(4), copies);
     let copies = std::env::var(VARIABLE).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(copies);
     let inputs = corpus(target);
     let run = |description: String, bytes: &[u8]| {

@@ -168,8 +168,8 @@ fn copies_do_not_hide_other_rows<I: VectorIndex>(params: &I::Params) {
         for (copies, sources) in [(63, 1), (514, 1), (514, 40), (10_800, 1), (10_800, 40)] {
             // The largest sets take most of the time of the suite.
             if copies > 1_000
-                && distance != Distance::Cosine
-                && std::env::var_os("FLOTILLA_TEST_LONG").is_none()
+                && (distance != Distance::Cosine || sources == 1)
+                && !flotilla_tests::size::is_long()
             {
                 continue;
             }

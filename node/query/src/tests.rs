@@ -139,7 +139,7 @@ fn naive_hits(segments: &[NaiveSegment], request: &PartitionSearch) -> Vec<Parti
 }
 
 proptest! {
-    #![proptest_config(config(400))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(100, 400)))]
 
     #[test]
     fn exact_search_matches_naive_search(
@@ -214,7 +214,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(400))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(100, 400)))]
 
     #[test]
     fn prefix_pages_match_naive_implementation(

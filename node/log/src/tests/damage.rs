@@ -129,7 +129,8 @@ async fn flipped_bit_is_damage_or_torn_tail() {
     let (_, files) = copy_crashed_log(dir.path());
     for number in 0..files.len() {
         // The oldest segment is similar to the middle one, so every fifth byte is enough.
-        for offset in (0..used_bytes(&files[number])).step_by(if number == 0 { 5 } else { 1 }) {
+        let step = if number == 0 { 5 } else { flotilla_tests::size::default_or_long(3, 1) };
+        for offset in (0..used_bytes(&files[number])).step_by(step) {
             let (folder, files) = copy_crashed_log(dir.path());
             let mut bytes = std::fs::read(&files[number]).unwrap();
             bytes[offset] ^= 1 << (offset % 8);

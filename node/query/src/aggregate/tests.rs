@@ -311,7 +311,7 @@ fn count_all(
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 150,
+        cases: flotilla_tests::size::default_or_long(40, 150),
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(0xa6_6726),
         max_shrink_iters: 300,
@@ -521,7 +521,7 @@ fn aggregation_reserves_memory_and_can_stop() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 150,
+        cases: flotilla_tests::size::default_or_long(40, 150),
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(0x0bde5),
         max_shrink_iters: 300,

@@ -57,7 +57,7 @@ fn naive_groups(segments: &[NaiveSegment], request: &PartitionSearch) -> Vec<(Gr
 }
 
 proptest! {
-    #![proptest_config(config(300))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(100, 300)))]
 
     #[test]
     fn exact_grouped_search_matches_naive_search(

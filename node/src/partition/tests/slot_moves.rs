@@ -80,7 +80,7 @@ impl Drop for SeedReporter {
 async fn run_seeds(is_range: bool, faults: u32, abort_one_in: u64) {
     let fixed = std::env::var("FLOTILLA_TEST_SEED").ok().and_then(|text| text.parse().ok());
     let count = std::env::var("FLOTILLA_TEST_SEEDS").ok().and_then(|text| text.parse().ok());
-    let count = count.unwrap_or(if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { 12 } else { 5 });
+    let count = count.unwrap_or(flotilla_tests::size::default_or_long(2, 12));
     let seeds = fixed.map_or(1..=count, |seed: u64| seed..=seed);
     for seed in seeds {
         let _replay = SeedReporter(seed);

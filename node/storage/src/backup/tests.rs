@@ -143,7 +143,7 @@ fn patched_records_need_no_new_blob_with_vectors() {
 #[test]
 #[ignore = "slow"]
 fn backup_and_changes_restore_the_owned_records() {
-    for seed in 0..4 {
+    for seed in 0..flotilla_tests::size::default_or_long(1, 4) {
         let dir = tempfile::tempdir().unwrap();
         let mut random = SmallRng::seed_from_u64(seed);
         let store = Store::open(&dir.path().join("source"), spec(), options()).unwrap().0;

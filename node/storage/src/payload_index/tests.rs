@@ -279,7 +279,7 @@ fn groups_agree(index: &PayloadIndex, payloads: &[Payload]) -> Result<(), TestCa
 }
 
 proptest! {
-    #![proptest_config(config(48))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(12, 48)))]
 
     #[test]
     #[ignore = "slow"]
@@ -300,7 +300,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(12))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(4, 12)))]
 
     #[test]
     fn merged_parts_keep_row_order(

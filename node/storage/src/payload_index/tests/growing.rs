@@ -16,7 +16,7 @@ fn rows(payloads: &[Payload]) -> Vec<StoredRow> {
 }
 
 proptest! {
-    #![proptest_config(config(400))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(100, 400)))]
 
     #[test]
     fn growing_rows_match_filter_definition(

@@ -23,7 +23,7 @@ fn write_merged(root: &tempfile::TempDir, name: &str, sources: &[PathBuf]) -> (P
 }
 
 proptest! {
-    #![proptest_config(config(24))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(8, 24)))]
 
     #[test]
     #[ignore = "slow"]

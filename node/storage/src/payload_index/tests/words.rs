@@ -53,7 +53,7 @@ fn terms_have_the_rows_and_positions_of_their_forms() {
 }
 
 proptest! {
-    #![proptest_config(config(300))]
+    #![proptest_config(config(flotilla_tests::size::default_or_long(100, 300)))]
 
     #[test]
     fn expansion_finds_the_same_words_as_a_scan(

@@ -92,6 +92,9 @@ fn random_adoptions_keep_all_rows() {
         }
         pair.iter_mut().for_each(RandomHistory::check);
         pair.iter().for_each(|history| history.store().verify().unwrap());
+        if adopted > 100 && !flotilla_tests::size::is_long() {
+            break;
+        }
     }
     assert!(adopted > 100, "only {adopted} adoptions");
 }

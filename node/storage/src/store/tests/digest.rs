@@ -106,6 +106,9 @@ fn digests_do_not_depend_on_layout() {
                 }
             }
         }
+        if merged > 20 && !flotilla_tests::size::is_long() {
+            break;
+        }
     }
     assert!(merged > 20, "too few merges: {merged}");
 }

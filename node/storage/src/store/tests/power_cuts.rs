@@ -122,8 +122,10 @@ fn power_cut_at_any_step_is_recovered() {
             assert!(last.unwrap() > 500, "only {last:?} steps: the work ended too early");
         }
     };
+    // Both numbers are odd, so that the rules of Windows alternate.
+    let step = flotilla_tests::size::default_or_long(11, 3);
     std::thread::scope(|scope| {
-        scope.spawn(sweep("clean", PowerCut::Clean, 1, 3));
-        scope.spawn(sweep("torn", PowerCut::Torn, 2, 3));
+        scope.spawn(sweep("clean", PowerCut::Clean, 1, step));
+        scope.spawn(sweep("torn", PowerCut::Torn, 2, step));
     });
 }

@@ -183,6 +183,7 @@ fn random_histories_match_the_map() {
     let mut indexed = 0;
     let mut folded = 0;
     let mut layer_merges = 0;
+    let mut has_enough_steps = false;
     for seed in 0..12 {
         let mut history = RandomHistory::new(seed);
         for _ in 0..195 {
@@ -197,9 +198,12 @@ fn random_histories_match_the_map() {
         indexed += history.indexed;
         folded += history.folded;
         layer_merges += history.layer_merges;
+        has_enough_steps = folded > 30 && layer_merges > 10 && reopened > 20 && merged > 20 && indexed > 2;
+        if has_enough_steps && !flotilla_tests::size::is_long() {
+            break;
+        }
     }
-    assert!(folded > 30 && layer_merges > 10, "only {folded} folds, and {layer_merges} merges of layers");
-    assert!(reopened > 20 && merged > 20 && indexed > 2, "too few steps: {reopened} {merged} {indexed}");
+    assert!(has_enough_steps, "too few steps: {folded} {layer_merges} {reopened} {merged} {indexed}");
 }
 
 /// Writes continue while the background works on other threads.

@@ -285,6 +285,9 @@ fn all_vector_forms_match_naive_search() {
             }
         }
         store.verify().unwrap();
+        if indexed > 2 && merged > 2 && !flotilla_tests::size::is_long() {
+            break;
+        }
     }
     assert!(indexed > 2 && merged > 2, "too few steps: {indexed} indexed, {merged} merged");
 }
