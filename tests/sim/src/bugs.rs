@@ -4,8 +4,10 @@
 //! disk, or change the calls to a router as a bug inside it would.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::OnceLock;
 
+use anyhow::Context as _;
 use flotilla_test_env::Disk;
 
 use crate::focus::Focus;
@@ -70,14 +72,17 @@ impl PlantedBug {
     }
 
     /// Returns up to `count_max` seeds that fail with this bug, each with the start of its error. A failed
-    /// recovery does not count, because it does not point to the bug.
-    fn finding_seeds(self, count_max: usize, jobs: usize) -> BTreeMap<u64, String> {
+    /// recovery does not count, because it does not point to the bug. The search begins with `known_seed`.
+    fn finding_seeds(self, known_seed: Option<u64>, count_max: usize, jobs: usize) -> BTreeMap<u64, String> {
         let mut found = BTreeMap::new();
-        let runs = sweep::seed_arguments(self.first_seed, SEEDS, Some(self.name));
+        let mut seeds: Vec<u64> = (self.first_seed..self.first_seed + SEEDS).collect();
+        seeds.sort_by_key(|seed| Some(*seed) != known_seed);
+        let runs: Vec<_> =
+            seeds.iter().flat_map(|seed| sweep::seed_arguments(*seed, 1, Some(self.name))).collect();
         sweep::run_each(&runs, jobs, |index, RunOutput { is_good, error, .. }| {
             let line = error.lines().next().unwrap_or_default().trim_start_matches("FAILED: ");
             if !is_good && !line.starts_with("not healed") {
-                found.insert(self.first_seed + index as u64, line.chars().take(100).collect());
+                found.insert(seeds[index], line.chars().take(100).collect());
             }
             found.len() < count_max
         });
@@ -86,8 +91,32 @@ impl PlantedBug {
 
     /// Prints how many seeds find this bug.
     pub fn print_rate(self, jobs: usize) {
-        let count = self.finding_seeds(usize::MAX, jobs).len();
+        let count = self.finding_seeds(None, usize::MAX, jobs).len();
         println!("{}: found by {count} of {SEEDS} seeds from {}", self.name, self.first_seed);
+    }
+}
+
+/// For each bug, a seed that has found it before. Its file has one line `BUG SEED` per bug. An outdated seed
+/// only costs one more run.
+#[derive(Debug, Default)]
+pub struct KnownSeeds(BTreeMap<String, u64>);
+
+impl KnownSeeds {
+    pub fn read(path: &Path) -> anyhow::Result<KnownSeeds> {
+        let text =
+            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let parse = |line: &str| {
+            let (name, seed) = line.split_once(' ')?;
+            Some((name.to_owned(), seed.parse().ok()?))
+        };
+        let lines =
+            text.lines().map(|line| parse(line).with_context(|| format!("`{line}` is not `BUG SEED`")));
+        lines.collect::<anyhow::Result<_>>().map(KnownSeeds)
+    }
+
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let text: String = self.0.iter().map(|(name, seed)| format!("{name} {seed}\n")).collect();
+        std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 }
 
@@ -126,13 +155,15 @@ pub fn plant_in_disk(disk: &Disk) {
 }
 
 /// Prints a table with `count` seeds that find each bug. Returns whether all bugs have that many, and these
-/// seeds pass without a bug. With parallel jobs, they are not always the first ones.
-pub fn print_table(count: usize, jobs: usize) -> bool {
+/// seeds pass without a bug. With parallel jobs, they are not always the first ones. Each bug's lowest seed
+/// becomes its known seed.
+pub fn print_table(known_seeds: &mut KnownSeeds, count: usize, jobs: usize) -> bool {
     println!("| bug | found by seeds | as |\n|---|---|---|");
     let mut are_all_found = true;
     let mut seeds = BTreeSet::new();
     for bug in PlantedBug::all() {
-        let found = bug.finding_seeds(count, jobs);
+        let found = bug.finding_seeds(known_seeds.0.get(bug.name).copied(), count, jobs);
+        known_seeds.0.extend(found.keys().next().map(|seed| (bug.name.to_owned(), *seed)));
         let errors: Vec<&str> = found.values().map(String::as_str).collect();
         println!("| `{}` | {:?} | {} |", bug.name, found.keys(), errors.join("; "));
         are_all_found &= found.len() == count;

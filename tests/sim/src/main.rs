@@ -25,11 +25,12 @@ mod sweep;
 mod system_calls;
 mod workload;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
 
-use self::bugs::PlantedBug;
+use self::bugs::{KnownSeeds, PlantedBug};
 use self::crash_points::{CrashPoint, Scenario, ScenarioRun, SurvivingData};
 
 /// The same allocator as the product. Each seed allocates millions of times.
@@ -57,12 +58,21 @@ struct Arguments {
     /// Activates each planted bug, and fails unless this number of 100 seeds find it [default: 1]
     #[arg(long, num_args = 0..=1, default_missing_value = "1", conflicts_with_all = ["seed", "seeds", "bug"])]
     bugs: Option<usize>,
+    /// With --bugs: first tries the seeds in this file, which has one line `BUG SEED` per bug
+    #[arg(long, requires = "bugs")]
+    known_seeds: Option<PathBuf>,
+    /// With --known-seeds: writes the seeds that have found the bugs to that file
+    #[arg(long, requires = "known_seeds")]
+    renew: bool,
     /// With --bug: prints how many of 100 seeds find it
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
     rate: bool,
     /// With --seeds: fails unless each kind of fault and of call occurs, at least once per 100 seeds
     #[arg(long, requires = "seeds")]
     cover: bool,
+    /// With --cover: runs only as many of the seeds as the kinds require, one at a time
+    #[arg(long, requires = "cover", conflicts_with = "bug")]
+    few: bool,
     /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own
     /// process
     #[arg(long, value_enum, conflicts_with_all = ["seeds", "bugs", "rate"])]
@@ -115,10 +125,15 @@ fn main() -> ExitCode {
     }
     let Some(seed) = arguments.seed else {
         let is_success = if let Some(count) = arguments.bugs {
-            bugs::print_table(count, jobs)
+            find_bugs(&arguments, count, jobs).unwrap_or_else(|error| {
+                println!("FAILED: {error:#}");
+                false
+            })
         } else if let (true, Some(bug)) = (arguments.rate, arguments.bug) {
             bug.print_rate(jobs);
             true
+        } else if let (true, Some(count)) = (arguments.few, arguments.seeds) {
+            sweep::sweep_until_covered(arguments.from, count)
         } else {
             sweep::sweep(
                 arguments.from,
@@ -159,6 +174,17 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Searches for `count` seeds that find each planted bug. Returns whether all bugs have that many.
+fn find_bugs(arguments: &Arguments, count: usize, jobs: usize) -> anyhow::Result<bool> {
+    let path = arguments.known_seeds.as_deref();
+    let mut known_seeds = path.map(KnownSeeds::read).transpose()?.unwrap_or_default();
+    let are_all_found = bugs::print_table(&mut known_seeds, count, jobs);
+    if let (true, Some(path)) = (arguments.renew, path) {
+        known_seeds.write(path)?;
+    }
+    Ok(are_all_found)
 }
 
 /// Runs one crash point, or many.

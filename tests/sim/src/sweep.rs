@@ -1,5 +1,6 @@
 //! Runs many seeds, each in its own process, because a run sets global state.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +9,7 @@ use std::time::Instant;
 
 use flotilla_tests::load::VERBS;
 
-use crate::plan::{KINDS, SELF_RUNNING_SEEDS};
+use crate::plan::{KINDS, Plan, SELF_RUNNING_SEEDS};
 use crate::self_running::DecisionKind;
 use crate::self_running::plan::OperationKind;
 
@@ -132,6 +133,11 @@ impl TotalCounts {
         more.into_iter().for_each(|(name, times)| *self.counts.entry(name).or_default() += times);
     }
 
+    /// Returns the required names that have not occurred.
+    fn missing(&self) -> impl Iterator<Item = &String> {
+        self.required.iter().filter(|name| self.counts[*name] == 0)
+    }
+
     /// Prints the counts. Returns whether each required count is at least one per 100 runs.
     fn print(&self, title: &str, runs: u64) -> bool {
         let counts: Vec<String> = self.counts.iter().map(|(name, times)| format!("{name} {times}")).collect();
@@ -155,38 +161,94 @@ fn required_kinds(from: u64) -> Vec<String> {
     }
 }
 
-/// Runs seeds and prints the failed ones, the injected faults and the acknowledged calls per verb. Returns
-/// whether all seeds succeeded and, with `must_cover`, each fault and verb occurred at least once per 100
-/// seeds.
-pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<&str>, must_cover: bool) -> bool {
-    let start = Instant::now();
-    let mut failed = Vec::new();
-    let mut simulated = 0.0;
-    let mut operations = 0;
-    let mut fault_counts = TotalCounts::of(required_kinds(from));
-    let mut verb_counts = TotalCounts::of(VERBS.map(str::to_owned).into());
-    run_each(&seed_arguments(from, count, bug), jobs, |index, output| {
-        let seed = from + index as u64;
-        simulated += output.simulated;
-        operations += output.operations;
+/// Returns the names of the faults and operations in the plan of a seed, and the verb that only some plans
+/// have. A run skips a fault that has no target at its time.
+fn planned_names(seed: u64) -> Vec<String> {
+    let plan = Plan::from_seed(seed);
+    let faults = plan.faults.iter().map(|fault| format!("{:?}", fault.kind));
+    let operations = plan.self_running.iter().flat_map(|own_plan| &own_plan.operations);
+    let operations = operations.map(|operation| format!("{:?}", operation.kind));
+    faults.chain(operations).chain(plan.has_groups.then(|| "replace".to_owned())).collect()
+}
+
+/// The results of the runs of a sweep.
+struct SweepResults {
+    from: u64,
+    start: Instant,
+    runs: u64,
+    failed: Vec<u64>,
+    simulated: f64,
+    operations: u64,
+    faults: TotalCounts,
+    verbs: TotalCounts,
+}
+
+impl SweepResults {
+    fn new(from: u64) -> SweepResults {
+        SweepResults {
+            from,
+            start: Instant::now(),
+            runs: 0,
+            failed: Vec::new(),
+            simulated: 0.0,
+            operations: 0,
+            faults: TotalCounts::of(required_kinds(from)),
+            verbs: TotalCounts::of(VERBS.map(str::to_owned).into()),
+        }
+    }
+
+    fn add(&mut self, seed: u64, output: &RunOutput) {
+        self.runs += 1;
+        self.simulated += output.simulated;
+        self.operations += output.operations;
         let (calls, faults) = output.counts();
-        verb_counts.add(calls);
-        fault_counts.add(faults);
+        self.verbs.add(calls);
+        self.faults.add(faults);
         if !output.is_good {
             println!("seed {seed}: {}", output.error);
-            failed.push(seed);
+            self.failed.push(seed);
         }
+    }
+
+    /// Prints the failed seeds, the injected faults and the acknowledged calls per verb. Returns whether all
+    /// seeds succeeded and, with `must_cover`, each fault and verb occurred at least once per 100 seeds.
+    fn print(self, must_cover: bool) -> bool {
+        let SweepResults { from, start, runs, mut failed, simulated, operations, faults, verbs } = self;
+        let covering = if must_cover { runs } else { 0 };
+        let is_covered = verbs.print("calls", covering) & faults.print("faults", covering);
+        failed.sort_unstable();
+        println!(
+            "{runs} seeds from {from}: {} failed {failed:?}; {:.2} simulated hours, {operations} operations checked, in {:.0} s",
+            failed.len(),
+            simulated / 3_600.0,
+            start.elapsed().as_secs_f64()
+        );
+        failed.is_empty() && is_covered
+    }
+}
+
+/// Runs all these seeds. Returns the verdict of [`SweepResults::print`].
+pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<&str>, must_cover: bool) -> bool {
+    let mut results = SweepResults::new(from);
+    run_each(&seed_arguments(from, count, bug), jobs, |index, output| {
+        results.add(from + index as u64, &output);
         true
     });
-    let covering = if must_cover { count } else { 0 };
-    let is_covered = verb_counts.print("calls", covering) & fault_counts.print("faults", covering);
-    failed.sort_unstable();
-    println!(
-        "{} seeds from {from}: {} failed {failed:?}; {:.2} simulated hours, {operations} operations checked, in {:.0} s",
-        count,
-        failed.len(),
-        simulated / 3_600.0,
-        start.elapsed().as_secs_f64()
-    );
-    failed.is_empty() && is_covered
+    results.print(must_cover)
+}
+
+/// Runs some of these seeds, until each fault and verb has occurred. Returns whether they have, and all runs
+/// succeeded. The next seed is always the one whose plan has the most missing kinds.
+pub fn sweep_until_covered(from: u64, count: u64) -> bool {
+    let mut results = SweepResults::new(from);
+    let mut plans: BTreeMap<u64, Vec<String>> =
+        (from..from.saturating_add(count)).map(|seed| (seed, planned_names(seed))).collect();
+    loop {
+        let missing: Vec<&String> = results.faults.missing().chain(results.verbs.missing()).collect();
+        let gain = |names: &[String]| missing.iter().filter(|name| names.contains(name)).count();
+        let best = plans.iter().min_by_key(|(_, names)| Reverse(gain(names))).map(|(seed, _)| *seed);
+        let Some(seed) = best.filter(|_| !missing.is_empty()) else { return results.print(true) };
+        plans.remove(&seed);
+        results.add(seed, &run(&["--seed".to_owned(), seed.to_string()]));
+    }
 }

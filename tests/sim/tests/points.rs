@@ -6,6 +6,8 @@
 
 use std::process::{Command, Stdio};
 
+use flotilla_tests::size::default_or_long;
+
 /// Number of crash points that must be enough to find a planted bug.
 const POINTS_FOR_BUG: &str = "6";
 /// A step number that no node reaches.
@@ -24,7 +26,7 @@ fn sim(arguments: &[&str]) -> (bool, String) {
 #[test]
 #[ignore = "slow"]
 fn move_survives_power_cut_at_any_step() {
-    let points = if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { "36" } else { "12" };
+    let points = default_or_long("6", "36");
     for scenario in ["move", "slots"] {
         let (is_success, output) = sim(&["--crash-points", scenario, "--points", points]);
         println!("{}", output.lines().last().unwrap_or_default());
@@ -36,7 +38,8 @@ fn move_survives_power_cut_at_any_step() {
 #[test]
 #[ignore = "slow"]
 fn unreached_crash_point_is_an_error() {
-    for (scenario, node) in [("move", "node1"), ("slots", "node1"), ("move", "node9")] {
+    let cases = [("move", "node1"), ("move", "node9"), ("slots", "node1")];
+    for (scenario, node) in cases.into_iter().take(default_or_long(2, 3)) {
         let (is_success, output) = sim(&["--crash-points", scenario, "--node", node, "--at", UNREACHED_STEP]);
         let message = if node == "node9" { "there is no node9" } else { "no power cut" };
         assert!(

@@ -5,8 +5,12 @@
 
 use std::process::{Command, Stdio};
 
-/// Seeds that have found bugs. They run before all others.
+use flotilla_tests::size::{default_or_long, is_long};
+
+/// Seeds that have found bugs.
 const FAILED_SEEDS: &str = include_str!("found.txt");
+/// For each planted bug, a seed that has found it.
+const KNOWN_SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted.txt");
 const FIXED_SEEDS: SeedCount = SeedCount { default: 40, long: 300 };
 /// Number of seeds that mix the kinds of runs. In a long run they differ each day, so that the tests cover
 /// new seeds over time.
@@ -33,11 +37,11 @@ const BRANCH_SEEDS_START: u64 = 50_000;
 const BRANCH_SEEDS: SeedCount = SeedCount { default: 5, long: 20 };
 /// The first seed of each workload in `src/focus.rs`. The test of the planted bugs runs further ones.
 const FOCUS_SEEDS_STARTS: [u64; 9] = [41_000, 42_000, 43_000, 44_000, 45_000, 46_000, 47_000, 48_000, 49_000];
-/// The same for slow links, suspensions and wrong clocks. Four seeds cover the variants of each.
-const SLOWNESS_SEEDS_STARTS: [u64; 3] = [37_000, 38_000, 39_000];
-const SLOWNESS_SEEDS: SeedCount = SeedCount { default: 4, long: 40 };
+/// The same for slow links, suspensions and wrong clocks, each with the number of its variants.
+const SLOWNESS_SEEDS_STARTS: [(u64, u64); 3] = [(37_000, 3), (38_000, 1), (39_000, 4)];
+const LONG_SLOWNESS_SEEDS: u64 = 40;
 const FOLLOWER_READ_SEEDS_START: u64 = 36_000;
-const FOLLOWER_READ_SEEDS: SeedCount = SeedCount { default: 4, long: 60 };
+const FOLLOWER_READ_SEEDS: SeedCount = SeedCount { default: 2, long: 60 };
 const FOCUS_SEEDS: SeedCount = SeedCount { default: 1, long: 30 };
 /// The number of seeds, of 100, that must find each planted bug.
 const FINDING_SEEDS: SeedCount = SeedCount { default: 1, long: 3 };
@@ -49,8 +53,8 @@ const EXPECTED_ERRORS: [(&str, &str); 4] = [
     ("wall-clock-trusted", "invariant true-times"),
 ];
 
-/// The number of seeds in a default run and in a long one. `.ci/run long` continues the most expensive
-/// ranges in steps of their own.
+/// The highest number of seeds in a default run, and the number in a long one. `.ci/run long` continues the
+/// most expensive ranges in steps of their own.
 struct SeedCount {
     default: u64,
     long: u64,
@@ -58,18 +62,39 @@ struct SeedCount {
 
 impl SeedCount {
     fn get(&self) -> u64 {
-        if is_long() { self.long } else { self.default }
+        default_or_long(self.default, self.long)
     }
 
-    /// Runs the seeds from `first` on, which must pass, and returns their reports.
-    fn reports(&self, first: u64) -> Vec<String> {
-        (first..first + self.get()).map(report_of).collect()
+    /// Runs the seeds from `first` on, which must pass. `coverage` receives their reports, and returns an
+    /// error if they lack an event. A default run ends as soon as they lack none.
+    fn assert_covered(&self, first: u64, coverage: impl Fn(&[String]) -> Result<(), String>) {
+        let mut reports = Vec::new();
+        for seed in first..first + self.get() {
+            reports.push(report_of(seed));
+            if !is_long() && coverage(&reports).is_ok() {
+                break;
+            }
+        }
+        assert_eq!(coverage(&reports), Ok(()), "{reports:?}");
+    }
+
+    /// The same for all kinds of faults and calls.
+    fn assert_all_kinds_are_covered(&self, first: u64) {
+        let options: &[&str] = if is_long() { &["--cover"] } else { &["--cover", "--few"] };
+        sweep(first, self.get(), options);
     }
 }
 
-/// `.ci/run long` sets this variable.
-fn is_long() -> bool {
-    std::env::var_os("FLOTILLA_TEST_LONG").is_some()
+/// Requires each of these events in at least one report.
+fn each_occurs(reports: &[String], names: &[&str]) -> Result<(), String> {
+    let missing = names.iter().find(|name| reports.iter().all(|report| count_in(report, name) == 0));
+    missing.map_or(Ok(()), |name| Err(format!("no run has {name}")))
+}
+
+/// Requires a mean number of events per report.
+fn mean_reaches(reports: &[String], name: &str, mean_min: f64) -> Result<(), String> {
+    let mean = reports.iter().map(|report| count_in(report, name)).sum::<u64>() as f64 / reports.len() as f64;
+    if mean >= mean_min { Ok(()) } else { Err(format!("only {mean:.1} {name} per seed")) }
 }
 
 fn sim(arguments: &[&str]) -> (bool, String) {
@@ -100,7 +125,9 @@ fn previously_failed_seeds_pass() {
             (SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS),
             (BRANCH_SEEDS_START, BRANCH_SEEDS),
         ];
-        if !other_tests.iter().any(|(first, count)| (*first..first + count.get()).contains(&seed)) {
+        let is_elsewhere =
+            other_tests.iter().any(|(first, count)| (*first..first + count.long).contains(&seed));
+        if !(is_long() && is_elsewhere) {
             report_of(seed);
         }
     }
@@ -109,31 +136,26 @@ fn previously_failed_seeds_pass() {
 #[test]
 #[ignore = "slow"]
 fn fixed_seeds_pass() {
-    sweep(1, FIXED_SEEDS.get(), &["--cover"]);
+    FIXED_SEEDS.assert_all_kinds_are_covered(1);
 }
 
 #[test]
 #[ignore = "slow"]
 fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
-    sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get(), &["--cover"]);
+    SELF_RUNNING_SEEDS.assert_all_kinds_are_covered(SELF_RUNNING_SEEDS_START);
 }
 
 #[test]
 #[ignore = "slow"]
 fn faulty_object_store_loses_and_leaks_nothing() {
-    let reports = OBJECT_SEEDS.reports(OBJECT_SEEDS_START);
-    for name in ["objects", "deleted"] {
-        assert!(reports.iter().any(|report| count_in(report, name) > 0), "no run has {name}: {reports:?}");
-    }
+    OBJECT_SEEDS.assert_covered(OBJECT_SEEDS_START, |reports| each_occurs(reports, &["objects", "deleted"]));
 }
 
 #[test]
 #[ignore = "slow"]
 fn branches_moments_and_watchers_equal_the_model() {
-    let reports = BRANCH_SEEDS.reports(BRANCH_SEEDS_START);
-    for name in ["branches", "past-reads", "undos", "promotions", "changes"] {
-        assert!(reports.iter().any(|report| count_in(report, name) > 0), "no run has {name}: {reports:?}");
-    }
+    let events = ["branches", "past-reads", "undos", "promotions", "changes"];
+    BRANCH_SEEDS.assert_covered(BRANCH_SEEDS_START, |reports| each_occurs(reports, &events));
 }
 
 /// If a seed fails, add it to `found.txt`. The output contains the command that repeats it.
@@ -165,13 +187,15 @@ fn followers_and_learners_serve_linearizable_reads() {
 #[test]
 #[ignore = "slow"]
 fn slow_parts_and_wrong_clocks_break_no_promise() {
-    SLOWNESS_SEEDS_STARTS.into_iter().for_each(|first| sweep(first, SLOWNESS_SEEDS.get(), &[]));
+    for (first, variants) in SLOWNESS_SEEDS_STARTS {
+        sweep(first, default_or_long(variants, LONG_SLOWNESS_SEEDS), &[]);
+    }
 }
 
 #[test]
 #[ignore = "slow"]
 fn seed_run_is_deterministic() {
-    for seed in ["3", "10", "60001", "80001", "100001"] {
+    for seed in ["60001", "3", "10", "80001", "100001"].into_iter().take(default_or_long(1, 5)) {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
         let first = trace();
         let second = trace();
@@ -222,10 +246,9 @@ fn single_node_closes_and_reopens_idle_replicas() {
 #[test]
 #[ignore = "slow"]
 fn backups_contain_consistent_cuts() {
-    let reports = BACKUP_SEEDS.reports(BACKUP_SEEDS_START);
     // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed
     // during the faults.
-    for (name, mean_min) in [
+    let means_min = [
         ("backups", 2.5),
         ("markers", 1.5),
         ("restores", 3.0),
@@ -233,35 +256,30 @@ fn backups_contain_consistent_cuts() {
         ("markers-without-base", 0.3),
         ("early-restores", 0.5),
         ("repartitions", 0.5),
-    ] {
-        let mean =
-            reports.iter().map(|report| count_in(report, name)).sum::<u64>() as f64 / reports.len() as f64;
-        println!("{name}: {mean:.1} per seed");
-        assert!(mean >= mean_min, "only {mean:.1} {name} per seed");
-    }
+    ];
+    BACKUP_SEEDS.assert_covered(BACKUP_SEEDS_START, |reports| {
+        means_min.into_iter().try_for_each(|(name, mean_min)| mean_reaches(reports, name, mean_min))
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn replicas_close_and_open_during_faults() {
-    let closed: u64 =
-        CLOSING_SEEDS.reports(CLOSING_SEEDS_START).iter().map(|report| count_in(report, "closed")).sum();
-    assert!(closed >= 5 * CLOSING_SEEDS.get(), "only {closed} replicas were closed");
+    CLOSING_SEEDS.assert_covered(CLOSING_SEEDS_START, |reports| mean_reaches(reports, "closed", 5.0));
 }
 
 #[test]
 #[ignore = "slow"]
 fn no_value_crosses_collections_when_an_alias_switches() {
-    let switches: u64 =
-        ALIAS_SEEDS.reports(ALIAS_SEEDS_START).iter().map(|report| count_in(report, "switches")).sum();
-    assert!(switches >= 10 * ALIAS_SEEDS.get(), "only {switches} switches");
+    ALIAS_SEEDS.assert_covered(ALIAS_SEEDS_START, |reports| mean_reaches(reports, "switches", 10.0));
 }
 
 #[test]
 #[ignore = "slow"]
 fn all_planted_bugs_are_found() {
-    // One of the first seeds finds most bugs, so a second job would only add work.
-    let (is_success, table) = sim(&["--bugs", &FINDING_SEEDS.get().to_string(), "--jobs", "1"]);
+    // The known seed finds most bugs, so a second job would only add work.
+    let count = FINDING_SEEDS.get().to_string();
+    let (is_success, table) = sim(&["--bugs", &count, "--known-seeds", KNOWN_SEEDS_FILE, "--jobs", "1"]);
     println!("{table}");
     assert!(is_success, "too few seeds have found one of the bugs");
     for (bug, error) in EXPECTED_ERRORS {
