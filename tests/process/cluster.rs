@@ -49,6 +49,7 @@ use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::history::{History, Recorder};
 use flotilla_tests::load::{self, Client, Workload, WorkloadOptions};
 use flotilla_tests::seed::Seed;
+use flotilla_tests::size::default_or_long;
 use rand::rngs::SmallRng;
 
 /// The collection that the clients use.
@@ -56,10 +57,14 @@ const COLLECTION: &str = "proof";
 const PARTITIONS: u32 = 4;
 /// Timeout for a number of acknowledged calls.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(40);
+/// Pause between two calls of a client.
+const DEFAULT_RUN_PAUSE: Duration = Duration::from_millis(40);
 
-/// Returns the number of rounds of a test: `default_rounds`, or the value of `FLOTILLA_TEST_KILLS`.
-fn rounds(default_rounds: usize) -> usize {
-    std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(default_rounds)
+/// The clients also call while a test waits for elections and timeouts, which costs most of its CPU time. So
+/// only a long run has the full rate.
+fn workload_on(collection: &str) -> WorkloadOptions {
+    let work = WorkloadOptions::on_collection(collection);
+    WorkloadOptions { pause: default_or_long(DEFAULT_RUN_PAUSE, work.pause), ..work }
 }
 
 /// A cluster and the history of its clients.
@@ -87,7 +92,7 @@ impl ClusterTest {
         let seed = Seed::for_test(name);
         let rng = seed.generator(u64::MAX);
         let recorder = Arc::default();
-        let work = WorkloadOptions::on_collection(COLLECTION);
+        let work = workload_on(COLLECTION);
         let test = ClusterTest { cluster, recorder, work, seed, rng, name };
         if is_new {
             test.create(load::collection(COLLECTION, PARTITIONS)).await;

@@ -23,6 +23,7 @@ mod writes;
 use std::time::{Duration, Instant};
 
 use flotilla_tests::seed;
+use flotilla_tests::size::default_or_long;
 use rand::seq::SliceRandom as _;
 
 use self::activity::Activity;
@@ -31,8 +32,6 @@ use self::features::Feature;
 use self::plan::Pair;
 use self::run::Run;
 
-/// Number of rounds in which the features end in a random order.
-const SHUFFLED_ROUNDS: usize = 2;
 /// Number of further rounds for a pair that has not overlapped, because its first feature ended too early.
 const ATTEMPTS_MAX: usize = 6;
 /// Number of seeds in `.ci/run long`.
@@ -58,8 +57,7 @@ async fn cluster_matches_the_model() {
 pub(crate) fn seeds() -> Box<dyn Iterator<Item = u64>> {
     let first = seed::from_environment();
     let Ok(limit) = std::env::var("FLOTILLA_TEST_SEEDS") else {
-        let count = if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { LONG_SEEDS } else { 1 };
-        return Box::new(first..first + count);
+        return Box::new(first..first + default_or_long(1, LONG_SEEDS));
     };
     let number = limit.trim_end_matches('s').parse();
     let number = number.expect("FLOTILLA_TEST_SEEDS is a number of seeds, or of seconds such as 3600s");
@@ -84,7 +82,8 @@ async fn run_seed(topology: Topology, seed: u64) {
 
     let mut rounds: Vec<_> =
         plan::rounds(&features, &mut rng).into_iter().map(|round| (round.clone(), round)).collect();
-    for _ in 0..SHUFFLED_ROUNDS {
+    // In these rounds, the features end in a random order.
+    for _ in 0..default_or_long(1, 2) {
         let begins = plan::random_round(&features, &mut rng);
         let mut ends = begins.clone();
         ends.shuffle(&mut rng);

@@ -39,7 +39,7 @@ const RECOVERY_MS: std::ops::Range<u64> = 5..400;
 #[ignore = "slow"]
 async fn acknowledged_writes_survive_kills() {
     let seed = Seed::for_test("kill9::");
-    let kills = std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
+    let kills = crate::kills(6, 20);
     let mut rng = seed.generator(u64::MAX);
     let dir = crate::folder();
     let data = dir.path().join("data");
@@ -79,14 +79,14 @@ async fn acknowledged_writes_survive_kills() {
     check(&server.client().await.unwrap(), Oracle::of(&writers), &mut rng).await.unwrap();
     server.terminate().unwrap();
     println!("{kills} kills, {acknowledged} writes acknowledged between them");
-    assert!(acknowledged > 50 * kills, "too few writes: {acknowledged}");
+    assert!(acknowledged > 50 * u64::from(kills), "too few writes: {acknowledged}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn adding_partitions_survives_kills() {
     let seed = Seed::for_test("kill9::adding");
-    let kills = std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(8);
+    let kills = crate::kills(3, 8);
     let mut rng = seed.generator(u64::MAX);
     let dir = crate::folder();
     let data = dir.path().join("data");

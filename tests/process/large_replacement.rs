@@ -5,6 +5,7 @@ use flotilla_tests::api;
 use flotilla_tests::cluster::memory::MemoryGroup;
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
+use flotilla_tests::size::default_or_long;
 use futures::stream;
 
 const COLLECTION: &str = "passages";
@@ -34,10 +35,9 @@ async fn replace(server: &Server, count: u64, edition: i64) -> v1::ReplaceRespon
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn replacement_can_exceed_the_memory() {
-    let is_long = std::env::var_os("FLOTILLA_TEST_LONG").is_some();
     // Each record has 6 KiB.
-    let count = if is_long { 350_000 } else { 70_000 };
-    let memory_mib: u64 = if is_long { 1_024 } else { 384 };
+    let count = default_or_long(70_000, 350_000);
+    let memory_mib: u64 = default_or_long(384, 1_024);
     let dir = crate::folder();
     let group = MemoryGroup::new();
     let settings = dir.path().join("flotilla.yaml");

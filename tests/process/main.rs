@@ -4,6 +4,7 @@
 //! Environment variables:
 //! - `FLOTILLA_BIN` is the absolute path of the program. The default is the one that Cargo builds with the
 //!   tests.
+//! - `FLOTILLA_TEST_LONG` selects the sizes, loads and repetitions of `.ci/run long`.
 //! - `FLOTILLA_TEST_SEED` replays the random choices of a run.
 //! - `FLOTILLA_TEST_SEEDS` sets the number of seeds of `feature_pairs`, or their total time, such as `3600s`.
 //! - `FLOTILLA_TEST_KILLS` sets the number of kills in crash tests.
@@ -83,6 +84,8 @@ mod wrapped_files;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use flotilla_tests::size::default_or_long;
+
 /// The program that Cargo builds with the tests. In `.ci/run`, it has the feature `planted`.
 const TEST_BUILD: &str = env!("CARGO_BIN_EXE_flotilla");
 
@@ -91,6 +94,12 @@ fn binary() -> &'static Path {
     static BINARY: LazyLock<PathBuf> =
         LazyLock::new(|| std::env::var_os("FLOTILLA_BIN").unwrap_or_else(|| TEST_BUILD.into()).into());
     &BINARY
+}
+
+/// Returns the number of kills of a crash test: `FLOTILLA_TEST_KILLS`, or the one for this kind of run.
+fn kills(default: u32, long: u32) -> u32 {
+    let count = std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|count| count.parse().ok());
+    count.unwrap_or_else(|| default_or_long(default, long))
 }
 
 /// Creates a temporary folder, which is removed on drop.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use flotilla_model::ids::META_GROUP;
 use flotilla_proto::v1;
 use flotilla_tests::cluster::ClusterOptions;
-use flotilla_tests::load::{self, WorkloadOptions};
+use flotilla_tests::load;
 
-use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures, rounds};
+use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures, workload_on};
 
 /// On an idle machine the failover takes up to 3 s.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ async fn wait_for_replicas(test: &ClusterTest) {
 async fn leaders_fail_over_under_load() {
     let mut test = ClusterTest::start("cluster::crash::leaders", ClusterOptions::with_members(3, 1, 2)).await;
     let load = test.load().await;
-    for _ in 0..rounds(3) {
+    for _ in 0..crate::kills(1, 3) {
         test.wait_for_calls(&load, 200).await;
         let leader = test.cluster.node_with_most_leaders(COLLECTION).await.unwrap();
         test.cluster.kill9(leader);
@@ -71,7 +71,7 @@ async fn created_collection_survives_node_crash() {
     let partitions = test.cluster.placement("later").await.unwrap().partitions;
     assert!(partitions.iter().any(|partition| partition.replicas.first() == Some(&dead)), "{partitions:?}");
     test.cluster.measure_failover("later", victim).await.unwrap();
-    test.work = WorkloadOptions::on_collection("later");
+    test.work = workload_on("later");
     let load = test.load().await;
     test.wait_for_calls(&load, 400).await;
     test.cluster.restart(victim).await.unwrap();
@@ -101,7 +101,7 @@ async fn all_nodes_killed_lose_nothing() {
     let mut test = ClusterTest::start("cluster::crash::all", ClusterOptions::with_members(3, 1, 2)).await;
     test.work.deadline = Duration::from_secs(2);
     let load = test.load().await;
-    for _ in 0..rounds(2) {
+    for _ in 0..crate::kills(1, 2) {
         test.wait_for_calls(&load, 300).await;
         (0..4).for_each(|index| test.cluster.kill9(index));
         test.cluster.restart_all().await.unwrap();

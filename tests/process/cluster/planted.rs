@@ -7,7 +7,7 @@
 use flotilla_tests::checker;
 use flotilla_tests::cluster::ClusterOptions;
 
-use super::{COLLECTION, ClusterTest, rounds};
+use super::{COLLECTION, ClusterTest};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
@@ -16,7 +16,7 @@ async fn acknowledgement_before_commit_is_detected() {
     let options = ClusterOptions { environment, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::planted::", options).await;
     let load = test.load().await;
-    for round in 1..=rounds(6) {
+    for round in 1..=crate::kills(6, 6) {
         test.wait_for_calls(&load, 150).await;
         let leader = test.cluster.node_with_most_leaders(COLLECTION).await.unwrap();
         // The followers are paused, so that they do not receive the leader's new entries before it dies.

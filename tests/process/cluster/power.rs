@@ -9,7 +9,7 @@ use flotilla_tests::cluster::disk::Disk;
 use flotilla_tests::load;
 use flotilla_tests::wait::eventually;
 
-use super::{COLLECTION, ClusterTest, PARTITIONS, PROGRESS_TIMEOUT, assert_no_failures, rounds};
+use super::{COLLECTION, ClusterTest, PARTITIONS, PROGRESS_TIMEOUT, assert_no_failures};
 
 const DISK_MIB: u64 = 1_024;
 /// Small log files fill the disk early, and small segments are sealed during the test. Without a reserve the
@@ -31,7 +31,7 @@ async fn node_keeps_acknowledged_writes_after_power_cut() {
     let disk = Disk::new(DISK_MIB).unwrap();
     let mut test = ClusterTest::start("cluster::power::node", with_disk(&disk)).await;
     let load = test.load().await;
-    for _ in 0..rounds(3) {
+    for _ in 0..crate::kills(1, 3) {
         test.wait_for_calls(&load, 200).await;
         test.cluster.power_cut(&disk, &[VICTIM]).unwrap();
         test.cluster.restart(VICTIM).await.unwrap();
@@ -50,7 +50,7 @@ async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
     let mut test = ClusterTest::start("cluster::power::all", options).await;
     test.work.deadline = Duration::from_secs(2);
     let load = test.load().await;
-    for _ in 0..rounds(3) {
+    for _ in 0..crate::kills(1, 3) {
         test.wait_for_calls(&load, 300).await;
         test.cluster.power_cut(&disk, &[0, 1, 2]).unwrap();
         test.cluster.restart_all().await.unwrap();
