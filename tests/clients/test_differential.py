@@ -13,8 +13,9 @@ from suite import IS_LONG
 
 pytestmark = pytest.mark.filterwarnings("ignore:Local mode performs exact")
 
-SHARD_NUMBERS = [1, 3]
-OPERATIONS_MIN = 5_000 if IS_LONG else 1_000
+# The default run has each protocol, each kind of client and each number of shards once.
+SETUPS = [(mode, shards) for mode in MODES for shards in (1, 3)] if IS_LONG else [("rest", 3), ("async_grpc", 1)]
+OPERATIONS_MIN = 5_000 if IS_LONG else 250
 OPERATIONS_PER_TEST = 630 if IS_LONG else 130
 ADDED_VECTORS = [dense("Cosine", size=3), dense("Cosine", multivector_config={"comparator": "max_sim"}), {"modifier": "idf"}]
 STEPS = {
@@ -135,11 +136,10 @@ class ClientScenario(Scenario):
 
 
 def test_the_tests_have_enough_operations():
-    assert len(MODES) * len(SHARD_NUMBERS) * OPERATIONS_PER_TEST >= OPERATIONS_MIN
+    assert len(SETUPS) * OPERATIONS_PER_TEST >= OPERATIONS_MIN
 
 
-@pytest.mark.parametrize("shard_number", SHARD_NUMBERS)
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(("mode", "shard_number"), SETUPS)
 def test_random_operations_have_the_results_of_the_in_process_engine(server, mode, shard_number):
     with connect(server, mode) as client:
         scenario = ClientScenario(client, f"differential_{mode}_{shard_number}", shard_number)

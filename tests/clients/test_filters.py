@@ -14,11 +14,12 @@ from comparison import ids
 from edge_engine import EdgeEngine
 from engines import ClientEngine
 from scenario import SEED
+from suite import IS_LONG
 from test_backup_s3 import wait_until
 
 VECTORS = {"": {"size": 1, "distance": "Dot"}}
 POINTS = 200
-FILTERS = 400
+FILTERS = 400 if IS_LONG else 120
 NAMES = ["a", "a", "a", "b", "b", "b", "a.b"]
 INTEGERS = [0, 1, 2]
 TEXTS = ["x", "y", "X y", "1", ""]
