@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from suite import skip_error
+from suite import IS_LONG, skip_error
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -28,6 +28,17 @@ def pytest_collection(session):
         finally:
             gc.freeze()
             gc.enable()
+
+
+def pytest_collection_modifyitems(config, items):
+    lines = (ROOT / "tests/long-only.txt").read_text().splitlines()
+    long_only = set() if IS_LONG else {line.partition(": ")[0] for line in lines}
+
+    def is_selected(item):
+        return f"{config.rootpath.relative_to(ROOT)}/{item.nodeid.partition('[')[0]}" not in long_only
+
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -13,6 +13,8 @@ mod crates;
 mod imports;
 #[path = "tidy/language.rs"]
 mod language;
+#[path = "tidy/long_only.rs"]
+mod long_only;
 #[path = "tidy/source.rs"]
 mod source;
 
