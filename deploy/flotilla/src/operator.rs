@@ -23,14 +23,14 @@ pub struct OperatorArgs {
     #[arg(long, value_name = "NAME")]
     stateful_set: String,
     /// Node that provides the placement map, host:port of its data port; can be repeated
-    #[arg(long, value_name = "HOST:PORT", required_unless_present = "orphan_pods")]
+    #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["orphan_pods", "stop_pods"])]
     node: Vec<String>,
     /// YAML configuration file of the routers; the operator uses its security.* keys to call the nodes
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Fixed number of shard nodes
     #[arg(long, value_name = "N", conflicts_with_all = ["nodes_min", "nodes_max"])]
-    #[arg(required_unless_present_any = ["nodes_min", "orphan_pods"])]
+    #[arg(required_unless_present_any = ["nodes_min", "orphan_pods", "stop_pods"])]
     nodes: Option<u32>,
     /// Apply the number of shard nodes that the database recommends, but at least this one
     #[arg(long, value_name = "N", requires = "nodes_max")]
@@ -66,6 +66,9 @@ pub struct OperatorArgs {
     /// adopt them
     #[arg(long)]
     orphan_pods: bool,
+    /// Only delete the StatefulSet and wait until all its pods have stopped; their volumes remain
+    #[arg(long, conflicts_with = "orphan_pods")]
+    stop_pods: bool,
 }
 
 #[cfg(not(feature = "operator"))]

@@ -28,7 +28,13 @@ impl OperatorArgs {
     pub fn run(self) -> anyhow::Result<()> {
         target::run(THREADS, async {
             let api = ShardSetApi::connect(self.stateful_set.clone()).await?;
-            if self.orphan_pods { api.orphan_pods().await } else { self.serve(api).await }
+            if self.orphan_pods {
+                api.orphan_pods().await
+            } else if self.stop_pods {
+                api.stop_pods().await
+            } else {
+                self.serve(api).await
+            }
         })
     }
 
