@@ -254,6 +254,6 @@ const UPGRADE_STEP: &str = "stop all nodes and routers, and then start them with
 
 /// Returns the reason and the remedy if an internal call has failed because it has reached an older node.
 pub fn older_peer(status: &tonic::Status) -> Option<String> {
-    (status.code() == tonic::Code::Unimplemented)
+    (status.code() == tonic::Code::Unimplemented && crate::api_error::is_from_server(status))
         .then(|| format!("the node runs an older version: {UPGRADE_STEP}"))
 }

@@ -43,7 +43,7 @@ pub struct Append {
 pub struct Appended {
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<AppendAnswer>,
-    /// the newest set of commands that the node can apply; 0: those of version 0.1.0
+    /// the newest set of commands that the node can apply
     #[prost(uint32, tag = "2")]
     pub command_set: u32,
     /// state of the data folder after these appends
@@ -170,7 +170,7 @@ pub struct JoinRequest {
     /// random id of the process, as in StatusResponse; 0: the node has no id yet
     #[prost(fixed64, tag = "4")]
     pub boot: u64,
-    /// as in Appended; 0: at most 8
+    /// as in Appended
     #[prost(uint32, tag = "5")]
     pub command_set: u32,
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flotilla_proto::api_error::ApiError;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Code;
@@ -91,12 +92,11 @@ async fn request_names_the_nodes_that_do_not_answer() {
 }
 
 #[tokio::test]
-async fn version_probe_is_repeated_after_a_timeout() {
+async fn router_names_the_step_for_an_older_node() {
     let (nodes, addresses) = start_nodes(["a", "a"]).await;
-    (0..2).for_each(|_| nodes[0].fault("list_syncs", fake_node::Fault::Hang));
-    let (router, _) = start_router(addresses[..1].to_vec());
-    for _ in 0..2 {
-        tokio::time::timeout(SOON, nodes[0].cancelled()).await.unwrap();
-    }
-    router.ready(SOON).await.unwrap();
+    let missing = || fake_node::Fault::Refuse(ApiError::Unimplemented("no such method".into()));
+    (0..1000).for_each(|_| nodes[0].fault("watch", missing()));
+    let (_router, mut collections) = start_router(addresses[..1].to_vec());
+    let error = collections.create(create_request()).await.unwrap_err();
+    assert!(error.message().contains("older version: stop all nodes and routers"), "{error:?}");
 }

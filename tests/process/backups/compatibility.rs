@@ -130,7 +130,8 @@ async fn old_backups_return_the_recorded_responses() {
 async fn old_folder_is_not_upgraded_while_an_older_node_runs() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let seed = listener.local_addr().unwrap().to_string();
-    let refuse = async || tonic::Status::unimplemented("").into_http::<axum::body::Body>();
+    let missing = || flotilla_proto::api_error::ApiError::Unimplemented("no such method".into());
+    let refuse = async move || tonic::Status::from(missing()).into_http::<axum::body::Body>();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let older = axum::serve(listener, axum::Router::new().fallback(refuse));
     let older = tokio::spawn(older.with_graceful_shutdown(async move { drop(stopped.await) }).into_future());

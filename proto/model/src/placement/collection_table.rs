@@ -150,15 +150,6 @@ impl CollectionTable {
         self.layouts.iter().map(|(layout, count)| (layout, *count))
     }
 
-    /// Returns the partitions with ids above `id`, in the order of the ids.
-    pub fn partitions_after(
-        &self,
-        id: PartitionId,
-    ) -> impl Iterator<Item = (&CollectionPlacement, &Partition)> {
-        let rest = self.by_partition.range::<_, PartitionId>((Bound::Excluded(id), Bound::Unbounded));
-        rest.filter_map(|(id, collection)| Some((&**collection, collection.partition(*id)?)))
-    }
-
     /// Returns the collections with settings above [`UNCOUNTED_SETTINGS_BYTES_MAX`].
     pub fn large(&self) -> impl Iterator<Item = &SharedCollection> {
         self.large.values()
