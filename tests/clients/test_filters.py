@@ -19,7 +19,7 @@ from test_backup_s3 import wait_until
 
 VECTORS = {"": {"size": 1, "distance": "Dot"}}
 POINTS = 200
-FILTERS = 400 if IS_LONG else 120
+FILTERS = 400 if IS_LONG else 200
 NAMES = ["a", "a", "a", "b", "b", "b", "a.b"]
 INTEGERS = [0, 1, 2]
 TEXTS = ["x", "y", "X y", "1", ""]

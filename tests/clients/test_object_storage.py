@@ -1,6 +1,6 @@
 """Tests a server with its segments in S3, behind a proxy that injects faults. The cache is smaller than any file.
 
-All tests use moto. Those with the mark `every_store` also use MinIO and SeaweedFS; with `--long`, all do.
+All tests use moto. Those with the mark `every_store` also use MinIO; with `--long`, all use MinIO and SeaweedFS.
 """
 
 import contextlib

@@ -35,7 +35,8 @@ def pytest_collection_modifyitems(config, items):
     long_only = set() if IS_LONG else {line.partition(": ")[0] for line in lines}
 
     def is_selected(item):
-        return f"{config.rootpath.relative_to(ROOT)}/{item.nodeid.partition('[')[0]}" not in long_only
+        name = f"{config.rootpath.relative_to(ROOT)}/{item.nodeid}"
+        return long_only.isdisjoint([name, name.partition("[")[0]])
 
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = filter(is_selected, items)

@@ -7,6 +7,7 @@ import pytest
 
 import flotilla_db
 from servers import single_server
+from suite import IS_LONG
 from syncs import DEBIAN_PROGRAMS, Postgres, Sync
 
 
@@ -45,7 +46,8 @@ def sync(postgres):
         yield created
 
 
-@pytest.fixture(params=["postgres", "postgres_15"])
+# Other tests use the oldest version in each run.
+@pytest.fixture(params=["postgres", "postgres_15"] if IS_LONG else ["postgres"])
 def any_sync(request):
     with request.getfixturevalue(request.param).database() as url, single_server() as server, Sync(url, server) as created:
         yield created

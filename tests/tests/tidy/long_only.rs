@@ -8,6 +8,7 @@ const SIMULATOR_TESTS: &str = "tests/sim/tests/";
 
 /// Returns whether a test has this name, and no other name begins with it. `--skip` would also match those.
 fn is_one_test(name: &str) -> bool {
+    let name = name.split('[').next().unwrap();
     let (module, function) = name.rsplit_once("::").unwrap_or(("", name));
     let rust_file = format!("/{}.rs", module.replace("::", "/"));
     let is_in_module = |path: &str| match module {
