@@ -285,7 +285,9 @@ def read_all(server, scanned):
 def read_files(server):
     """The responses depend on the stored indexes, on each byte of each record, and on parts that a restore omits."""
     server.call("collections/history", {"name": "changed"}, "/moments /branches")
-    server.call("cluster/list_syncs", {}, "/syncs/0/name /syncs/0/spec")
+    table = [f"spec/tables/0/{part}" for part in ["table", "collection", "condition", "fields"]]
+    parts = [f"/syncs/0/{part}" for part in ["name", "spec/source", "spec/slot", "spec/stored", *table]]
+    server.call("cluster/list_syncs", {}, " ".join(parts))
     for step in [1, 2]:
         scan(server, f"changed@label-{step}")
         server.call("collections/history", {"name": f"branch-{step}"}, "/parent")
