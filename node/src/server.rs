@@ -132,6 +132,7 @@ impl Node {
         let is_upgraded = flotilla_meta::stopped::is_upgraded(&folder.path().join("meta"))?;
         let reserve_file = ReserveFile::released(folder.path()).map_err(|e| Fault::io(folder.path(), &e))?;
         let mut map = PlacementMap::default();
+        let needs_upgrade = folder.membership().is_some() && !is_upgraded;
         let is_restart = folder.membership().is_some() && options.cluster.is_some();
         let membership = match (folder.membership(), &options.cluster) {
             (Some(membership), _) => membership,
@@ -158,8 +159,9 @@ impl Node {
         let peers = Peers::new(node_id, membership.cluster, trust.clone());
         let peers = Arc::new(peers.without_lost(lost.clone()));
         peers.update_addresses(&map);
-        if let Some(cluster) = options.cluster.as_ref().filter(|_| is_restart && !is_upgraded)
-            && let Err(fault) = upgrade::wait_for_older_nodes(folder.path(), &lanes, &peers, cluster).await
+        if needs_upgrade
+            && let Err(fault) =
+                upgrade::wait_for_older_nodes(folder.path(), &lanes, &peers, options.cluster.as_ref()).await
         {
             lanes.close().await;
             return Err(fault);
@@ -226,8 +228,7 @@ impl Node {
             if meta.group().has_other_members().await {
                 meta.stop().await;
                 lanes.close().await;
-                let reason = "this folder belongs to a cluster: use `flotilla node`";
-                return Err(join::join_fault(reason.to_owned()));
+                return Err(join::member_fault());
             }
             meta.register_single_node(member)
                 .await

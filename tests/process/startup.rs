@@ -157,7 +157,7 @@ fn folder_with_an_unknown_or_damaged_catalogue_is_unchanged() {
         let before = contents();
         assert_contains(
             &startup_error(&["--data", path_str(&data), "--port", "0"]),
-            &[path_str(&file), words],
+            &[path_str(&data), words],
         );
         // The lock names the process that has last held it.
         assert!(

@@ -459,6 +459,11 @@ pub(super) fn join_fault(reason: String) -> Fault {
     Fault::Io { file: JOIN_FAULT_FILE.into(), reason, is_full: false }
 }
 
+/// The refusal of a member's folder by a node that runs alone.
+pub(super) fn member_fault() -> Fault {
+    join_fault("this folder belongs to a cluster: use `flotilla node`".to_owned())
+}
+
 /// Whether a node could not join its cluster. Its data folder itself is usable.
 pub fn is_join_fault(fault: &Fault) -> bool {
     matches!(fault, Fault::Io { file, .. } if file.as_os_str() == JOIN_FAULT_FILE)

@@ -15,7 +15,7 @@ use flotilla_storage::Fault;
 use futures::future::join_all;
 
 use super::ClusterOptions;
-use super::join::join_fault;
+use super::join::{join_fault, member_fault};
 
 /// A node that is silent for this time counts as stopped.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,14 +24,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Returns when no member and no seed responds as an older version.
 ///
 /// # Errors
-/// If an older node still runs after [`ClusterOptions::join_timeout`].
+/// If an older node still runs after [`ClusterOptions::join_timeout`], or if a node without `options`
+/// has the folder of a member.
 pub(super) async fn wait_for_older_nodes(
     folder: &Path,
     lanes: &Lanes,
     peers: &Peers,
-    options: &ClusterOptions,
+    options: Option<&ClusterOptions>,
 ) -> Result<(), Fault> {
-    let (_, catalogue) = stopped::read(&folder.join("meta"), lanes).await?;
+    let (log, catalogue) = stopped::read(&folder.join("meta"), lanes).await?;
+    let Some(options) = options else {
+        let is_alone = log.nodes().into_iter().all(|node| node == peers.node());
+        return if is_alone { Ok(()) } else { Err(member_fault()) };
+    };
     let others = catalogue.map.nodes.iter().filter(|node| node.id != peers.node());
     let mut addresses: Vec<String> = others.map(|node| peers.peer_address(node)).collect();
     addresses.extend(options.seeds.iter().cloned());

@@ -74,7 +74,8 @@ impl OldInstallation {
         // scans, which would delay the compaction by a minute.
         server.kill9();
         let server = self.start(&data);
-        self.run(&server, "collections compact --wait");
+        // Branches and labels still contain records that their parents have deleted.
+        self.run(&server, "collections compact --wait --force");
         server.terminate().unwrap();
         let server = self.start(&data);
         self.playback(&server).assert_responses("later-reads", Versions::Ignored);

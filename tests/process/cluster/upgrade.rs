@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flotilla_tests::cluster::member::Member;
 use flotilla_tests::cluster::{Cluster, ClusterOptions, SETTLE_TIMEOUT};
+use flotilla_tests::process::{command, run};
 use flotilla_tests::wait::eventually;
 
 use super::{COLLECTION, ClusterTest};
@@ -46,6 +47,9 @@ async fn killed_nodes_of_the_last_release_lose_nothing() {
         test.cluster.kill9(0);
         let file = test.cluster.node(0).data().join("meta/CATALOGUE");
         let catalogue = std::fs::read(&file).unwrap();
+        let data = test.cluster.node(0).data().to_str().unwrap();
+        let alone = run(command(crate::binary(), &["up", "--data", data, "--port", "0"])).unwrap();
+        assert!(alone.stderr.contains("belongs to a cluster"), "{}", alone.stderr);
         test.cluster.spawn_node(0).unwrap();
         wait_for_step(test.cluster.node(0)).await;
         test.wait_for_calls(&load, 300).await;

@@ -60,6 +60,8 @@ fn partition_ids_are_never_reused() {
 fn rejected_changes_have_no_effect() {
     let mut catalogue = with_nodes(1);
     create(&mut catalogue, spec("a"));
+    // Each entry of the present layout activates its command set, whatever its outcome.
+    catalogue.command_set = COMMAND_SET_MIN;
     let before = catalogue.clone();
     let error_of = |catalogue: &mut Catalogue, change: Change| {
         let reply = catalogue.apply(&change.encode());
