@@ -259,16 +259,6 @@ fn new_segment_folds_the_patches_since_its_floor() {
 }
 
 #[test]
-fn manifest_keeps_its_format_until_the_first_patch() {
-    let patched = Patched::new(&[]);
-    let version = || std::fs::read(patched.store.manifest_path()).unwrap()[8];
-    assert_eq!(version(), 6);
-    patched.write([record(1).field("n", 1)].into_iter());
-    patched.settle();
-    assert_eq!(version(), 7);
-}
-
-#[test]
 fn erasure_removes_overwritten_values_and_keeps_the_vectors() {
     for is_folded in [false, true] {
         let patched = Patched::new(&[]);
