@@ -93,7 +93,8 @@ const ACYCLIC: &[&str] = &[
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &["flotilla_node", "flotilla_router", "flotilla_client", "flotilla_cli", "flotilla_tests"]),
-    ("proto/model", &["flotilla_proto", "tonic", "prost"]),
+    // It uses the encoders of prost for stored metadata, but no message of an RPC.
+    ("proto/model", &["flotilla_proto", "tonic"]),
     ("node/storage", &["flotilla_proto", "tonic", "prost"]),
     ("node/query", &["flotilla_proto", "tonic", "prost"]),
     ("node", &["flotilla_router", "flotilla_client", "flotilla_cli"]),

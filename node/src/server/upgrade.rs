@@ -1,5 +1,5 @@
 //! Keeps a node from upgrading its data folder while older nodes still run, which it cannot call. Until then,
-//! the older program still opens the folder, so a rolling upgrade that was started by mistake can be reverted.
+//! the older program still opens the folder, so a mistaken rolling upgrade can be reverted.
 
 use std::path::Path;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use crate::stored::{Field, InvalidMessage, Stored};
+use crate::stored::{EncodedField, InvalidMessage, Stored};
 
 /// See the module. It is stored like the value itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ impl<T: Stored> Stored for CopyOnWrite<T> {
         self.0.write(number, out);
     }
 
-    fn read(field: Field<'_>) -> Result<CopyOnWrite<T>, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<CopyOnWrite<T>, InvalidMessage> {
         T::read(field).map(CopyOnWrite::from)
     }
 }

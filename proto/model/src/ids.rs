@@ -4,6 +4,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::record::Key;
+use crate::stored::{EncodedField, InvalidMessage, Stored};
 
 /// Id of a node. Never reused.
 #[derive(
@@ -22,6 +23,22 @@ pub struct PartitionId(pub u64);
     Clone, Copy, Debug, Default, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Epoch(pub u64);
+
+macro_rules! stored_as_number {
+    ($($name:ident),*) => {$(
+        impl Stored for $name {
+            fn write(&self, number: u32, out: &mut Vec<u8>) {
+                self.0.write(number, out);
+            }
+
+            fn read(field: EncodedField<'_>) -> Result<$name, InvalidMessage> {
+                u64::read(field).map($name)
+            }
+        }
+    )*};
+}
+
+stored_as_number!(NodeId, PartitionId, Epoch);
 
 /// The meta group: the Raft group that owns the placement map.
 pub const META_GROUP: PartitionId = PartitionId(0);

@@ -58,7 +58,8 @@ pub fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(values: &mut A) -> Resu
 }
 
 /// Implements `Deserialize` for the old layout of a struct or an enum, or with `wrapped` for its [`Legacy`].
-/// A field can name a function that converts its old value. Fields after a `;` are newer, and get their default.
+/// A field can name a function that converts its old value. Fields after a `;` are newer, and get their
+/// default.
 #[macro_export]
 macro_rules! legacy_layout {
     (wrapped $name:ident { $($field:tt $(by $convert:path)?),* $(,)? $(; $($newer:ident),*)? }) => {

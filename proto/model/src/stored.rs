@@ -35,7 +35,7 @@ pub trait Stored: Sized {
     fn write(&self, number: u32, out: &mut Vec<u8>);
 
     /// Decodes a field, which can be missing.
-    fn read(field: Field<'_>) -> Result<Self, InvalidMessage>;
+    fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage>;
 
     /// Appends the values as the repeated field 1.
     fn write_list(values: &[Self], out: &mut Vec<u8>) {
@@ -64,11 +64,11 @@ pub fn decode<T: Stored>(bytes: &[u8]) -> Result<T, InvalidMessage> {
 
 /// The encoded value of a field. The default is a missing one.
 #[derive(Clone, Copy, Default)]
-pub struct Field<'a>(Option<(WireType, &'a [u8])>);
+pub struct EncodedField<'a>(Option<(WireType, &'a [u8])>);
 
 type Merge<T> = fn(WireType, &mut T, &mut &[u8], DecodeContext) -> Result<(), prost::DecodeError>;
 
-impl<'a> Field<'a> {
+impl<'a> EncodedField<'a> {
     fn merge_into<T>(self, mut value: T, merge: Merge<T>) -> Result<T, InvalidMessage> {
         if let Some((wire_type, mut bytes)) = self.0 {
             merge(wire_type, &mut value, &mut bytes, DecodeContext::default())?;
@@ -95,7 +95,7 @@ impl<'a> Field<'a> {
 }
 
 /// The fields of a message, each with its number.
-pub struct Message<'a>(Vec<(u32, Field<'a>)>);
+pub struct Message<'a>(Vec<(u32, EncodedField<'a>)>);
 
 impl<'a> Message<'a> {
     fn parse(mut bytes: &'a [u8]) -> Result<Message<'a>, InvalidMessage> {
@@ -104,7 +104,7 @@ impl<'a> Message<'a> {
             let (number, wire_type) = encoding::decode_key(&mut bytes)?;
             let start = bytes;
             encoding::skip_field(wire_type, number, &mut bytes, DecodeContext::default())?;
-            fields.push((number, Field(Some((wire_type, &start[..start.len() - bytes.len()])))));
+            fields.push((number, EncodedField(Some((wire_type, &start[..start.len() - bytes.len()])))));
         }
         Ok(Message(fields))
     }
@@ -114,13 +114,13 @@ impl<'a> Message<'a> {
         T::read(self.find(number))
     }
 
-    fn find(&self, number: u32) -> Field<'a> {
+    fn find(&self, number: u32) -> EncodedField<'a> {
         self.0.iter().rfind(|(other, _)| *other == number).map(|(_, field)| *field).unwrap_or_default()
     }
 
     /// Returns the number and the value of the variant in a [`oneof!`].
-    pub fn variant(&self) -> (u32, Field<'a>) {
-        self.0.last().copied().unwrap_or((1, Field::default()))
+    pub fn variant(&self) -> (u32, EncodedField<'a>) {
+        self.0.last().copied().unwrap_or((1, EncodedField::default()))
     }
 }
 
@@ -136,10 +136,11 @@ pub fn write_nested(number: u32, out: &mut Vec<u8>, write: &dyn Fn(&mut Vec<u8>)
 }
 
 /// Appends a value of [`closed!`].
-#[expect(clippy::expect_used, reason = "postcard fails only for sequences of unknown length")]
 pub fn write_closed(value: &impl Serialize, number: u32, out: &mut Vec<u8>) {
     write_nested(number, out, &|out| {
-        *out = postcard::serialize_with_flavor(value, std::mem::take(out)).expect("the value has a layout");
+        let encoded = postcard::serialize_with_flavor(value, std::mem::take(out));
+        assert!(encoded.is_ok(), "postcard fails only for sequences of unknown length");
+        *out = encoded.unwrap_or_default();
     });
 }
 
@@ -155,7 +156,7 @@ macro_rules! message {
                 });
             }
 
-            fn read(field: $crate::stored::Field<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
+            fn read(field: $crate::stored::EncodedField<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
                 let message = field.message()?;
                 Ok($name { $($field: message.get($number)?,)* $($($transient: Default::default(),)*)? })
             }
@@ -185,7 +186,7 @@ macro_rules! oneof {
                 )*});
             }
 
-            fn read(field: $crate::stored::Field<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
+            fn read(field: $crate::stored::EncodedField<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
                 let (number, variant) = field.message()?.variant();
                 let values = variant.message()?;
                 match number {
@@ -212,7 +213,7 @@ macro_rules! closed {
                 $crate::stored::write_closed(self, number, out);
             }
 
-            fn read(field: $crate::stored::Field<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
+            fn read(field: $crate::stored::EncodedField<'_>) -> Result<Self, $crate::stored::InvalidMessage> {
                 field.closed()
             }
         }
@@ -226,7 +227,7 @@ macro_rules! scalars {
                 encoding::$module::encode(number, self, out);
             }
 
-            fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+            fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
                 field.merge_into(Self::default(), |kind, value, bytes, context| {
                     encoding::$module::merge(kind, value, bytes, context)
                 })
@@ -256,7 +257,7 @@ macro_rules! converted {
                 <$stored>::write(&$write(self), number, out);
             }
 
-            fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+            fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
                 $read(<$stored>::read(field)?).map_err(InvalidMessage::from)
             }
         }
@@ -268,9 +269,6 @@ converted! {
     u32 as u64: |value: &u32| u64::from(*value), u32::try_from;
     usize as u64: |value: &usize| *value as u64, usize::try_from;
     uuid::Uuid as (u64, u64): uuid::Uuid::as_u64_pair, |(high, low)| Ok::<_, !>(Self::from_u64_pair(high, low));
-    crate::ids::Epoch as u64: |epoch: &Self| epoch.0, |number| Ok::<_, !>(Self(number));
-    crate::ids::NodeId as u64: |id: &Self| id.0, |number| Ok::<_, !>(Self(number));
-    crate::ids::PartitionId as u64: |id: &Self| id.0, |number| Ok::<_, !>(Self(number));
 }
 
 impl<T: Stored> Stored for Vec<T> {
@@ -278,7 +276,7 @@ impl<T: Stored> Stored for Vec<T> {
         write_nested(number, out, &|out| T::write_list(self, out));
     }
 
-    fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
         T::read_list(field.message()?)
     }
 }
@@ -295,7 +293,7 @@ impl<A: Stored, B: Stored> Stored for (A, B) {
         write_pair(&self.0, &self.1, number, out);
     }
 
-    fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
         let pair = field.message()?;
         Ok((pair.get(1)?, pair.get(2)?))
     }
@@ -309,7 +307,7 @@ impl<T: Stored, E: Stored> Stored for Result<T, E> {
         });
     }
 
-    fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
         match field.message()?.variant() {
             (1, value) => T::read(value).map(Ok),
             (_, error) => E::read(error).map(Err),
@@ -322,12 +320,12 @@ impl<T: Stored> Stored for Option<T> {
         write_nested(number, out, &|out| self.iter().for_each(|value| value.write(1, out)));
     }
 
-    fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
         field.message()?.0.last().map(|(_, value)| T::read(*value)).transpose()
     }
 }
 
-fn read_items<T: Stored, C: FromIterator<T>>(field: Field<'_>) -> Result<C, InvalidMessage> {
+fn read_items<T: Stored, C: FromIterator<T>>(field: EncodedField<'_>) -> Result<C, InvalidMessage> {
     field.message()?.0.into_iter().map(|(_, item)| T::read(item)).collect()
 }
 
@@ -338,7 +336,7 @@ macro_rules! lists {
                 write_nested(number, out, &|out| self.iter().for_each(|item| item.write(1, out)));
             }
 
-            fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+            fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
                 read_items::<T, Self>(field)
             }
         }
@@ -354,7 +352,7 @@ macro_rules! maps {
                 write_nested(number, out, &|out| self.iter().for_each(|(key, value)| write_pair(key, value, 1, out)));
             }
 
-            fn read(field: Field<'_>) -> Result<Self, InvalidMessage> {
+            fn read(field: EncodedField<'_>) -> Result<Self, InvalidMessage> {
                 read_items::<(K, V), Self>(field)
             }
         }

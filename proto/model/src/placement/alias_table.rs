@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::stored::{Field, InvalidMessage, Stored};
+use crate::stored::{EncodedField, InvalidMessage, Stored};
 
 /// The name of the collection of each alias.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,7 +19,7 @@ impl Stored for AliasTable {
         self.by_alias.write(number, out);
     }
 
-    fn read(field: Field<'_>) -> Result<AliasTable, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<AliasTable, InvalidMessage> {
         OrdMap::read(field).map(AliasTable::from)
     }
 }

@@ -17,7 +17,7 @@ use crate::history::{MOMENT_SEPARATOR, is_hidden};
 use crate::ids::{CollectionId, PartitionId};
 use crate::limits::UNCOUNTED_SETTINGS_BYTES_MAX;
 use crate::schema::{Embedding, annotation_bytes};
-use crate::stored::{Field, InvalidMessage, Stored, write_nested};
+use crate::stored::{EncodedField, InvalidMessage, Stored, write_nested};
 use crate::tenant::Tenancy;
 
 /// A collection that several versions of the map share.
@@ -403,7 +403,7 @@ impl Stored for CollectionTable {
         });
     }
 
-    fn read(field: Field<'_>) -> Result<CollectionTable, InvalidMessage> {
+    fn read(field: EncodedField<'_>) -> Result<CollectionTable, InvalidMessage> {
         Vec::read(field).map(CollectionTable::with_shared_slots)
     }
 }
