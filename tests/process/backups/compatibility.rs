@@ -74,8 +74,13 @@ impl OldInstallation {
         // scans, which would delay the compaction by a minute.
         server.kill9();
         let server = self.start(&data);
-        // Branches and labels still contain records that their parents have deleted.
-        self.run(&server, "collections compact --wait --force");
+        // A compaction of all collections fails while a branch or a label has records that its parent lacks.
+        // The fixtures with an object store contain them.
+        let has_branches = data == self.path("data") && self.path("objects").exists();
+        let names: &[&str] = if has_branches { &[" documents", " vectors", " many"] } else { &[""] };
+        for name in names {
+            self.run(&server, &format!("collections compact{name} --wait"));
+        }
         server.terminate().unwrap();
         let server = self.start(&data);
         self.playback(&server).assert_responses("later-reads", Versions::Ignored);
