@@ -43,7 +43,8 @@ impl OldInstallation {
         );
         // A restored server is another cluster, and must not use the same objects.
         if data == self.path("data") && self.path("objects").exists() {
-            settings += &format!("storage:\n  objects: {}\n", self.path("objects").display());
+            settings +=
+                &format!("storage:\n  upload_seconds: 1\n  objects: {}\n", self.path("objects").display());
         }
         let config = self.path("flotilla.yaml");
         std::fs::write(&config, settings).unwrap();
