@@ -84,7 +84,8 @@ impl ClusterTest {
     }
 
     async fn start_on(name: &'static str, options: ClusterOptions, network: Option<Network>) -> ClusterTest {
-        let is_new = options.first_folder.is_none();
+        // The harness cannot ask the nodes of another release for their leaders.
+        let is_new = options.first_folder.is_none() && options.first_binary.is_none();
         let has_bug = options.environment.iter().any(|(name, _)| *name == "FLOTILLA_TEST_BUG");
         let binary = if has_bug { crate::TEST_BUILD.as_ref() } else { crate::binary() };
         let cluster = Cluster::start_on(binary, options, network).await;

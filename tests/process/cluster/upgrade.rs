@@ -39,7 +39,16 @@ async fn killed_nodes_of_the_last_release_lose_nothing() {
     let options = ClusterOptions { first_binary, ..ClusterOptions::with_members(3, 1, 1) };
     let mut test = ClusterTest::start("cluster::upgrade::", options).await;
     test.work.deadline = Duration::from_secs(2);
-    create_recorded_collection(&test.cluster, "before").await;
+    if is_upgrade {
+        // Only the router of that release can call its nodes. It waits for the leaders itself.
+        let spec = Some(flotilla_tests::load::collection(COLLECTION, super::PARTITIONS));
+        let request = flotilla_proto::v1::CreateCollectionRequest { spec, exist_ok: false };
+        test.cluster.client().await.unwrap().create(request).await.unwrap();
+        assert_responses(&test.cluster, "before", "cluster-schema");
+        assert_responses(&test.cluster, "before", "cluster-writes");
+    } else {
+        create_recorded_collection(&test.cluster, "before").await;
+    }
     let load = test.load().await;
     test.wait_for_calls(&load, 300).await;
     if is_upgrade {
