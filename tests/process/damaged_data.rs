@@ -1,0 +1,1 @@
+//! No answer comes from damaged or expired data.

@@ -1,0 +1,1 @@
+//! A write that destroys data does exactly what was meant, or fails.

@@ -1,0 +1,1 @@
+//! Users' text stays text in commands, terminals, spreadsheets and pages.
