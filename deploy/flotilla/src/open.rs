@@ -218,7 +218,7 @@ impl OpenArgs {
 
     /// Waits until the new server accepts leases. Returns `None` if another one was faster.
     fn start_server(&self) -> anyhow::Result<Option<Child>> {
-        let log = File::options().create(true).append(true).open(self.folder.join(LOG_FILE))?;
+        let log = private::open(File::options().append(true), &self.folder.join(LOG_FILE))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["open", "--serve"]).arg(self.folder.canonicalize()?);
         if let Some(config) = &self.config {

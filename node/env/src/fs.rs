@@ -18,6 +18,7 @@ use std::time::UNIX_EPOCH;
 
 pub use flotilla_platform::FileInfo;
 use flotilla_platform::file::{self as system, FileExt as _};
+use flotilla_platform::private;
 
 pub use self::folder_lock::{FolderLock, check_in_place, lock_folder};
 use self::trash::Trash;
@@ -115,7 +116,8 @@ impl File {
         if mode != OpenMode::Read {
             check_in_place(path)?;
         }
-        let file = mode.options().open(path).map_err(|error| with_path(path, error))?;
+        let file =
+            private::restrict(&mut mode.options()).open(path).map_err(|error| with_path(path, error))?;
         Ok(File { file: Inner::Real(file), path: path.to_owned(), step_bytes })
     }
 
@@ -339,13 +341,13 @@ pub fn is_dir(path: &Path) -> io::Result<bool> {
     Ok(real::metadata(path).map_err(|error| with_path(path, error))?.is_dir())
 }
 
-/// Creates a folder and its parents. Succeeds if it exists.
+/// Creates a folder and its parents, which only their owner can use. Succeeds if it exists.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Create, path)?;
     Trash::check_finished(path)?;
     simulate!(path, disk => disk.create_dir_all(path));
     check_in_place(path)?;
-    real::create_dir_all(path).map_err(|error| with_path(path, error))
+    private::create_dir_all(path).map_err(|error| with_path(path, error))
 }
 
 /// Creates a folder and its missing parents, and makes their names durable.

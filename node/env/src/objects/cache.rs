@@ -143,7 +143,7 @@ impl ObjectCache {
     /// # Errors
     /// If the folder cannot be written, or its file system cannot free parts of a file.
     pub fn connect(&self, client: ObjectClient) -> io::Result<()> {
-        std::fs::create_dir_all(&self.options.dir)?;
+        flotilla_platform::private::create_dir_all(&self.options.dir)?;
         let path = self.options.dir.join("probe");
         let freed = std::fs::File::create(&path).and_then(|file| punch_hole(&file, 0, 1));
         let _ = std::fs::remove_file(&path);

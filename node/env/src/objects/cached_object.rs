@@ -61,7 +61,7 @@ impl CachedObject {
     pub fn open(&self) -> io::Result<File> {
         let open = || File::options().read(true).write(true).create(true).truncate(false).open(&self.path);
         let file = open().or_else(|_| {
-            self.path.parent().into_iter().try_for_each(std::fs::create_dir_all)?;
+            self.path.parent().into_iter().try_for_each(flotilla_platform::private::create_dir_all)?;
             open()
         })?;
         if file.metadata()?.len() == 0 {

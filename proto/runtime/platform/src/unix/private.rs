@@ -9,7 +9,12 @@ use tempfile::TempDir;
 
 /// Opens a file, and creates a private one if it is missing.
 pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    options.create(true).mode(0o600).open(path)
+    restrict(options.create(true)).open(path)
+}
+
+/// Makes a new file private, if these options create one in a folder from [`create_dir_all`].
+pub fn restrict(options: &mut OpenOptions) -> &mut OpenOptions {
+    options.mode(0o600)
 }
 
 /// Creates a private folder and its parents. An existing folder keeps its permissions.

@@ -114,6 +114,11 @@ pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
+/// Changes nothing, because the file inherits the permissions of its folder.
+pub fn restrict(options: &mut OpenOptions) -> &mut OpenOptions {
+    options
+}
+
 fn create_dir(path: &Path) -> io::Result<()> {
     let name = long_path(path)?;
     // SAFETY: the name ends with a zero, and the attributes are valid.
