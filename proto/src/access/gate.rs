@@ -102,12 +102,20 @@ impl AuthorizedCall {
     /// [`ApiError::PermissionDenied`] if the caller does not have the right. [`ApiError::Unauthenticated`]
     /// if its key has become invalid since the start of the call.
     pub fn check(&self, collection: Option<&str>) -> Result<(), ApiError> {
-        self.authenticator
-            .check_still_valid(&self.caller)
-            .inspect_err(|_| self.record_call(collection, Code::Unauthenticated))?;
+        self.check_still_valid(collection)?;
         self.caller
             .check(self.right, collection)
             .inspect_err(|_| self.record_call(collection, Code::PermissionDenied))
+    }
+
+    /// Checks the credentials again. Records a rejection in the audit log.
+    ///
+    /// # Errors
+    /// [`ApiError::Unauthenticated`] if they are revoked or have expired.
+    pub fn check_still_valid(&self, collection: Option<&str>) -> Result<(), ApiError> {
+        self.authenticator
+            .check_still_valid(&self.caller)
+            .inspect_err(|_| self.record_call(collection, Code::Unauthenticated))
     }
 
     /// Whether the audit log contains the call even if it is allowed. A backup and a restore each have one

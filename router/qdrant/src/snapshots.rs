@@ -7,11 +7,13 @@ mod multipart;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use axum::body::Body;
 use axum::http::StatusCode;
-use flotilla_proto::access::AuditRecord;
+use flotilla_port::credential_check::body_while_valid;
+use flotilla_proto::access::{AuditRecord, AuthorizedCall};
 use flotilla_proto::api_error::ApiError;
-use futures::StreamExt as _;
 use futures::channel::mpsc;
+use futures::{StreamExt as _, TryStreamExt as _};
 use prost_types::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -133,7 +135,8 @@ pub(crate) async fn download(mut call: RestCall) -> Result<Answer, Failure> {
     let name = call.path.pop().unwrap_or_default();
     let access = SnapshotAccess::open(&call, "qdrant.Snapshots/Download", call.path.first()).await?;
     let (bytes, content) = access.recorded(access.store.read(&access.collection, &name).await)?;
-    Ok(Answer::File { bytes, content })
+    let body = while_valid(&call, Body::from_stream(content))?;
+    Ok(Answer::File { bytes, content: body.into_data_stream().map_err(std::io::Error::other).boxed() })
 }
 
 pub(crate) async fn delete(mut call: RestCall) -> Result<Answer, Failure> {
@@ -163,7 +166,7 @@ pub(crate) async fn upload(mut call: RestCall) -> Result<Answer, Failure> {
     let checksum = call.parameter("checksum");
     check_options(&access, call.parameter("priority").as_deref(), checksum.as_deref())?;
     let CallBody::Json(body) = call.take_body() else { return Err(Failure::internal("the body is missing")) };
-    let form = FormReader::open(&call.headers, body).await?;
+    let form = FormReader::open(&call.headers, while_valid(&call, body)?).await?;
     let (mut sender, parts) = mpsc::channel(0);
     // Only `None` marks a complete upload. So a failed or cancelled request recovers nothing.
     let interrupted = futures::stream::iter([Some(Err(std::io::Error::other("the upload was interrupted")))]);
@@ -171,6 +174,13 @@ pub(crate) async fn upload(mut call: RestCall) -> Result<Answer, Failure> {
     let task = access.start_recovery(&call, content.boxed(), checksum)?;
     form.send_file(&mut sender).await?;
     respond(&call, task).await
+}
+
+/// Ends the transfer of a file when the key of the caller is revoked or its token expires.
+fn while_valid(call: &RestCall, body: Body) -> Result<Body, Status> {
+    let Some(Identity { authenticator, caller }) = &call.backend.identity else { return Ok(body) };
+    let call = AuthorizedCall::new(authenticator, caller.clone(), "qdrant.Snapshots/Transfer", call.right)?;
+    Ok(body_while_valid(body, call))
 }
 
 fn check_options(

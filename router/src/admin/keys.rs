@@ -39,14 +39,8 @@ pub(crate) async fn create(
         })?;
     let spec = request.spec.unwrap_or_default();
     check_max("spec", "bytes", KEY_DEFINITION_BYTES_MAX, spec.encoded_len()).map_err(invalid)?;
-    let has_row_filter = spec.row_filter.is_some();
     let key = NewKey::try_from(spec).and_then(|key| limit_to_creator(key, creator)).map_err(invalid_spec)?;
-    // A row filter can use the tenant as a value.
-    if key.tenant.is_some()
-        && creator.tenant.is_none()
-        && router.tenants.settings.is_none()
-        && !has_row_filter
-    {
+    if key.tenant.is_some() && router.tenants.settings.is_none() {
         return Err(invalid_spec("tenant: requires hub.enabled, which separates the tenants".to_owned()));
     }
     let tenant = key.tenant.clone().unwrap_or_default();

@@ -47,12 +47,12 @@ impl Scope {
     /// Returns the scope of a request. Determines the tenant if tenants are enabled.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the caller has no tenant and is not an administrator of the whole cluster.
+    /// See [`TenantIdentity::from_caller`].
     pub(crate) fn new(extensions: &Extensions, settings: Option<&TenantSettings>) -> Result<Scope, Status> {
         let call = extensions.get::<AuthorizedCall>().cloned();
-        let member = match (&call, settings) {
-            (Some(call), Some(settings)) => TenantIdentity::from_caller(&call.caller, settings)?,
-            _ => None,
+        let member = match &call {
+            Some(call) => TenantIdentity::from_caller(&call.caller, settings)?,
+            None => None,
         };
         Ok(Scope { call, member, steps: extensions.get().cloned() })
     }

@@ -64,14 +64,23 @@ pub(crate) struct TenantIdentity {
 }
 
 impl TenantIdentity {
-    /// Returns the tenant of a caller, or `None` for an administrator of the whole cluster.
+    /// Returns the tenant of a caller, if it has one. `settings` is `None` if tenants are disabled.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the caller has no tenant and is not such an administrator.
-    pub fn from_caller(caller: &Caller, settings: &TenantSettings) -> Result<Option<TenantIdentity>, Status> {
+    /// `PERMISSION_DENIED` if the caller has a tenant although tenants are disabled, or if it needs one.
+    pub fn from_caller(
+        caller: &Caller,
+        settings: Option<&TenantSettings>,
+    ) -> Result<Option<TenantIdentity>, Status> {
         let name = &caller.name;
-        match &caller.tenant {
-            Some(tenant) => {
+        match (&caller.tenant, settings) {
+            (None, None) => Ok(None),
+            (Some(_), None) => Err(ApiError::PermissionDenied(format!(
+                "{name}: belongs to a tenant, but this server does not separate tenants: set hub.enabled, or \
+                 use credentials without a tenant"
+            ))
+            .into()),
+            (Some(tenant), Some(settings)) => {
                 check_tenant("tenant", tenant)
                     .map_err(|violation| ApiError::PermissionDenied(format!("{name}: {violation}")))?;
                 if caller.class.is_custom() && !settings.classes.0.contains_key(&caller.class) {
@@ -82,8 +91,8 @@ impl TenantIdentity {
                 Ok(Some(TenantIdentity { tenant, class: caller.class, isolation: settings.isolation }))
             }
             // Administrators also have this right.
-            None if caller.has_right_on_all(Right::Backup) => Ok(None),
-            None => Err(ApiError::PermissionDenied(format!(
+            (None, _) if caller.has_right_on_all(Right::Backup) => Ok(None),
+            (None, _) => Err(ApiError::PermissionDenied(format!(
                 "{name}: has no tenant; only administrators of all collections work without one"
             ))
             .into()),
@@ -102,7 +111,7 @@ impl TenantIdentity {
 /// The state of all tenants of this router.
 #[derive(Debug)]
 pub(crate) struct Tenants {
-    /// `None`: tenants are disabled, and the tenant in credentials has no effect.
+    /// `None`: tenants are disabled.
     pub(crate) settings: Option<TenantSettings>,
     metrics: TenantMetrics,
     states: Mutex<HashMap<String, Arc<TenantState>>>,

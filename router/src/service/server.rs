@@ -19,6 +19,7 @@ use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_platform::socket::UnixListener;
 use flotilla_port::PortKind;
 use flotilla_port::budget::Owner;
+use flotilla_port::credential_check::call_while_valid;
 use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
 use flotilla_port::messages::check_messages;
 use flotilla_port::routes::{CallHandler, PUBLIC_PREFIX, Routes};
@@ -299,16 +300,20 @@ fn calls(
             return Box::pin(std::future::ready(Ok(tonic::Status::from(error).into_http())));
         }
         let request = with_owner(request, authenticator.is_some());
-        match request.uri().path().strip_prefix(PUBLIC_PREFIX).and_then(|path| path.split_once('/')) {
-            Some(("Collections", _)) => collections.clone().call(request),
-            Some(("Records", _)) => records.clone().call(request),
-            Some(("Search", _)) => search.clone().call(request),
-            Some(("Cluster", _)) => cluster.clone().call(request),
-            Some(("Backups", _)) => backups.clone().call(request),
-            _ => {
-                standard.clone().call(request).map_ok(|response| response.map(tonic::body::Body::new)).boxed()
+        call_while_valid(request, |request| {
+            match request.uri().path().strip_prefix(PUBLIC_PREFIX).and_then(|path| path.split_once('/')) {
+                Some(("Collections", _)) => collections.clone().call(request),
+                Some(("Records", _)) => records.clone().call(request),
+                Some(("Search", _)) => search.clone().call(request),
+                Some(("Cluster", _)) => cluster.clone().call(request),
+                Some(("Backups", _)) => backups.clone().call(request),
+                _ => standard
+                    .clone()
+                    .call(request)
+                    .map_ok(|response| response.map(tonic::body::Body::new))
+                    .boxed(),
             }
-        }
+        })
     }))
 }
 

@@ -33,6 +33,7 @@ mod body;
 mod browser_policy;
 pub mod budget;
 mod connection_state;
+pub mod credential_check;
 mod data_frames;
 pub mod decoded_size;
 pub mod json_error;
