@@ -55,6 +55,7 @@ class Cluster:
         if nodes > 1:
             self.ports = [*ports[:3], self.port]
             self.commands = [["node", f"--data={port}", f"--port={port}", f"--peer-port={peer}"] for port, peer in zip(ports, ports[3:])]
+            self.commands[0].append("--bootstrap")
             for command in self.commands[1:]:
                 command.append(f"--seed=127.0.0.1:{ports[3]}")
             self.commands.append(["router", f"--port={self.port}", *(f"--node=127.0.0.1:{port}" for port in ports[:3])])

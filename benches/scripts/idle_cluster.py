@@ -45,7 +45,7 @@ class Cluster:
         backups = {"FLOTILLA_BACKUP_TO": str(self.folder / "backups"), "FLOTILLA_BACKUP_CONTINUOUS": "true"} if has_backups else {}
         self.nodes = []
         for index in range(3):
-            seed = [f"--seed=127.0.0.1:{ports[3]}"] if index else []
+            seed = [f"--seed=127.0.0.1:{ports[3]}"] if index else ["--bootstrap"]
             self.nodes.append(self.start(["node", f"--data={self.folder / str(index)}", f"--port={ports[index]}",
                                           f"--peer-port={ports[3 + index]}", *seed], backups))
         self.start(["router", f"--port={router_port}", *(f"--node=127.0.0.1:{port}" for port in ports[:3])], {})

@@ -40,6 +40,7 @@ class Cluster:
             path.write_text(" ".join(str(free_port()) for _ in range(2 * options.nodes + 1)))
         router, *ports = path.read_text().split()
         commands = [["node", f"--data={port}", f"--port={port}", f"--peer-port={peer}"] for port, peer in zip(ports[::2], ports[1::2])]
+        commands[0].append("--bootstrap")
         for command in commands[1:]:
             command.append(f"--seed=127.0.0.1:{ports[1]}")
         commands.append(["router", f"--port={router}", *(f"--node=127.0.0.1:{port}" for port in ports[::2])])

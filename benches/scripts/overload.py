@@ -85,7 +85,7 @@ class Deployment:
         else:
             commands = [
                 ["node", f"--data={number}", f"--port={15_100 + number}", f"--peer-port={15_200 + number}", f"--bind={address[:-6]}"]
-                + [f"--seed={HOST}:15200"] * (number > 0)
+                + [f"--seed={HOST}:15200" if number > 0 else "--bootstrap"]
                 for number, address in enumerate(self.addresses)
             ]
             commands.append(["router", f"--port={ROUTER_PORT}", f"--bind={HOST}", *(f"--node={address}" for address in self.addresses)])

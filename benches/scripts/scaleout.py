@@ -81,7 +81,7 @@ class Deployment:
         if self.has_own_disks:
             shell(f"mkdir {self.folder}/{port} && mount -t tmpfs disk {self.folder}/{port}")
             self.stack.callback(shell, f"umount {self.folder}/{port}")
-        seed = [f"--seed=127.0.0.1:{first}" for _, first in self.ports[:1]]
+        seed = [f"--seed=127.0.0.1:{first}" for _, first in self.ports[:1]] or ["--bootstrap"]
         self.nodes.append(self.start(role, f"--data={port}/data", f"--port={port}", f"--peer-port={peer_port}", *seed))
         self.ports.append((port, peer_port))
 

@@ -83,7 +83,7 @@ def http(endpoint, tmp_path_factory):
             wait_until_ready(process, folder / role)
             return f"127.0.0.1:{port}"
 
-        node = start("node", "--data", folder / "data", "--peer-port=0")
+        node = start("node", "--bootstrap", "--data", folder / "data", "--peer-port=0")
         yield stack.enter_context(httpx.Client(base_url="http://" + start("router", "--node", node), timeout=60))
 
 

@@ -264,7 +264,7 @@ def test_reports_describe_the_collections(start, tmp_path):
 
 def test_routers_of_a_cluster_share_snapshots_and_report_a_lost_node(start, tmp_path):
     seed = str(free_port())
-    _, node, _ = start("node", "--data", tmp_path / "1", "--peer-port", seed)
+    _, node, _ = start("node", "--bootstrap", "--data", tmp_path / "1", "--peer-port", seed)
     for folder in "23":
         _, _, process = start("node", "--data", tmp_path / folder, "--peer-port", "0", "--seed", f"127.0.0.1:{seed}")
     router = ["router", "--node", f"127.0.0.1:{node.base_url.port}"]

@@ -47,8 +47,7 @@ class Cluster(ExitStack):
     def start_node(self, index):
         port, peer_port = self.ports[index]
         arguments = ["node", "--data", self.folder / str(index), "--port", port, "--peer-port", peer_port]
-        if index > 0:
-            arguments.append(f"--seed=127.0.0.1:{self.ports[0][1]}")
+        arguments.append(f"--seed=127.0.0.1:{self.ports[0][1]}" if index > 0 else "--bootstrap")
         return self.enter_context(self.platforms[index].serve(*arguments, settings=SETTINGS))
 
     def start_router(self, platform):

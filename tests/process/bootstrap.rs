@@ -153,8 +153,13 @@ async fn node_with_lost_folder_never_creates_a_second_cluster() {
     }
     let (port, peer_port) = release.ports[0];
     let data = format!("--data={}", release.dir.path().join("other").display());
-    let mut other =
-        start(&["node".to_owned(), data, format!("--port={port}"), format!("--peer-port={peer_port}")]);
+    let mut other = start(&[
+        "node".to_owned(),
+        "--bootstrap".to_owned(),
+        data,
+        format!("--port={port}"),
+        format!("--peer-port={peer_port}"),
+    ]);
     other.ready_line().unwrap();
     let _second = release.start_shard(1);
     let rejected = eventually("the node reports the other cluster", TIMEOUT, async || {
@@ -229,7 +234,13 @@ async fn router_follows_no_cluster_if_its_nodes_belong_to_different_ones() {
     let dir = crate::folder();
     let [mut first, mut second] = ["first", "second"].map(|name| {
         let data = format!("--data={}", dir.path().join(name).display());
-        start(&["node".to_owned(), data, "--port=0".to_owned(), "--peer-port=0".to_owned()])
+        start(&[
+            "node".to_owned(),
+            "--bootstrap".to_owned(),
+            data,
+            "--port=0".to_owned(),
+            "--peer-port=0".to_owned(),
+        ])
     });
     let nodes =
         [&mut first, &mut second].map(|node| url_of(&node.ready_line().unwrap()).replace("http://", ""));
@@ -272,8 +283,8 @@ async fn second_cluster_is_not_ready_once_the_other_nodes_return() {
     let data = release.dir.path().join("0");
     std::fs::remove_dir_all(&data).unwrap();
     let (port, peer_port) = release.ports[0];
-    let ports = [format!("--port={port}"), format!("--peer-port={peer_port}")];
-    let mut alone = start(&[&["node".to_owned(), format!("--data={}", data.display())], &ports[..]].concat());
+    let flags = [format!("--port={port}"), format!("--peer-port={peer_port}"), "--bootstrap".to_owned()];
+    let mut alone = start(&[&["node".to_owned(), format!("--data={}", data.display())], &flags[..]].concat());
     alone.ready_line().unwrap();
     alone.kill9();
 

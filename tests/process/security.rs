@@ -31,51 +31,51 @@ use flotilla_tests::process::{Finished, Service, Signal, command, run};
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(40);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn path_str(path: &Path) -> &str {
+pub(crate) fn path_str(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
 /// Runs a command that must succeed. Returns its stdout.
-fn run_ok(args: &[&str]) -> String {
+pub(crate) fn run_ok(args: &[&str]) -> String {
     let Finished { code, stdout, stderr } = run(command(crate::binary(), args)).unwrap();
     assert_eq!(code, Some(0), "{args:?}\nstdout: {stdout}\nstderr: {stderr}");
     stdout
 }
 
 /// Runs a command that must fail. Returns its stderr.
-fn run_failing(args: &[&str]) -> String {
+pub(crate) fn run_failing(args: &[&str]) -> String {
     let finished = run(command(crate::binary(), args)).unwrap();
     assert_eq!(finished.code, Some(1), "{finished:?}");
     finished.stderr
 }
 
 /// A running process and its ready line.
-struct Process {
-    service: Service,
-    ready: String,
+pub(crate) struct Process {
+    pub(crate) service: Service,
+    pub(crate) ready: String,
 }
 
 impl Process {
-    fn start(args: &[&str]) -> Process {
+    pub(crate) fn start(args: &[&str]) -> Process {
         let mut service = Service::spawn(command(crate::binary(), args)).unwrap();
         let ready = service.ready_line().unwrap();
         Process { service, ready }
     }
 
     /// Starts `flotilla up` with a folder and a configuration.
-    fn up(folder: &Path, settings: &str) -> Process {
+    pub(crate) fn up(folder: &Path, settings: &str) -> Process {
         let config = write_file(folder, "flotilla.yaml", settings);
         let data = folder.join("data");
         Process::start(&["up", "--data", path_str(&data), "--port", "0", "--config", path_str(&config)])
     }
 
     /// Returns the URL in the ready line.
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         let rest = self.ready.split("ready on ").nth(1).expect("a ready line");
         rest.split(',').next().unwrap_or(rest).trim().to_owned()
     }
 
-    fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         let url = self.url();
         url.split("//").nth(1).and_then(|address| address.parse().ok()).expect("an address")
     }
@@ -86,12 +86,12 @@ impl Process {
         rest.split(',').next().and_then(|address| address.parse().ok()).expect("an address")
     }
 
-    fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         self.service.signal(Signal::Terminate).unwrap();
     }
 
     /// Waits for the end of the drain. Returns the log.
-    fn wait_for_drain(self) -> String {
+    pub(crate) fn wait_for_drain(self) -> String {
         self.service.wait_for_drain().unwrap()
     }
 }
@@ -106,14 +106,18 @@ fn write_file(folder: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
 }
 
 /// Creates an API key. `grants` uses the syntax of `--grant`.
-fn create_key(file: &Path, name: &str, grants: &[&str], options: &[&str]) -> String {
+pub(crate) fn create_key(file: &Path, name: &str, grants: &[&str], options: &[&str]) -> String {
     let mut args = vec!["keys", "create", "--file", path_str(file), "--name", name];
     args.extend(grants.iter().flat_map(|grant| ["--grant", grant]));
     args.extend(options);
     run_ok(&args).trim().to_owned()
 }
 
-async fn client(url: &str, key: Option<&str>, ca_file: Option<&Path>) -> flotilla_client::Result<Client> {
+pub(crate) async fn client(
+    url: &str,
+    key: Option<&str>,
+    ca_file: Option<&Path>,
+) -> flotilla_client::Result<Client> {
     let hosts = Hosts { master: vec![url.to_owned()], replicas: vec![] };
     let api_key = key.map(|key| Secret::new(key.to_owned()));
     let credentials = Credentials { api_key, ca_file: ca_file.map(Path::to_owned), client_cert: None };

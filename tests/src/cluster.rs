@@ -141,7 +141,7 @@ impl Cluster {
 
     async fn add_first(&mut self, folder: Option<PathBuf>) -> anyhow::Result<()> {
         let folder = folder.unwrap_or_else(|| self.folder(0));
-        let mut first = Member::new(Role::Node, 0, folder, vec![]);
+        let mut first = Member::new(Role::Node, 0, folder, vec!["--bootstrap".to_owned()]);
         first.start(&mut self.launch).await?;
         self.nodes.push(first);
         Ok(())

@@ -119,6 +119,7 @@ class Server:
             key_file.write_text(os.urandom(32).hex())
             peers = [free_port() for _ in self.node_ports]
             self.commands = [["node", f"--data={port}", f"--port={port}", f"--peer-port={peer}"] for port, peer in zip(self.node_ports, peers)]
+            self.commands[0].append("--bootstrap")
             for command in self.commands[1:]:
                 command.append(f"--seed=127.0.0.1:{peers[0]}")
             self.commands.append(["router", f"--port={self.port}", *(f"--node=127.0.0.1:{port}" for port in self.node_ports)])

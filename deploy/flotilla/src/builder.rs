@@ -53,8 +53,8 @@ impl BuilderArgs {
     /// Serves until the process receives a signal.
     pub fn run(self) -> anyhow::Result<()> {
         let server = ServerArgs { bind: self.bind, insecure_bind: self.insecure_bind, ..Default::default() };
-        let config = WatchedConfig::load(self.config, server.flags(None, None))?.config();
-        server.prepare(&config, MemberRole::Shard)?;
+        let mut watched = WatchedConfig::load(self.config, server.flags(None, None))?;
+        let config = server.prepare(&mut watched, MemberRole::Shard)?;
         target::run(config.performance.threads, serve(&config, self.port))
     }
 }

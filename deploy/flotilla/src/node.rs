@@ -53,7 +53,7 @@ const ROUTER_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Arguments of `flotilla node` and `flotilla replica`.
 #[derive(Args, Debug, Default)]
 #[command(after_help = "Examples:
-  flotilla node --data ./n1                                                  creates a cluster, or restarts its first node
+  flotilla node --data ./n1 --bootstrap                                      creates a cluster; a restart needs no --bootstrap
   flotilla node --data ./n2 --port 0 --peer-port 0 --seed 127.0.0.1:15003    joins it
   flotilla node --data ./n3 --seed db-0.db:15003 --seed db-1.db:15003 --zone eu-1a --advertise db-2.db
   flotilla node --data ./n1 --seed db-1.db:15003 --bootstrap                 joins the cluster of db-1, or creates one if
@@ -73,11 +73,11 @@ pub struct NodeArgs {
     /// Port for other nodes [default: 15003]; 0 selects a free port
     #[arg(long)]
     peer_port: Option<u16>,
-    /// Member through which the node joins, host:port of its peer port; can be repeated. Without it, the node
-    /// creates a new cluster
+    /// Member through which the node joins, host:port of its peer port; can be repeated
     #[arg(long, value_name = "HOST:PORT")]
     seed: Vec<String>,
-    /// Create a cluster if all seeds answer that they belong to none. Set it on one node only
+    /// Create a cluster if all seeds answer that they belong to none. Set it on one node only; without seeds,
+    /// only for its first start
     #[arg(long)]
     bootstrap: bool,
     /// Host name or address under which other members reach this node [default: the address it listens on]
@@ -117,9 +117,8 @@ impl NodeArgs {
     }
 
     /// Like [`NodeArgs::run`], with a configuration that is already loaded.
-    pub fn run_with(self, watched: WatchedConfig, is_replica: bool) -> anyhow::Result<()> {
-        let config = watched.config();
-        self.server.prepare(&config, MemberRole::Shard)?;
+    pub fn run_with(self, mut watched: WatchedConfig, is_replica: bool) -> anyhow::Result<()> {
+        let config = self.server.prepare(&mut watched, MemberRole::Shard)?;
         let folder = config.data_dir()?;
         let mut member = self.member(&watched, is_replica)?;
         config.check_keys(member.kind)?;
@@ -128,6 +127,12 @@ impl NodeArgs {
         ensure!(
             can_join || member.kind != MemberRole::Replica,
             "a replica needs a cluster member to join: set --seed HOST:PORT, or replication.master_address"
+        );
+        // An empty folder can be that of a member which has lost its data.
+        ensure!(
+            can_join || member.bootstrap != Bootstrap::Never,
+            "{} belongs to no cluster: set --seed HOST:PORT to join one, or --bootstrap to create a new one",
+            folder.display()
         );
         if has_cluster {
             // The data folder contains the addresses of its cluster.

@@ -74,9 +74,8 @@ impl RouterArgs {
     }
 
     /// Like [`RouterArgs::run`], with a configuration that is already loaded.
-    pub fn run_with(self, watched: WatchedConfig) -> anyhow::Result<()> {
-        let config = watched.config();
-        self.server.prepare(&config, MemberRole::Router)?;
+    pub fn run_with(self, mut watched: WatchedConfig) -> anyhow::Result<()> {
+        let config = self.server.prepare(&mut watched, MemberRole::Router)?;
         config.check_keys(MemberRole::Router)?;
         member::check_addresses("--node", &self.node)?;
         let mut nodes = self.node.clone();

@@ -57,15 +57,14 @@ impl UpArgs {
     pub fn run(self) -> anyhow::Result<()> {
         let flags = self.server.flags(self.data.as_deref(), self.port);
         let has_config_file = self.config.is_some();
-        let watched = WatchedConfig::load(self.config, flags)?;
+        let mut watched = WatchedConfig::load(self.config, flags)?;
         match watched.member()?.kind {
             MemberRole::Standalone => {}
             MemberRole::Shard => return NodeArgs::configured(self.server).run_with(watched, false),
             MemberRole::Replica => return NodeArgs::configured(self.server).run_with(watched, true),
             MemberRole::Router => return RouterArgs::configured(self.server).run_with(watched),
         }
-        let config = watched.config();
-        self.server.prepare(&config, MemberRole::Standalone)?;
+        let config = self.server.prepare(&mut watched, MemberRole::Standalone)?;
         config.check_keys(MemberRole::Standalone)?;
         let folder = config.data_dir()?;
         target::run(config.performance.threads, serve(watched, folder, has_config_file))

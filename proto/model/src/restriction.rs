@@ -32,7 +32,7 @@ const HIDDEN_FIELDS_MAX: usize = 64;
 pub struct RestrictionRule {
     /// A filter in text form, in which `$token.name` is the value of a claim.
     pub row_filter: Option<String>,
-    /// Dotted paths.
+    /// Dotted paths, each optionally in backquotes.
     pub hidden_fields: Vec<String>,
 }
 
@@ -71,17 +71,33 @@ impl RestrictionRule {
             restriction.filter = restriction.and(Some(Arc::new(filter)));
         }
         check_max("hidden_fields", "paths", HIDDEN_FIELDS_MAX, self.hidden_fields.len())?;
-        for path in &self.hidden_fields {
-            check_path("hidden_fields", path)?;
-            // A list or a pattern would hide nothing.
-            if path.contains([',', '*', '[', ']', '`']) || path.trim() != path {
-                let reason = format!("`{path}` must be one dotted path, without , * [ ] ` and outer spaces");
-                return Err(Violation::new("hidden_fields", reason));
-            }
-            restriction.hidden_fields.insert(path.clone());
+        for text in &self.hidden_fields {
+            restriction.hidden_fields.insert(hidden_path(text)?.to_owned());
         }
         Ok(Some(Arc::new(restriction)))
     }
+}
+
+/// Returns the path that an entry of [`RestrictionRule::hidden_fields`] names. A list, a pattern or the
+/// position in a list would hide nothing, so each name that could be one of them needs backquotes.
+fn hidden_path(text: &str) -> Result<&str, Violation> {
+    let quoted = text.strip_prefix('`').and_then(|rest| rest.strip_suffix('`'));
+    let path = quoted.unwrap_or(text);
+    check_path("hidden_fields", path)?;
+    let is_one_path = if quoted.is_some() {
+        !path.contains([',', '*', '[', ']', '`']) && path.trim() == path
+    } else {
+        path.chars().all(|c| c.is_alphanumeric() || "._-@".contains(c))
+            && !path.split('.').skip(1).any(|step| step.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    if is_one_path {
+        return Ok(path);
+    }
+    let reason = format!(
+        "{text:?} must be one dotted path, without , * [ ]: give each field its own entry, and put a path with \
+         spaces, symbols or a number as a step into backquotes, such as `unit cost`"
+    );
+    Err(Violation::new("hidden_fields", reason))
 }
 
 /// The rules of a caller, with the values of its claims.

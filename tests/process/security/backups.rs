@@ -71,6 +71,7 @@ async fn automatic_backup_has_the_keys_of_the_routers_and_a_restore_applies_them
     let data = dir.path().join("node");
     let node = Process::start(&[
         "node",
+        "--bootstrap",
         "--data",
         path_str(&data),
         "--port",

@@ -133,7 +133,16 @@ fn local_server_rejects_foreign_pages_and_unknown_names() {
 #[test]
 fn members_in_a_network_check_the_name_only_for_browsers() {
     let dir = crate::folder();
-    let node = Process::start(&["node", "--data", path_str(dir.path()), "--port", "0", "--peer-port", "0"]);
+    let node = Process::start(&[
+        "node",
+        "--bootstrap",
+        "--data",
+        path_str(dir.path()),
+        "--port",
+        "0",
+        "--peer-port",
+        "0",
+    ]);
     let address = node.address().to_string();
     let router = Process::start(&[
         "router",

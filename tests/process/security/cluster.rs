@@ -44,6 +44,7 @@ fn start_node(folder: &Path, number: usize, config: &Path, seeds: &[String]) -> 
         path_str(config),
     ];
     args.extend(seeds.iter().flat_map(|seed| ["--seed", seed.as_str()]));
+    args.extend(seeds.is_empty().then_some("--bootstrap"));
     Process::start(&args)
 }
 
@@ -225,7 +226,7 @@ fn node_requires_a_certificate_with_its_own_address() {
     let config = member(folder, "node", "");
     let data = folder.join("n0");
     let ports = ["--port=0", "--peer-port=0", "--advertise=db-7.db"];
-    let files = ["node", "--data", path_str(&data), "--config", path_str(&config)];
+    let files = ["node", "--bootstrap", "--data", path_str(&data), "--config", path_str(&config)];
     let error = run_failing(&[&files[..], &ports].concat());
     for part in ["security.peer_tls.cert_file", "db-7.db", "localhost, 127.0.0.1", "--advertise"] {
         assert!(error.contains(part) && error.lines().count() == 1, "{part}: {error}");

@@ -32,7 +32,16 @@ async fn key_and_its_tokens_work_on_all_routers_until_the_revocation() {
     let config =
         write_file(dir.path(), "router.yaml", format!("security: {{api_keys_file: {}}}", file.display()));
     let data = dir.path().join("node");
-    let node = Process::start(&["node", "--data", path_str(&data), "--port", "0", "--peer-port", "0"]);
+    let node = Process::start(&[
+        "node",
+        "--bootstrap",
+        "--data",
+        path_str(&data),
+        "--port",
+        "0",
+        "--peer-port",
+        "0",
+    ]);
     let address = node.address().to_string();
     let args = ["router", "--node", &address, "--port", "0", "--config", path_str(&config)];
     let [near, far] = [Process::start(&args), Process::start(&args)];

@@ -15,7 +15,7 @@ fn start_node(folder: &Path, name: &str, settings: &str) -> Process {
     let data = folder.join(name);
     let ports = ["--port", "0", "--peer-port", "0"];
     let files = ["--data", path_str(&data), "--config", path_str(&config)];
-    let mut args = vec!["node"];
+    let mut args = vec!["node", "--bootstrap"];
     args.extend(ports.iter().chain(&files));
     Process::start(&args)
 }

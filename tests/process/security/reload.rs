@@ -51,7 +51,7 @@ async fn members_of_a_cluster_survive_sighup() {
             &[&[role, "--data", path_str(&data), "--port", "0", "--peer-port", "0"], options].concat(),
         )
     };
-    let node = start("node", &[]);
+    let node = start("node", &["--bootstrap"]);
     let replica = start("replica", &["--seed", &node.peer_address().to_string()]);
     let address = format!("localhost:{}", node.address().port());
     let router = Process::start(&["router", "--node", &address, "--port", "0", "--bind", "localhost"]);

@@ -410,7 +410,8 @@ async fn two_routers_enforce_one_request_limit() {
     let data = dir.path().join("data");
     let ports = ["--port", "0", "--peer-port", "0"];
     let node = Process::start(
-        &[&["node", "--data", path_str(&data), "--config", path_str(&config)][..], &ports].concat(),
+        &[&["node", "--bootstrap", "--data", path_str(&data), "--config", path_str(&config)][..], &ports]
+            .concat(),
     );
     let address = node.address().to_string();
     let router =

@@ -126,7 +126,7 @@ export class Cluster {
       `--peer-port=${peerPort}`,
       `--shard-id=${ordinal}`,
       `--zone=zone-${"abcdef"[ordinal]}`,
-      ...(this.#seedPort ? [`--seed=127.0.0.1:${this.#seedPort}`] : []),
+      ...(this.#seedPort ? [`--seed=127.0.0.1:${this.#seedPort}`] : ["--bootstrap"]),
     ]);
     this.#seedPort ??= peerPort;
     this.nodes.push(node);

@@ -8,6 +8,8 @@ use super::shards::{Shard, check_unique};
 use super::value::{Setting, setting_from_text};
 use super::yaml::{self, Yaml};
 
+const EMPTY: &str = "is empty: set a value, or remove the line";
+
 /// The values in a file, in its order, and its problems.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
@@ -43,6 +45,9 @@ impl Parsed {
     fn add_section(&mut self, line: u64, path: &str, value: &Yaml) {
         let fields = match value {
             Yaml::Map(fields) => fields,
+            Yaml::Null if is_protection(path) => {
+                return self.add_problem(line, path, format!("{path}: {EMPTY}"));
+            }
             Yaml::Null => return,
             other => {
                 let subject = if path.is_empty() { "the file" } else { path };
@@ -77,6 +82,12 @@ impl Parsed {
     }
 }
 
+/// Whether a key or a section protects data. An empty one is usually a template with a missing variable, and
+/// must not turn the protection off.
+fn is_protection(path: &str) -> bool {
+    path.starts_with("security") || path.ends_with("_file") || matches!(path, "hub.enabled" | "backup.to")
+}
+
 /// Returns the value of `key`, or `None` for an empty value, which selects the default.
 fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
     let is_list = matches!(key.kind, ValueKind::Origins | ValueKind::Hosts | ValueKind::HubModels);
@@ -85,6 +96,7 @@ fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
         ValueKind::LocalModels | ValueKind::Endpoints | ValueKind::TenantClasses | ValueKind::Issuers
     );
     let text = match value {
+        Yaml::Null if is_protection(key.name) => return Err(EMPTY.to_owned()),
         Yaml::Null => return Ok(None),
         Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),
         Yaml::List(list) if is_list && list.is_empty() => return Ok(None),

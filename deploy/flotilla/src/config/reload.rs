@@ -47,6 +47,18 @@ impl WatchedConfig {
         Ok(WatchedConfig { file, flags, settings, last_text })
     }
 
+    /// Sets a key as if the command line had contained this flag.
+    pub(crate) fn add_flag(
+        &mut self,
+        key: &'static str,
+        flag: &'static str,
+        text: String,
+    ) -> Result<(), InvalidConfig> {
+        self.flags.push((key, flag, text));
+        self.settings = Settings::parse(self.last_text.as_ref(), std::env::vars(), &self.flags)?;
+        Ok(())
+    }
+
     /// The active configuration.
     pub fn config(&self) -> Config {
         Config::from(&self.settings)

@@ -9,6 +9,7 @@ use flotilla_security::tls::{CertificatePair, CertificateRole, MemberCertificate
 use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 use smart_default::SmartDefault;
 
 use super::named_entries::parse_entries;
@@ -97,7 +98,12 @@ pub struct PeerTlsFiles {
 impl Options {
     /// Whether the public API requires credentials and is encrypted.
     pub fn is_public_api_protected(&self) -> bool {
-        (self.identifies_callers() || self.tls.client_ca_file.is_some()) && self.tls.cert_file.is_some()
+        self.requires_credentials() && self.tls.cert_file.is_some()
+    }
+
+    /// Whether the public API requires a key, a token or a client certificate.
+    pub(crate) fn requires_credentials(&self) -> bool {
+        self.identifies_callers() || self.tls.client_ca_file.is_some()
     }
 
     /// Whether the public API identifies its callers by keys or tokens.
@@ -174,6 +180,10 @@ impl Options {
 /// Parses `security.oidc`. Returns the issuers in the order of their names.
 pub(crate) fn parse_issuers(text: &str) -> Result<Vec<(String, IssuerConfig)>, String> {
     let issuers = parse_entries(text, IssuerConfig::check)?;
+    // An empty limit of a rule would otherwise mean that the rule has none.
+    if let Some(name) = empty_setting(&serde_json::from_str(text).unwrap_or_default()) {
+        return Err(format!("{name}: is empty: set a value, or remove it"));
+    }
     if issuers.is_empty() {
         return Err("must contain at least one issuer".to_owned());
     }
@@ -181,6 +191,16 @@ pub(crate) fn parse_issuers(text: &str) -> Result<Vec<(String, IssuerConfig)>, S
         return Err(format!("two entries have the issuer {issuer}: combine their audiences and rules"));
     }
     Ok(issuers)
+}
+
+fn empty_setting(settings: &Json) -> Option<&String> {
+    match settings {
+        Json::Array(entries) => entries.iter().find_map(empty_setting),
+        Json::Object(fields) => fields
+            .iter()
+            .find_map(|(name, value)| if value.is_null() { Some(name) } else { empty_setting(value) }),
+        _ => None,
+    }
 }
 
 impl TlsFiles {

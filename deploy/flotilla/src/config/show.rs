@@ -36,8 +36,12 @@ pub fn show_keys<'a>(keys: impl Iterator<Item = &'a Key>, settings: &Settings) -
         let shared = open.iter().zip(sections).take_while(|(a, b)| a == b).count();
         open.truncate(shared);
         for section in &sections[shared..] {
-            text.push_str(&format!("{}{section}:\n", "  ".repeat(open.len())));
+            let indent = "  ".repeat(open.len());
             open.push(section);
+            let prefix = open.join(".") + ".";
+            let has_value = |key: &Key| !key.default.is_empty() || settings.get(key.name).is_some();
+            let is_used = KEYS.iter().any(|key| key.name.starts_with(&prefix) && has_value(key));
+            text.push_str(&format!("{indent}{}{section}:\n", if is_used { "" } else { "# " }));
         }
         show_key(&mut text, &"  ".repeat(open.len()), leaf.concat().as_str(), key, settings);
     }
@@ -52,6 +56,7 @@ fn show_key(text: &mut String, indent: &str, leaf: &str, key: &Key, settings: &S
     text.push_str(&format!("{indent}# {}, {default}{live_note}", key.allowed_values()));
     *text += &match settings.get(key.name) {
         Some((value, source)) => format!(". Set by {source}\n{indent}{leaf}: {}\n", yaml(value)),
+        None if key.default.is_empty() => format!("\n{indent}# {leaf}:\n"),
         None => format!("\n{indent}{leaf}: {}\n", key.default),
     };
 }

@@ -61,6 +61,16 @@ fn check_rejects_configurations_that_cannot_start() {
     };
     for (text, expected) in [
         ("hub: {enabled: true}", "hub.enabled requires authentication"),
+        ("security:\n  api_keys_file:\n", "f.yaml:2: security.api_keys_file: is empty"),
+        ("security: {api_keys_file: ''}", "security.api_keys_file: must be"),
+        ("security: {tls: {client_ca_file: ~}}", "security.tls.client_ca_file: is empty"),
+        ("security: {jwt: {issuer: null}}", "security.jwt.issuer: is empty"),
+        ("security:\n  peer_tls:\n", "security.peer_tls: is empty"),
+        ("security:\n  oidc:\n", "security.oidc: is empty"),
+        ("security:\n", "security: is empty"),
+        ("backup:\n  key_file:\n", "backup.key_file: is empty"),
+        ("backup:\n  to:\n", "backup.to: is empty"),
+        ("storage:\n  objects_key_file:\n", "storage.objects_key_file: is empty"),
         ("security: {tls: {cert_file: a.pem}}", "security.tls.key_file is missing"),
         ("security: {jwt: {hs_secret_file: a}}", "security.jwt.audience"),
         ("security: {api_keys_file: /missing/keys.json}", "/missing/keys.json"),
@@ -83,6 +93,7 @@ fn check_rejects_configurations_that_cannot_start() {
         ("issuer: 'https://a', rules: [{when: {}, grants: [root]}]", "rules[0]: role: must be"),
         ("issuer: 'https://a', rules: [{when: {}, grants: [read], filter: a}]", "unknown field `filter`"),
         ("issuer: 'https://a', rules: [{when: {}, grants: [read], row_filter: 'a ='}]", "rules[0]: "),
+        ("issuer: 'https://a', rules: [{when: {}, grants: [read], row_filter: ~}]", "row_filter: is empty"),
         ("issuer: 'https://a', rules: [{when: {}, grants: [read], tenant: a}]", "requires hub.enabled"),
     ] {
         let error = check(&format!("security:\n  oidc: {{a: {{{settings}}}}}")).unwrap_err();

@@ -43,7 +43,15 @@ fn invalid_rules_are_rejected() {
 
 #[test]
 fn lists_and_patterns_are_no_hidden_fields() {
-    for path in ["cost,margin", "items[].cost", "items.*", "`cost`", " cost"] {
+    for (text, path) in
+        [("`unit cost`", "unit cost"), ("`sales.2024`", "sales.2024"), ("größe.a-b", "größe.a-b")]
+    {
+        assert!(narrow(None, "true", &[text]).unwrap().hides(path), "{text}");
+    }
+    let lists = ["cost,n", "cost; n", "cost n", "cost|n", "cost\nn", "cost、n", "`cost` `n`", "`cost,n`"];
+    let others =
+        ["items[].cost", "items.0.cost", "items.*", "$.cost", "a/cost", "'cost'", " cost", "cost\u{200b}"];
+    for path in lists.into_iter().chain(others) {
         assert!(narrow(None, "true", &[path]).unwrap_err().contains("must be one dotted path"), "{path}");
     }
 }

@@ -48,6 +48,20 @@ impl TokenClaims {
         self.get("exp")?.as_f64().map(|seconds| seconds as u64)
     }
 
+    /// Rejects a claim such as `rowFilter` or `collection` without the claim that it resembles, because the
+    /// token would have more access than its author has intended.
+    pub(crate) fn check_spelling(&self) -> Result<(), String> {
+        let stem = |name: &str| name.to_lowercase().replace(['_', '-'], "").trim_suffix('s').to_owned();
+        for name in self.0.keys().filter(|name| name.len() >= "rowFilter".len()) {
+            let mut known = ["collections", "row_filter", "hidden_fields"].into_iter();
+            if let Some(known) = known.find(|known| !self.0.contains_key(*known) && stem(known) == stem(name))
+            {
+                return Err(format!("the claim `{name}` restricts nothing: name it `{known}`"));
+            }
+        }
+        Ok(())
+    }
+
     /// Combines `rule` with the claims `row_filter` and `hidden_fields`, which can only narrow it.
     pub(crate) fn restriction(&self, rule: &RestrictionRule) -> Result<Option<Arc<Restriction>>, String> {
         let own = RestrictionRule {

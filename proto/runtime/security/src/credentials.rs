@@ -137,6 +137,7 @@ impl NewKey {
             expires,
             revoked: false,
         };
+        row.check_hidden_fields()?;
         row.to_entry()?;
         Ok((row, Secret::new(format!("{PREFIX}{id}_{}", secret.expose()))))
     }
@@ -316,7 +317,7 @@ impl KeyFile {
 }
 
 /// Writes and syncs a temporary file and renames it, so that readers never see a partial file.
-fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
+pub(crate) fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary_path = path.with_extension("tmp");
     // The file of an interrupted call can have other permissions.
     let _ = std::fs::remove_file(&temporary_path);
@@ -332,6 +333,11 @@ fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 impl KeyRow {
+    fn check_hidden_fields(&self) -> Result<(), String> {
+        let rule = RestrictionRule { row_filter: None, hidden_fields: self.hidden_fields.clone() };
+        rule.check().map_err(|error| error.to_string())
+    }
+
     fn to_entry(&self) -> Result<KeyEntry, String> {
         check_text("name", &self.name)?;
         check_text("id", &self.id)?;
@@ -339,9 +345,11 @@ impl KeyRow {
         check_count("grants", self.grants.len(), GRANTS_MAX)?;
         let grants = self.grants.iter().map(GrantRow::grant).collect::<Result<_, _>>()?;
         let hash = parse_hex(&self.sha256).ok_or("sha256: must be 64 hexadecimal digits")?;
+        // Such a key must not invalidate the other keys of its file, nor prevent its own revocation.
+        let has_invalid_fields = self.check_hidden_fields().is_err();
         let rule = RestrictionRule {
             row_filter: self.row_filter.clone(),
-            hidden_fields: self.hidden_fields.clone(),
+            hidden_fields: if has_invalid_fields { Vec::new() } else { self.hidden_fields.clone() },
         };
         let claims =
             [("name".into(), self.name.clone().into()), ("tenant".into(), self.tenant.clone().into())];
@@ -366,6 +374,7 @@ impl KeyRow {
             origin: self.origin.clone(),
             caller,
             is_revoked: self.revoked,
+            has_invalid_fields,
         })
     }
 }
@@ -402,6 +411,7 @@ pub(crate) struct KeyEntry {
     pub(crate) origin: Option<String>,
     caller: Arc<Caller>,
     pub(crate) is_revoked: bool,
+    has_invalid_fields: bool,
 }
 
 impl KeyEntry {
@@ -409,6 +419,9 @@ impl KeyEntry {
     pub(crate) fn caller_at(&self, now: u64) -> Result<Arc<Caller>, &'static str> {
         if self.is_revoked {
             return Err("the API key is revoked");
+        }
+        if self.has_invalid_fields {
+            return Err("a hidden field of the API key is not one dotted path: create a new key");
         }
         if self.caller.expires.is_some_and(|expires| expires <= now) {
             return Err("the API key has expired");

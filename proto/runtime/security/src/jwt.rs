@@ -181,6 +181,7 @@ fn verify(
 
 /// Returns the caller of a token that states its own rights.
 fn stated_caller(claims: &TokenClaims) -> Result<Caller, String> {
+    claims.check_spelling()?;
     let grant = GrantRow { role: claims.required_text("role")?, collections: claims.texts("collections")? };
     let tenant = claims.text("tenant")?;
     Ok(Caller {

@@ -22,6 +22,7 @@ pub mod connection_probe;
 pub mod credentials;
 mod der;
 pub mod derived_token;
+pub mod generated_keys;
 pub mod jwt;
 pub mod metrics;
 pub mod oidc;

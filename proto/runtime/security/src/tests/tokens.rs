@@ -130,6 +130,18 @@ fn valid_tokens_identify_the_caller() {
 }
 
 #[test]
+fn misspelled_restriction_is_rejected() {
+    let fixture = TokenFixture::new("here");
+    for name in ["collection", "rowFilter", "row-filter", "hidden_field", "hiddenFields"] {
+        let misspelled = claims(|claims| {
+            claims[name] = claims.as_object_mut().unwrap().remove("collections").unwrap();
+        });
+        let error = fixture.find(&fixture.sign("hs", &head("HS256"), &misspelled)).unwrap_err();
+        assert!(error.contains("restricts nothing"), "{error}");
+    }
+}
+
+#[test]
 fn invalid_tokens_are_rejected_without_revealing_content() {
     let fixture = TokenFixture::new("here");
     let now = crate::unix_seconds();
