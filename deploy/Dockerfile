@@ -3,6 +3,8 @@
 #
 #   docker build -f deploy/Dockerfile -t flotilla:0.2.0 .
 #
+# The first start writes the key of the administrator to /var/lib/flotilla/keys/admin.key.
+#
 # A GPU needs drivers, so `--target gpu` builds a larger image with the same program on Debian.
 
 FROM rust:1.100-trixie AS build
@@ -30,7 +32,7 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates libegl1 libvulkan1 libxext6 mesa-vulkan-drivers \
         tesseract-ocr $OCR_PACKAGES \
     && rm -rf /var/lib/apt/lists/* \
-    && install -d -o 65532 -g 65532 /var/lib/flotilla
+    && install -d -o 65532 -g 65532 /var/lib/flotilla /var/lib/flotilla/keys
 COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY --from=build /licenses /licenses
 ENV NVIDIA_DRIVER_CAPABILITIES=compute,graphics,utility
@@ -39,7 +41,7 @@ USER 65532:65532
 VOLUME /var/lib/flotilla
 EXPOSE 15002 15003 15010
 ENTRYPOINT ["flotilla"]
-CMD ["up", "--data=/var/lib/flotilla/data", "--bind=0.0.0.0", "--insecure-bind"]
+CMD ["up", "--data=/var/lib/flotilla/data", "--generate-keys=/var/lib/flotilla/keys", "--bind=0.0.0.0", "--insecure-bind"]
 
 FROM scratch
 COPY --from=root /rootfs /
@@ -53,4 +55,4 @@ EXPOSE 15002 15003 15010
 # After SIGTERM, the process transfers its leaderships, finishes running calls and flushes the log.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["flotilla"]
-CMD ["up", "--data=/var/lib/flotilla/data", "--bind=0.0.0.0", "--insecure-bind"]
+CMD ["up", "--data=/var/lib/flotilla/data", "--generate-keys=/var/lib/flotilla/keys", "--bind=0.0.0.0", "--insecure-bind"]

@@ -2,6 +2,8 @@
 #
 #   docker compose -f deploy/compose.postgres.yaml up --build
 #   docker compose -f deploy/compose.postgres.yaml exec postgres psql -U postgres shop -c "UPDATE products SET price = 79 WHERE id = 1"
+#   docker compose -f deploy/compose.postgres.yaml cp flotilla:/var/lib/flotilla/keys/admin.key .
+#   export FLOTILLA_API_KEY=$(cat admin.key)
 #   flotilla search --collection products --text waterproof
 #   flotilla sync status
 name: flotilla-postgres
@@ -33,16 +35,17 @@ services:
     <<: *flotilla
     restart: unless-stopped
     stop_grace_period: 60s
-    command: [up, --data=/var/lib/flotilla/data, --bind=0.0.0.0, --insecure-bind]
+    command: [up, --data=/var/lib/flotilla/data, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind]
     volumes: ["flotilla:/var/lib/flotilla"]
-    # The API has no credentials here, so only this machine can reach it.
+    # The API has no TLS here, so only this machine can reach it.
     ports: ["127.0.0.1:15002:15002"]
     networks: [inside, outside]
   # Stores the sync in the server, and exits.
   sync:
     <<: *flotilla
     restart: on-failure
-    command: [sync, "postgres://postgres@postgres:5432/shop", --table=products, "--field=description:text", --store, "--to=http://flotilla:15002"]
+    command: [sync, "postgres://postgres@postgres:5432/shop", --table=products, "--field=description:text", --store, "--to=http://flotilla:15002", --api-key-file=/var/lib/flotilla/keys/admin.key]
+    volumes: ["flotilla:/var/lib/flotilla:ro"]
     depends_on:
       postgres: {condition: service_healthy}
       flotilla: {condition: service_started}

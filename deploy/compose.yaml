@@ -1,7 +1,8 @@
 # A cluster on one machine: three shard nodes, a read replica and a router. The API uses 127.0.0.1:15010.
 #
 #   docker compose -f deploy/compose.yaml up --build
-#   flotilla ctl nodes --to http://127.0.0.1:15010
+#   docker compose -f deploy/compose.yaml cp router:/var/lib/flotilla/keys/admin.key .
+#   flotilla ctl nodes --to http://127.0.0.1:15010 --api-key-file admin.key
 #
 # For a single process: docker run -p 127.0.0.1:15002:15002 -v flotilla:/var/lib/flotilla flotilla:0.2.0
 name: flotilla
@@ -23,24 +24,25 @@ services:
   # Creates the cluster after the other nodes have answered that they belong to none.
   node-1:
     <<: *member
-    command: [node, --data=/var/lib/flotilla/data, --bind=0.0.0.0, --insecure-bind, --advertise=node-1, --bootstrap, "--seed=node-2:15003", "--seed=node-3:15003"]
-    volumes: ["node-1:/var/lib/flotilla"]
+    command: [node, --data=/var/lib/flotilla/data, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind, --advertise=node-1, --bootstrap, "--seed=node-2:15003", "--seed=node-3:15003"]
+    volumes: ["node-1:/var/lib/flotilla", "keys:/var/lib/flotilla/keys"]
   node-2:
     <<: *member
-    command: [node, --data=/var/lib/flotilla/data, --bind=0.0.0.0, --insecure-bind, --advertise=node-2, "--seed=node-1:15003", "--seed=node-3:15003"]
-    volumes: ["node-2:/var/lib/flotilla"]
+    command: [node, --data=/var/lib/flotilla/data, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind, --advertise=node-2, "--seed=node-1:15003", "--seed=node-3:15003"]
+    volumes: ["node-2:/var/lib/flotilla", "keys:/var/lib/flotilla/keys"]
   node-3:
     <<: *member
-    command: [node, --data=/var/lib/flotilla/data, --bind=0.0.0.0, --insecure-bind, --advertise=node-3, "--seed=node-1:15003", "--seed=node-2:15003"]
-    volumes: ["node-3:/var/lib/flotilla"]
+    command: [node, --data=/var/lib/flotilla/data, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind, --advertise=node-3, "--seed=node-1:15003", "--seed=node-2:15003"]
+    volumes: ["node-3:/var/lib/flotilla", "keys:/var/lib/flotilla/keys"]
   replica-1:
     <<: *member
-    command: [replica, --data=/var/lib/flotilla/data, --bind=0.0.0.0, --insecure-bind, --advertise=replica-1, "--seed=node-1:15003", "--seed=node-2:15003"]
-    volumes: ["replica-1:/var/lib/flotilla"]
+    command: [replica, --data=/var/lib/flotilla/data, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind, --advertise=replica-1, "--seed=node-1:15003", "--seed=node-2:15003"]
+    volumes: ["replica-1:/var/lib/flotilla", "keys:/var/lib/flotilla/keys"]
   router:
     <<: *member
-    command: [router, --bind=0.0.0.0, --insecure-bind, --lame-duck=2, "--node=node-1:15002", "--node=node-2:15002", "--node=node-3:15002"]
-    # The API has no credentials here, so only this machine can reach it.
+    command: [router, --generate-keys=/var/lib/flotilla/keys, --bind=0.0.0.0, --insecure-bind, --lame-duck=2, "--node=node-1:15002", "--node=node-2:15002", "--node=node-3:15002"]
+    volumes: ["keys:/var/lib/flotilla/keys"]
+    # The API has no TLS here, so only this machine can reach it.
     ports: ["127.0.0.1:15010:15010"]
     networks: [inside, outside]
 
@@ -50,6 +52,8 @@ networks:
   outside: {}
 
 volumes:
+  # The first member that starts creates the shared key of the cluster, and the router that of the administrator.
+  keys: {}
   node-1: {}
   node-2: {}
   node-3: {}

@@ -10,7 +10,7 @@ binary=$1
 root=$2
 user=65532
 
-mkdir -p "$root/usr/local/bin" "$root/bin" "$root/etc/ssl/certs" "$root/var/lib/flotilla" "$root/tmp"
+mkdir -p "$root/usr/local/bin" "$root/bin" "$root/etc/ssl/certs" "$root/var/lib/flotilla/keys" "$root/tmp"
 add_program() {
     cp "$1" "$root/usr/local/bin/$2"
     # `=> /path (0x..)` for libraries, `/path (0x..)` for the loader.
@@ -33,4 +33,4 @@ echo "flotilla:x:$user:" > "$root/etc/group"
 # Names come from /etc/hosts, then DNS.
 echo "hosts: files dns" > "$root/etc/nsswitch.conf"
 chmod 1777 "$root/tmp"
-chown "$user:$user" "$root/var/lib/flotilla"
+chown -R "$user:$user" "$root/var/lib/flotilla"

@@ -34,9 +34,12 @@ modelVolume: {}
 
 # Secrets with the files that config.security names: keys and certificates. nodeSecret is mounted in the pods that store records,
 # routerSecret in the routers, both at /etc/flotilla-secrets. With config.security.tls and api_keys_file, the API requires TLS and
-# credentials. With config.security.peer_tls, the members of the cluster identify each other. Pods without protection start with
+# credentials. With config.security.peer_tls, the members of the cluster identify each other. Pods without TLS start with
 # --insecure-bind. For the metrics of the nodes, nodeSecret also needs the file in api_keys_file.
 security:
+  # Generates the secret NAME-keys, for the API and for the members, unless config.security has credentials for them. Its entry
+  # admin.key is the key of the administrator. false: without config.security, every client has full access.
+  generateKeys: true
   nodeSecret: ""
   routerSecret: ""
   # Certificates from cert-manager. It renews them, and the pods reload them. The certificate of the API is mounted at
@@ -86,8 +89,7 @@ backup:
 # RUST_LOG of every process.
 log: info,openraft=error,rmcp=error
 
-# Address to listen on in a pod; `::` for pods with IPv6 addresses. Without config.security, every client has full access, so keep
-# networkPolicy enabled.
+# Address to listen on in a pod; `::` for pods with IPv6 addresses.
 bind: 0.0.0.0
 clusterDomain: cluster.local
 
@@ -182,7 +184,8 @@ shard:
     # A second policy rejects a `helm rollback` to an older image.
     policy: true
     # For clusters with Grafana's rollout-operator: its webhook calls /prepare-downscale on port 15002 of the pods to be removed, and
-    # rejects the change while one of them stores data. It sends no credentials, so it is not available with config.security.
+    # rejects the change while one of them stores data. It sends no credentials, so it requires security.generateKeys: false
+    # and no config.security.
     rolloutOperator: false
 
 # Read replicas (tier cluster): nodes that copy all collections that fit, and do not vote.
@@ -325,11 +328,12 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {}
-    # TLS settings of Prometheus, if config.security encrypts the port. Prometheus connects to the addresses of pods, which
-    # certificates rarely contain.
-    tlsConfig: {insecureSkipVerify: true}
+    # Overrides the TLS settings with which Prometheus verifies the certificate of the API. By default, serverName is
+    # NAME.NAMESPACE.svc, and ca is the authority from cert-manager, or else those of the system. For nodes, Prometheus uses the
+    # authority of the members.
+    tlsConfig: {}
     # Secret in the namespace of the release with an API key of the role `monitor`, which Prometheus sends. Required if
-    # config.security protects the metrics.
+    # config.security has its own credentials. Default: the generated key.
     tokenSecret: {name: "", key: token}
   rules:
     enabled: false
@@ -347,7 +351,7 @@ monitoring:
   adapter:
     enabled: false
 
-# The pod of `helm test`. It has no credentials, so it does not exist with config.security.
+# The pod of `helm test`. It has only the generated key, so it does not exist with config.security.
 test:
   enabled: true
   # How long the test waits until all shard nodes respond and all partitions are fully replicated.

@@ -16,7 +16,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
-use flotilla_client::{Client, Get, Record, RecordParts, Search};
+use flotilla_client::{Client, Credentials, Get, Hosts, ReadPreference, Record, RecordParts, Search, Secret};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -140,8 +140,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: steady_load URL COLLECTION WRITES_PER_SECOND".into());
     };
     let writes_per_second: NonZeroU8 = writes_per_second.parse()?;
+    let hosts = Hosts { master: vec![url.clone()], replicas: Vec::new() };
+    let api_key = std::env::var("FLOTILLA_API_KEY").ok().filter(|key| !key.is_empty()).map(Secret::new);
+    let credentials = Credentials { api_key, ..Credentials::default() };
     let load = Arc::new(Load {
-        client: Client::connect(url).await?,
+        client: Client::connect_with(&hosts, ReadPreference::Balanced, &credentials).await?,
         collection: collection.clone(),
         calls: AtomicU64::new(0),
         failed: AtomicU64::new(0),

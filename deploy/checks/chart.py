@@ -9,6 +9,7 @@ from pathlib import Path
 
 import yaml
 
+import keys
 import manifests
 import stop_all
 from report import raise_findings
@@ -53,6 +54,7 @@ INVALID_VALUES = [
     ("an unknown scale-in option", ["shard.scaleIn.force=true"], "force"),
     ("an operator without credentials", ["shard.scaleIn.rolloutOperator=true", "config.security.cluster_key_file=/k"],
      "rolloutOperator"),
+    ("an operator without the generated keys", ["shard.scaleIn.rolloutOperator=true"], "generateKeys"),
     ("a monitor without a key for the metrics", ["monitoring.serviceMonitor.enabled=true",
                                                 "config.security.api_keys_file=/k"], "tokenSecret"),
     ("certificates without settings", ["security.certManager.enabled=true"], "cert_file"),
@@ -83,8 +85,8 @@ def check_settings(helm):
                 "server": {"cors_origins": ["http://a", "*"]}, "log": {"format": "json"}}
     objects = by_name(rendered(helm, "--set-json", f"config={json.dumps(settings)}"))
     found = yaml.safe_load(objects["ConfigMap", "flotilla-config"]["data"]["flotilla.yaml"])
-    for section, keys in settings.items():
-        for key, value in keys.items():
+    for section, values in settings.items():
+        for key, value in values.items():
             assert repr(found[section][key]) == repr(value), found
 
 
@@ -492,6 +494,7 @@ def run(report):
     report.check("chart: an upgrade stops all pods of another protocol", stop_all.check, there[0][1])
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
+    keys.run(report)
     report.check("chart: backups", check_backups, helm)
     report.check("chart: egress to PostgreSQL", check_postgres_egress, helm)
     report.check("chart: builders", check_builders, helm)

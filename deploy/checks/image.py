@@ -110,6 +110,8 @@ def check_compose_file(path):
         advertised = re.findall(r"--advertise=(\S+)", " ".join(one["command"]))
         if one["command"][0] in ("node", "replica") and advertised != [name]:
             found.append(f"{name} advertises {advertised}")
+        if "--insecure-bind" in one["command"] and "--generate-keys=/var/lib/flotilla/keys" not in one["command"]:
+            found.append(f"{name} listens without a key")
         found += [f"{name}: unknown volume {volume}" for volume in one.get("volumes", []) if volume.split(":")[0] not in whole["volumes"]]
         found += [f"{name}: unknown network {network}" for network in one["networks"] if network not in whole["networks"]]
         found += [f"{name}: {port} is open to other machines" for port in one.get("ports", []) if not port.startswith("127.0.0.1:")]
@@ -132,6 +134,8 @@ def check_dockerfile():
     # DL3008: the release of the base image defines its packages. A pinned package version would disappear with the next fix.
     code, said = quiet(str(TOOLS / "deployment/bin/hadolint"), "--ignore", "DL3008", str(DEPLOY / "Dockerfile"))
     assert code == 0, said
+    commands = re.findall(r"^CMD .*", (DEPLOY / "Dockerfile").read_text(), re.M)
+    assert all("--generate-keys" in command for command in commands), "an image listens without a key"
     return "hadolint reports no problem"
 
 

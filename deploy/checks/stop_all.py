@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from tools import ROOT, rendered
+from tools import ROOT, rendered, template
 
 Object = dict[str, Any]
 
@@ -21,6 +21,7 @@ WITH_REPLICAS = "replica.enabled=true"
 RESOURCES = {
     "Pod": ("/api/v1", "v1", "pods"),
     "PersistentVolumeClaim": ("/api/v1", "v1", "persistentvolumeclaims"),
+    "Secret": ("/api/v1", "v1", "secrets"),
     "StatefulSet": ("/apis/apps/v1", "apps/v1", "statefulsets"),
 }
 
@@ -40,6 +41,10 @@ def responses(objects: list[Object]) -> dict[str, Object]:
 
 def upgrade(helm: Path, live: list[Object], values: str = WITH_REPLICAS) -> list[Object]:
     """Returns the objects of an upgrade in a cluster that contains `live`."""
+    return [one for one in yaml.safe_load_all(upgrade_manifests(helm, live, values)) if one]
+
+
+def upgrade_manifests(helm: Path, live: list[Object], values: str = WITH_REPLICAS) -> str:
     bodies = responses(live)
 
     class Handler(BaseHTTPRequestHandler):
@@ -63,7 +68,7 @@ def upgrade(helm: Path, live: list[Object], values: str = WITH_REPLICAS) -> list
         yaml.safe_dump(config, file)
         try:
             flags = ("--is-upgrade", "--dry-run=server", f"--kubeconfig={file.name}", f"--set={values}")
-            return rendered(helm, *flags)
+            return template(helm, *flags)
         finally:
             server.shutdown()
 
@@ -77,12 +82,12 @@ def installed(helm: Path, has_label: bool) -> list[Object]:
     live = []
     for one in of_kind(rendered(helm, f"--set={WITH_REPLICAS}"), "StatefulSet"):
         one["spec"].setdefault("replicas", 5)
-        template = one["spec"]["template"]
+        pod_template = one["spec"]["template"]
         if not has_label:
-            del template["metadata"]["labels"][LABEL]
+            del pod_template["metadata"]["labels"][LABEL]
         live.append(one)
         for ordinal in range(one["spec"]["replicas"]):
-            pod = copy.deepcopy(template) | {"kind": "Pod"}
+            pod = copy.deepcopy(pod_template) | {"kind": "Pod"}
             pod["metadata"]["name"] = f"{one['metadata']['name']}-{ordinal}"
             live.append(pod)
     return live

@@ -84,8 +84,9 @@ def template(helm, *flags):
 
 
 def rendered(helm, *flags):
-    """Returns the objects that this Helm version renders. The caller may change them."""
-    return [one for one in yaml.load_all(template(helm, *flags), yaml.CSafeLoader) if one]
+    """Returns the objects that this Helm version renders, without the random data of secrets. The caller may change them."""
+    objects = [one for one in yaml.load_all(template(helm, *flags), yaml.CSafeLoader) if one]
+    return [one | {"data": {}} if one["kind"] == "Secret" else one for one in objects]
 
 
 def prometheus():

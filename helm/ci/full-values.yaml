@@ -1,6 +1,8 @@
 # All optional features except KEDA.
 commonLabels: {team: search}
 image: {repository: images/flotilla, tag: "0.2.0", pullSecrets: [pull]}
+# The rollout-operator sends no credentials.
+security: {generateKeys: false}
 replica:
   enabled: true
   autoscaling: {enabled: true, minReplicas: 2, maxReplicas: 4}

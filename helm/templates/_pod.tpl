@@ -71,6 +71,11 @@ capabilities: {drop: [ALL]}
 {{- define "flotilla.env" -}}
 - name: RUST_LOG
   value: {{ .root.Values.log | quote }}
+{{- if ne .component "recreate" }}
+{{- range $variable, $file := include "flotilla.keyFiles" .root | fromJson }}
+- {name: {{ $variable }}, value: /etc/flotilla-keys/{{ $file }}}
+{{- end }}
+{{- end }}
 {{- with .values.extraEnv }}
 {{ toYaml . }}
 {{- end }}
@@ -106,7 +111,7 @@ capabilities: {drop: [ALL]}
 {{- $tls := $security.tls | default dict }}
 {{- if has .component (list "shard" "replica" "builder") }}
 {{- dig "peer_tls" "cert_file" "" $security }}
-{{- else if and $tls.cert_file (or $security.api_keys_file $security.jwt $security.oidc $tls.client_ca_file) }}
+{{- else if and $tls.cert_file (or $security.api_keys_file $security.jwt $security.oidc $tls.client_ca_file (include "flotilla.generatesApiKeys" .root)) }}
 {{- $tls.cert_file }}
 {{- end }}
 {{- end -}}
@@ -142,6 +147,9 @@ capabilities: {drop: [ALL]}
 {{- end -}}
 
 {{- define "flotilla.secretMount" -}}
+{{- if include "flotilla.keyFiles" .root | fromJson }}
+- {name: keys, mountPath: /etc/flotilla-keys, readOnly: true}
+{{- end }}
 {{- if include "flotilla.secret" . }}
 - {name: secrets, mountPath: /etc/flotilla-secrets, readOnly: true}
 {{- end }}
@@ -151,6 +159,16 @@ capabilities: {drop: [ALL]}
 {{- end -}}
 
 {{- define "flotilla.secretVolume" -}}
+{{- with include "flotilla.keyFiles" .root | fromJson }}
+- name: keys
+  secret:
+    secretName: {{ include "flotilla.fullname" $.root }}-keys
+    defaultMode: 0440
+    items:
+      {{- range . }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
+{{- end }}
 {{- with include "flotilla.secret" . }}
 - name: secrets
   secret: {secretName: {{ . }}, defaultMode: 0440}

@@ -2,9 +2,14 @@
 {{- with .Values.monitoring.serviceMonitor }}
 {{- if .enabled }}
 {{- $security := $.Values.config.security | default dict }}
-{{- $hasKeys := or $security.api_keys_file $security.jwt $security.oidc }}
-{{- $hasMembers := and (eq $.Values.tier "cluster") (or $security.cluster_key_file $security.peer_tls) }}
-{{- if and (or $hasKeys $hasMembers) (not $security.metrics_open) (not (and $hasKeys .tokenSecret.name)) }}
+{{- $generatesKeys := include "flotilla.generatesApiKeys" $ }}
+{{- $token := .tokenSecret }}
+{{- if and $generatesKeys (not $token.name) }}
+{{- $token = dict "name" (printf "%s-keys" $full) "key" "monitor.key" }}
+{{- end }}
+{{- $hasKeys := or $generatesKeys $security.api_keys_file $security.jwt $security.oidc }}
+{{- $hasMembers := and (eq $.Values.tier "cluster") (or $security.cluster_key_file $security.peer_tls (include "flotilla.generatesClusterKey" $)) }}
+{{- if and (or $hasKeys $hasMembers) (not $security.metrics_open) (not (and $hasKeys $token.name)) }}
 {{- fail "monitoring.serviceMonitor: config.security protects the metrics. Set config.security.api_keys_file, and tokenSecret.name to a secret with an API key of the role monitor. Or set config.security.metrics_open to true" }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
@@ -33,9 +38,9 @@ spec:
       interval: {{ $.Values.monitoring.serviceMonitor.interval }}
       {{- if eq "HTTPS" (include "flotilla.scheme" (dict "root" $ "component" (ternary "shard" "router" (eq $port "data")))) }}
       scheme: https
-      tlsConfig: {{- toYaml $.Values.monitoring.serviceMonitor.tlsConfig | nindent 8 }}
+      tlsConfig: {{- include (ternary "flotilla.nodeScrapeTls" "flotilla.apiScrapeTls" (eq $port "data")) $ | nindent 8 }}
       {{- end }}
-      {{- with $.Values.monitoring.serviceMonitor.tokenSecret }}
+      {{- with $token }}
       {{- if .name }}
       authorization:
         type: Bearer
@@ -94,6 +99,30 @@ data:
   config.yaml: |
     {{- .Files.Get "files/adapter.yaml" | nindent 4 }}
 {{- end }}
+
+{{/* Prometheus connects to the addresses of pods, which no certificate contains. So it expects the name of the service, and for nodes
+     that of the first one: all nodes share one certificate. Parameter of both: the root. */}}
+{{- define "flotilla.apiScrapeTls" -}}
+{{- $full := include "flotilla.fullname" . }}
+{{- $own := .Values.monitoring.serviceMonitor.tlsConfig | default dict }}
+{{- $tls := dict "serverName" (printf "%s.%s.svc" $full .Release.Namespace) }}
+{{- if and .Values.security.certManager.enabled (not (hasKey $own "caFile")) }}
+{{- $_ := set $tls "ca" (dict "secret" (dict "name" (printf "%s-api-tls" $full) "key" "ca.crt")) }}
+{{- end }}
+{{- range $key, $value := $own }}
+{{- $_ := set $tls $key $value }}
+{{- end }}
+{{- toYaml $tls }}
+{{- end -}}
+
+{{- define "flotilla.nodeScrapeTls" -}}
+{{- $secret := ternary (printf "%s-node-tls" (include "flotilla.fullname" .)) .Values.security.nodeSecret .Values.security.certManager.enabled -}}
+serverName: {{ include "flotilla.firstShards" . | splitList " " | first }}
+ca:
+  secret:
+    name: {{ required "monitoring.serviceMonitor: needs the authority of the nodes in security.nodeSecret" $secret }}
+    key: {{ dig "security" "peer_tls" "ca_file" "" .Values.config | base | quote }}
+{{- end -}}
 
 {{/* The rules of files/rules.yaml for this release, with its labels in every selector and without the disabled alerts. */}}
 {{- define "flotilla.rules" -}}

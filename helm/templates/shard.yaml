@@ -25,8 +25,8 @@ metadata:
   labels: {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: shard
     {{- if .Values.shard.scaleIn.rolloutOperator }}
-    {{- if .Values.config.security }}
-    {{- fail "shard.scaleIn.rolloutOperator: it sends no credentials, which config.security requires" }}
+    {{- if or .Values.config.security (include "flotilla.generatesClusterKey" .) }}
+    {{- fail "shard.scaleIn.rolloutOperator: it sends no credentials, which config.security and security.generateKeys require" }}
     {{- end }}
     grafana.com/prepare-downscale: "true"
     {{- end }}

@@ -12,6 +12,7 @@ def lifecycle(release):
     """Installs, tests, scales out, scales in and upgrades, with the commands of the documentation."""
     release.install()
     release.documented("helm test flotilla")
+    assert "credentials are required" in release.rejected("FLOTILLA_API_KEY= flotilla collections list")
     release.fill(2000)
     with steady_load(release) as load:
         release.documented("helm upgrade flotilla ./helm --reset-then-reuse-values --set shard.replicas=4 --wait")
@@ -56,8 +57,8 @@ def wrong_storage_class(release):
 
 
 def qdrant_status(release):
-    script = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read().decode())"
-    return json.loads(release.kubernetes.run(sys.executable, "-c", script, f"{release.url}/collections/{COLLECTION}"))["result"]["status"]
+    script = "import sys, urllib.request; print(urllib.request.urlopen(urllib.request.Request(sys.argv[1], headers={'api-key': sys.argv[2]})).read().decode())"
+    return json.loads(release.kubernetes.run(sys.executable, "-c", script, f"{release.url}/collections/{COLLECTION}", release.key("admin")))["result"]["status"]
 
 
 def crash_loop(release):

@@ -53,7 +53,8 @@ def steady_load(release, write_ms_max=None, writes_per_second=10):
     """Writes and reads during the block. Fails if a call fails, a record is lost, or a write is slower than `write_ms_max`."""
     log = release.folder / "load.log"
     with open(log, "w") as output, release.kubernetes.process(
-            program(), release.url, COLLECTION, writes_per_second, stdin=subprocess.PIPE, stdout=output, stderr=output) as process:
+            "env", f"FLOTILLA_API_KEY={release.key('admin')}", program(), release.url, COLLECTION, writes_per_second,
+            stdin=subprocess.PIPE, stdout=output, stderr=output) as process:
         load = Load(process, log)
         try:
             yield load

@@ -29,6 +29,7 @@ class Prometheus:
     def running(self, interval_seconds=5, dropped_pod="none"):
         folder = self.release.folder
         scrape = {"job_name": "flotilla", "file_sd_configs": [{"files": ["targets.json"], "refresh_interval": "2s"}],
+                  "authorization": {"credentials": self.release.key("monitor")},
                   "relabel_configs": [{"source_labels": ["pod"], "regex": dropped_pod, "action": "drop"}]}
         (folder / "prometheus.yaml").write_text(yaml.safe_dump({"global": {"scrape_interval": f"{interval_seconds}s"}, "scrape_configs": [scrape]}))
         with self.discovery(), open(folder / "prometheus.log", "a") as log, self.release.kubernetes.process(

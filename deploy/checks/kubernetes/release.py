@@ -162,7 +162,12 @@ class Release:
     def connect(self):
         self.url = f"http://{self.get('service flotilla')['spec']['clusterIP']}:15010"
         self.variables["FLOTILLA_URL"] = self.url
+        self.variables["FLOTILLA_API_KEY"] = self.key("admin")
         until(120, "the service answers", lambda: self.run("timeout 10 flotilla collections list") is not None)
+
+    def key(self, role):
+        """Returns a generated key. It is empty with the chart of the previous release."""
+        return self.run(f"kubectl get secret flotilla-keys --ignore-not-found -o 'jsonpath={{.data.{role}\\.key}}' | base64 -d")
 
     def fill(self, records, partitions=6):
         """Creates the collection with three replicas of each partition, and imports random vectors."""

@@ -38,6 +38,9 @@ spec: {{- include "flotilla.podSpec" (dict "root" . "values" dict) | nindent 2 }
         - {name: NODES, value: "{{ ternary (include "flotilla.shardReplicas" .) 1 (eq .Values.tier "cluster") }}"}
         - {name: WAIT_SECONDS, value: "{{ .Values.test.waitSeconds }}"}
         - {name: TEST_DIR, value: /test}
+        {{- if include "flotilla.generatesApiKeys" . }}
+        - {name: FLOTILLA_API_KEY, valueFrom: {secretKeyRef: {name: {{ $full }}-keys, key: admin.key}}}
+        {{- end }}
       volumeMounts:
         - {name: test, mountPath: /test, readOnly: true}
   volumes:
