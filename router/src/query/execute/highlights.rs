@@ -3,8 +3,8 @@
 //! Words, expansions and phrases are matched as in the search itself ([`flotilla_model::fulltext`]). A
 //! passage starts and ends between characters, at white space if possible, and is at most as long as
 //! requested, without the marks. Passages are ranked by the number of different query words, then by the
-//! number of marked words, then by position. Their marked parts do not overlap. The text between the marks is
-//! that of the record, without escaping.
+//! number of marked words, then by position. Their marked parts do not overlap. If the marks are HTML tags,
+//! the text of the record is escaped, so that the whole passage is safe HTML.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -33,15 +33,35 @@ pub(crate) struct HighlightOptions {
     length: usize,
     before: String,
     after: String,
+    is_html: bool,
 }
 
 impl HighlightOptions {
     pub(crate) fn new(request: &v1::Highlight) -> Result<HighlightOptions, Violation> {
+        let before = mark_or_default("before", &request.before, "<em>")?;
+        let after = mark_or_default("after", &request.after, "</em>")?;
         Ok(HighlightOptions {
             fragments: bounded("fragments", request.fragments, 1, HIGHLIGHT_FRAGMENTS_MAX)?,
             length: bounded("length", request.length, HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX)?,
-            before: mark_or_default("before", &request.before, "<em>")?,
-            after: mark_or_default("after", &request.after, "</em>")?,
+            is_html: [&before, &after].iter().any(|mark| mark.contains('<') && mark.contains('>')),
+            before,
+            after,
+        })
+    }
+
+    /// Returns the pieces of a text of the record, as a passage contains them.
+    fn escaped<'t>(&self, text: Option<&'t str>) -> impl Iterator<Item = &'t str> {
+        let entity = |c: char| match c {
+            _ if !self.is_html => None,
+            '&' => Some("&amp;"),
+            '<' => Some("&lt;"),
+            '>' => Some("&gt;"),
+            '"' => Some("&quot;"),
+            _ => None,
+        };
+        text.unwrap_or_default().split_inclusive(move |c| entity(c).is_some()).flat_map(move |piece| {
+            let last = piece.chars().next_back().and_then(entity);
+            [&piece[..piece.len() - usize::from(last.is_some())], last.unwrap_or_default()]
         })
     }
 }
@@ -290,7 +310,8 @@ impl<'a> FieldHighlighter<'a> {
         let start = expand_left(text, first.bytes.start, (remaining / 2).max(remaining - behind));
         let used = text.get(start..first.bytes.start).map_or(0, |before| before.chars().count());
         let end = expand_right(text, last.bytes.end, remaining - used.min(remaining));
-        let capacity = end - start + marks.len() * (self.options.before.len() + self.options.after.len());
+        let text_bytes: usize = self.options.escaped(text.get(start..end)).map(str::len).sum();
+        let capacity = text_bytes + marks.len() * (self.options.before.len() + self.options.after.len());
         meter::charge(capacity);
         meter::reserve(capacity);
         let mut output = String::with_capacity(capacity);
@@ -298,13 +319,13 @@ impl<'a> FieldHighlighter<'a> {
         // Words without a separator, such as the parts of `JavaScript`, share one pair of marks.
         for adjoining in marks.chunk_by(|a, b| a.bytes.end == b.bytes.start) {
             let bytes = adjoining[0].bytes.start..adjoining[adjoining.len() - 1].bytes.end;
-            output.push_str(text.get(offset..bytes.start).unwrap_or_default());
+            output.extend(self.options.escaped(text.get(offset..bytes.start)));
             offset = bytes.end;
             output.push_str(&self.options.before);
-            output.push_str(text.get(bytes).unwrap_or_default());
+            output.extend(self.options.escaped(text.get(bytes)));
             output.push_str(&self.options.after);
         }
-        output.push_str(text.get(offset..end).unwrap_or_default());
+        output.extend(self.options.escaped(text.get(offset..end)));
         output
     }
 }
@@ -466,6 +487,16 @@ mod tests {
                 assert!(plain.chars().count() <= (length as usize).max(6), "{length}: {plain}");
             }
         }
+    }
+
+    #[test]
+    fn text_beside_tags_is_escaped() {
+        let show = |options| marked("disk", MatchMode::Any, &options, "<img alt=\"é\"> disk &amp;".into());
+        assert_eq!(show(v1::Highlight::default()), ["&lt;img alt=&quot;é&quot;&gt; <em>disk</em> &amp;amp;"]);
+        assert!(
+            show(v1::Highlight { before: Some("<b>".into()), ..highlight(1, 80) })[0].starts_with("&lt;")
+        );
+        assert_eq!(show(highlight(1, 80)), ["<img alt=\"é\"> [disk] &amp;"]);
     }
 
     #[test]
