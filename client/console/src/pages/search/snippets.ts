@@ -10,7 +10,12 @@ export interface Server {
 const LINE_CHARS = 72;
 
 function shellWord(text: string): string {
-  return /^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  if (/^[\w.:/-]+$/.test(text)) {
+    return text;
+  }
+  // A terminal would execute a pasted control character.
+  const escaped = (control: string) => `'$'${encodeURIComponent(control).replaceAll("%", "\\x")}''`;
+  return `'${text.replaceAll("'", "'\\''").replace(/[^\P{Cc}\n]/gu, escaped)}'`;
 }
 
 /** Formats a value as source code. JSON strings are also valid in Python. */

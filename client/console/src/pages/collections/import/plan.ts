@@ -11,7 +11,7 @@ const SAMPLE_CHARS_MAX = 2 << 20;
 const DECLARED_FIELDS_MAX = 256;
 const EXAMPLES_MAX = 3;
 const SENTENCE_WORDS_MIN = 4;
-const RECORD_PARTS = ["key", "payload", "vectors", "version", "expires_at_ms", "collection"];
+const RECORD_PARTS = ["key", "payload", "vectors", "version", "expires_at_ms", "derived_from", "collection"];
 
 export interface Column {
   path: string;
@@ -278,9 +278,8 @@ export function encodeRow(row: Row, plan: ImportPlan): RawJson {
     const payload = jsonPayload((fields.payload ?? {}) as Fields, plan, vectors);
     Object.assign(vectors, fields.vectors);
     plan.omittedVectors?.forEach((name) => delete vectors[name]);
-    return new RawJson(
-      stringifyJson({ ...fields, payload, vectors, collection: undefined, version: undefined }),
-    );
+    const { key, expires_at_ms } = fields;
+    return new RawJson(stringifyJson({ key, expires_at_ms, payload, vectors }));
   }
   const payload = (plan.sample.dialect.format === "csv" ? csvPayload : jsonPayload)(fields, plan, vectors);
   return new RawJson(stringifyJson({ key: keyOf(row, plan), payload, vectors }));

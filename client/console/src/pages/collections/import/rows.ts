@@ -3,6 +3,7 @@
 import { parseExactJson } from "flotilla-db";
 import Papa from "papaparse";
 
+import { isEscapedFormula } from "../formulas";
 import { type Fields, isMap } from "../values";
 
 const CHUNK_BYTES = 256 << 10;
@@ -127,12 +128,18 @@ export async function* readRows(file: Blob, dialect: Dialect, chunkBytes = CHUNK
       if (dialect.format === "jsonl") {
         yield jsonRow(row);
       } else if (header) {
-        yield csvRow(row, header, cells);
+        yield csvRow(row, header, restoreFormulas(cells, text, header[0]));
       } else {
-        header = columnNames(cells);
+        header = columnNames(restoreFormulas(cells, text, cells?.[0]));
       }
     }
   }
+}
+
+/** Removes the apostrophe before a formula in quoted cells, and in all cells of an export. */
+function restoreFormulas(cells: string[] | undefined, row: string, firstColumn?: string) {
+  const isMarked = (cell: string) => firstColumn === "key" || row.includes(`"${cell.replaceAll('"', '""')}"`);
+  return cells?.map((cell) => (isEscapedFormula(cell) && isMarked(cell) ? cell.slice(1) : cell));
 }
 
 function split(text: string, { format, delimiter, newline }: Dialect): Piece[] {

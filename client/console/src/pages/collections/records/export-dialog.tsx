@@ -7,6 +7,7 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { client, useAction, useUnsavedGuard } from "../../../app";
 import { ActionDialog, Checkbox, formatBytes, plural, Progress, Segmented, toast } from "../../../ui";
 import { download } from "../download";
+import { escapeFormula, hasFormulaAfterDelimiter, isEscapedFormula } from "../formulas";
 import { valueAt } from "../values";
 import { SLOW_TIMEOUT_MS } from "./slow-reads";
 
@@ -18,14 +19,17 @@ const FORMATS = [
   { value: "csv", label: "CSV" },
 ];
 
-function csvLine(values: unknown[], escapesFormulas: boolean): string {
+function csvLine(values: unknown[], escapesFormulas: boolean, keyColumn: string): string {
   const cells = values.map((value = null) => {
     if (typeof value === "string") {
-      return escapesFormulas ? value.replace(/^[=+\-@\t\r]/, "'$&") : value;
+      return escapesFormulas ? escapeFormula(value) : value;
     }
     return value === null ? null : stringifyJson(value);
   });
-  return `${Papa.unparse([cells], { quotes: (cell: unknown) => cell === "" })}\n`;
+  // Without the column `key`, an import restores only the escaped texts in quotes.
+  const quotes = (cell: string) =>
+    cell === "" || hasFormulaAfterDelimiter(cell) || (keyColumn !== "key" && isEscapedFormula(cell));
+  return `${Papa.unparse([cells], { quotes })}\n`;
 }
 
 interface ExportDialogProps {
@@ -49,9 +53,9 @@ export function ExportDialog({ spec, request, paths, count, onClose }: ExportDia
   const run = useAction(async () => {
     const content = isCsv ? { fields: paths } : { with_vectors: hasVectors };
     const options = { parse: parseExactJson, signal: controller.signal, timeoutMs: SLOW_TIMEOUT_MS };
-    const parts: BlobPart[] = isCsv
-      ? [csvLine([paths.includes("key") ? "_key" : "key", ...paths], escapesFormulas)]
-      : [];
+    const keyColumn = paths.includes("key") ? "_key" : "key";
+    const line = (values: unknown[]) => csvLine(values, escapesFormulas, keyColumn);
+    const parts: BlobPart[] = isCsv ? [line([keyColumn, ...paths])] : [];
     let total = { records: 0, bytes: 0 };
     setProgress(total);
     for await (const page of client()
@@ -62,7 +66,7 @@ export function ExportDialog({ spec, request, paths, count, onClose }: ExportDia
       }
       const lines = page.records.map((record) =>
         isCsv
-          ? csvLine([record.key, ...paths.map((path) => valueAt(record.payload, path))], escapesFormulas)
+          ? line([record.key, ...paths.map((path) => valueAt(record.payload, path))])
           : `${stringifyJson(record)}\n`,
       );
       const part = new Blob([lines.join("")]);
