@@ -67,7 +67,11 @@ def summary(line):
 
 def ingest(folder="docs", *options, **variables):
     command = [BINARY, "ingest", "--output=json", folder, *options]
-    return summary(subprocess.check_output(command, timeout=120, env=os.environ | variables))
+    result = subprocess.run(command, stdout=subprocess.PIPE, timeout=120, env=os.environ | variables)
+    report = summary(result.stdout)
+    reasons = {file["reason"] for file in report.get("skipped", []) + report.get("incomplete", [])}
+    assert result.returncode == (3 if reasons - {"the file contains no text"} else 0)
+    return report
 
 
 def error(*arguments):

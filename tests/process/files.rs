@@ -237,7 +237,7 @@ fn repeated_imports_keep_vectors() {
     // A second file with other columns.
     files.write("names.csv", "id,owner.name\n2,Ada\n3,Bob\n3,Eve\n");
     let names = [&again[..], &["--records", "names.csv", "--key", "id"]].concat();
-    let merged = files.run(&[&names[..], &["--mode", "merge"]].concat()).stdout;
+    let merged = files.run(&[&names[..], &["--mode", "merge", "--allow-repeated-keys"]].concat()).stdout;
     assert!(merged.contains("\"inserted\":1,\"records\":3,"), "{merged}");
     let expected = [
         serde_json::json!({"key": 1, "payload": {"id": 1, "n": 5}, "vectors": {"default": [1.0, 2.0]}}),
@@ -272,7 +272,7 @@ fn merged_files_keep_fields_without_a_value() {
     files.write("since.csv", "key,since\n1,2026-01-31\n2,\n");
     let merged = files.run(&[&merge[..], &["key", "--records", "since.csv"]].concat());
     assert!(merged.stdout.contains("\"records\":2,"), "{}", merged.stdout);
-    let command = "`flotilla collections update shops --field 'since:datetime'`";
+    let command = "`flotilla collections update shops --field since:datetime";
     assert!(merged.stderr.contains(command), "{}", merged.stderr);
     let mut payloads: Vec<String> =
         files.records("shops").iter().map(|record| record["payload"].to_string()).collect();

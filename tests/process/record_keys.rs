@@ -83,7 +83,7 @@ fn second_file_without_keys_adds_records() {
 fn last_row_of_a_key_remains() {
     let test = KeyTest::start();
     let rows: String = (0..2_000).map(|row| format!("{},{row}\n", row % 7)).collect();
-    let args = ["--key", "id", "--create", "--batch", "10", "--workers", "16"];
+    let args = ["--key", "id", "--create", "--batch", "10", "--workers", "16", "--allow-repeated-keys"];
     assert_eq!(test.import("changes.csv", &format!("id,n\n{rows}"), &args), (7, 1_993));
     assert_eq!([test.count("true"), test.count("n >= 1993")], [7, 7]);
     test.server.terminate().unwrap();

@@ -8,13 +8,14 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Unit};
+use flotilla_formats::csv::CsvWriter;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::LIMIT_MAX;
 
 use crate::collection_name::SourceCollection;
 use crate::read_args::{self, ReadArgs};
 use crate::table::{Align, Table};
-use crate::{field_arg, filter_arg, output};
+use crate::{field_arg, filter_arg, output, terminal};
 
 mod csv_output;
 pub(crate) mod facets;
@@ -70,6 +71,8 @@ pub struct AggregateArgs {
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: AggregateFormat,
+    #[command(flatten)]
+    csv: CsvWriter,
 }
 
 /// The groups and metrics to compute.
@@ -225,13 +228,14 @@ impl AggregateArgs {
             let limit = aggregations.limit();
             eprintln!("the result has more than {limit} groups, and omits the others; see --limit");
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.output {
             AggregateFormat::Json => writeln!(out, "{}", document(&result, ms))?,
             AggregateFormat::Table => out.write_all(self.table(&result, ms).as_bytes())?,
             AggregateFormat::Csv => {
                 let rows = aggregations.rows(&result);
-                out.write_all(csv_output::document(&rows.columns, &rows.cells).as_bytes())?;
+                terminal::file_stdout()
+                    .write_all(csv_output::document(self.csv, &rows.columns, &rows.cells).as_bytes())?;
                 let estimates = csv_output::estimate_notes(&rows.columns, &rows.cells);
                 rows.notes.iter().chain(&estimates).for_each(|note| eprintln!("{note}"));
             }
@@ -508,7 +512,7 @@ mod tests {
         let rows =
             args.aggregations.rows(&AggregateResult { count: 7, results, coverage: Default::default() });
         let expected = "shop,records,avg(x),distinct(y)\n\"a, \"\"b\"\"\",2,0.123456789,5000\n\"\",2,,5000\n";
-        assert_eq!(csv_output::document(&rows.columns, &rows.cells), expected);
+        assert_eq!(csv_output::document(CsvWriter::default(), &rows.columns, &rows.cells), expected);
         assert_eq!(rows.notes, ["3 records have no value in `shop` to group by"]);
         assert_eq!(
             csv_output::estimate_notes(&rows.columns, &rows.cells),

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::collection_name::{NAME_ID, SourceCollection, with_moment};
 use crate::output::SummaryArgs;
 use crate::target::Target;
-use crate::{filter_arg, json};
+use crate::{filter_arg, json, terminal};
 
 /// While no change matches its filter, a watch prints a new token at this interval.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ fn change_json(change: &RecordChange) -> serde_json::Value {
 }
 
 fn print_lines(lines: impl IntoIterator<Item = serde_json::Value>) -> std::io::Result<()> {
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+    let mut out = std::io::BufWriter::new(terminal::stdout());
     lines.into_iter().try_for_each(|line| writeln!(out, "{line}"))?;
     out.flush()
 }

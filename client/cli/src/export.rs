@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Coverage, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
-use flotilla_formats::csv;
+use flotilla_formats::csv::CsvWriter;
 use flotilla_formats::read::format::Format;
 use flotilla_formats::read::jsonl::COLLECTION;
 use flotilla_formats::write::csv::{Columns, CsvExporter, FieldPaths};
@@ -36,8 +36,8 @@ use crate::collection_name::SourceCollection;
 use crate::field_arg::{self, FieldList};
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
-use crate::read_args::{ReadArgs, STATE_CHANGED};
-use crate::{filter_arg, json};
+use crate::read_args::ReadArgs;
+use crate::{filter_arg, json, terminal};
 
 #[cfg(test)]
 mod tests;
@@ -97,6 +97,8 @@ pub struct ExportArgs {
     /// For CSV and Parquet: name of the key column [default: key]
     #[arg(long, value_name = "NAME")]
     key_column: Option<String>,
+    #[command(flatten)]
+    csv: CsvWriter,
     /// Format of the summary
     #[command(flatten)]
     pub summary: SummaryArgs,
@@ -125,11 +127,11 @@ enum ExportWriter {
 }
 
 impl ExportWriter {
-    fn write(&mut self, records: Vec<Record>) -> anyhow::Result<()> {
+    fn write(&mut self, records: Vec<Record>, spec: &CollectionSpec) -> anyhow::Result<()> {
         match self {
             ExportWriter::Jsonl(out, collection) => {
                 for record in &records {
-                    let mut record = json::record_to(record);
+                    let mut record = json::exported_record_to(record, spec);
                     // The first record also contains the schema, so that each line remains a record.
                     if let Some(collection) = collection.take() {
                         record[COLLECTION] = collection;
@@ -203,7 +205,7 @@ impl ExportArgs {
             if exported.missing_partitions > 0 {
                 line["missing_partitions"] = exported.missing_partitions.into();
             }
-            writeln!(std::io::stdout().lock(), "{line}")?;
+            writeln!(terminal::stdout(), "{line}")?;
         }
         Ok(())
     }
@@ -218,8 +220,8 @@ impl ExportArgs {
         let mut writer = if self.format()? == Format::Csv {
             // The columns are checked before the file is created, since they may be invalid.
             let columns = self.columns(client, spec, &mut notes).await?;
-            let delimiter = char::from(csv::default_delimiter(&self.file));
-            ExportWriter::Csv(CsvExporter::begin(ExportOutput::begin(&self.file)?, columns, delimiter)?)
+            let writer = self.csv.for_file(&self.file);
+            ExportWriter::Csv(CsvExporter::begin(ExportOutput::begin(&self.file)?, columns, writer)?)
         } else {
             ExportWriter::Jsonl(ExportOutput::begin(&self.file)?, Some(serde_json::to_value(spec)?))
         };
@@ -227,7 +229,7 @@ impl ExportArgs {
         let parts = RecordParts { payload: true, vectors: self.includes_vectors() };
         let pages = self.pages(client, parts, &mut notes, |records| {
             exported.add(records.len(), progress);
-            writer.write(records)
+            writer.write(records, spec)
         });
         let missing_partitions = pages.await?;
         Ok(Exported { bytes: writer.finish()?, missing_partitions, ..exported })
@@ -338,6 +340,7 @@ impl ExportArgs {
         mut write: impl FnMut(Vec<Record>) -> anyhow::Result<()>,
     ) -> anyhow::Result<usize> {
         let mut after = String::new();
+        let mut has_warned = false;
         let mut attempts = 0.0;
         let mut page_records = self.first_page_records;
         // After a reconnection, a missing partition may answer again, but its earlier records remain missing.
@@ -363,10 +366,7 @@ impl ExportArgs {
                     }
                 };
                 attempts = 0.0;
-                if state_changed {
-                    ensure!(self.read.allow_partial, "{STATE_CHANGED}; run the export again");
-                    notes.print_once(&format!("warning: {STATE_CHANGED}"));
-                }
+                self.read.check_state(state_changed, &mut has_warned)?;
                 output::warning_lines(&coverage).lines().for_each(|line| notes.print_once(line));
                 missing.extend(coverage.missing.into_iter().map(|part| (part.partition, part.reason)));
                 write(records)?;

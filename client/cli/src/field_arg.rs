@@ -3,6 +3,8 @@
 use flotilla_model::filter::text::backquoted_name;
 use flotilla_model::schema::FieldType;
 
+use crate::shell;
+
 /// Fields of one argument, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldList(Vec<String>);
@@ -78,8 +80,8 @@ pub fn list(argument: &str) -> Result<FieldList, String> {
 fn parse_list_item(part: &str, argument: &str) -> Result<String, String> {
     if part.starts_with(' ') && !part.contains('`') {
         return Err(format!(
-            "`{part}` starts with a space; write fields as a,b, and a name with a comma in backquotes: '`{}`'",
-            argument.trim()
+            "`{part}` starts with a space; write fields as a,b, and a name with a comma in backquotes: {}",
+            shell::word(&format!("`{}`", argument.trim()))
         ));
     }
     parse(part)

@@ -34,7 +34,7 @@ use flotilla_model::schema::CollectionSpec;
 use crate::collection_name::CollectionName;
 use crate::files;
 use crate::models::EmbeddingArgs;
-use crate::output::{self, SummaryArgs};
+use crate::output::SummaryArgs;
 use crate::progress::Progress;
 use crate::target::Target;
 
@@ -52,6 +52,7 @@ mod named_fields;
 mod new_collection;
 mod prepare;
 pub mod rejects;
+mod repeated_keys;
 mod replace;
 mod restored_schema;
 pub mod resume;
@@ -142,6 +143,9 @@ pub struct ImportArgs {
     /// Use the row number as key, from 0. A second file then replaces the records of the first one
     #[arg(long, conflicts_with_all = ["key", "whole_records"])]
     row_numbers: bool,
+    /// Accept several rows with the same key. The last one remains; with --mode insert, the first one
+    #[arg(long)]
+    allow_repeated_keys: bool,
     /// Create the collection first, with field types inferred from the records
     #[arg(long)]
     create: bool,
@@ -269,7 +273,7 @@ impl ImportArgs {
         let existing = self.existing_collection(&client, resume.as_ref()).await?;
         let is_new = existing.is_none();
         let mut prepared = self.prepare(source, existing)?;
-        std::mem::take(&mut prepared.undeclared).print(&client, self.collection.get()).await;
+        std::mem::take(&mut prepared.undeclared).print(&client, &self.target, self.collection.get()).await;
         if self.run.dry_run {
             return dry_run::run(prepared, is_new);
         }
@@ -299,9 +303,9 @@ impl ImportArgs {
         } else {
             "repeat the import without --create, or first delete the collection"
         };
-        error.context(format!(
-            "the new collection `{name}` contains {records}; {next_steps} with `flotilla collections delete {name} --yes`"
-        ))
+        let command = self.target.command("collections delete", Some(name), "--yes");
+        error
+            .context(format!("the new collection `{name}` contains {records}; {next_steps} with `{command}`"))
     }
 
     async fn write(
@@ -336,7 +340,7 @@ impl ImportArgs {
         let mode = self.mode.into();
         let ttl = self.ttl.unwrap_or_default();
         let counts = Default::default();
-        let client = client.bulk(self.workers as usize);
+        let client = client.bulk(self.workers as usize).with_undo_step();
         let sink =
             Arc::new(ImportSink { client, spec, progress, rejects, resume, mode, merges, ttl, counts });
         let started = Instant::now();
@@ -346,15 +350,8 @@ impl ImportArgs {
             .context(name)
             .with_context(|| format!("stopped after {} acknowledged records", written.records))?;
         written.print(without_vector(), started.elapsed().as_secs_f64())?;
-        let ImportSummary { records, inserted, rejected, skipped, conflicts } = written;
-        if self.create && self.run.resume.is_none() && records > inserted {
-            let rows = output::counted(records - inserted, "row");
-            eprintln!("{rows} repeated the key of an earlier row; the last row of each key remains");
-        }
-        ensure!(
-            !self.create || rejected == 0 || records + skipped + conflicts > 0,
-            "all {rejected} rows were rejected"
-        );
+        let ImportSummary { records, rejected, skipped, conflicts, .. } = written;
+        ensure!(rejected == 0 || records + skipped + conflicts > 0, "all {rejected} rows were rejected");
         Ok(())
     }
 

@@ -33,6 +33,19 @@ use crate::target::Target;
 pub const NOT_BUILT: &str =
     "this build cannot read documents: use a package or the image, or build with `--features documents`";
 
+/// The error of a run that has stored everything except for this number of skipped and incomplete files.
+#[derive(Debug)]
+pub struct UnreadFiles(pub u64);
+
+impl std::fmt::Display for UnreadFiles {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let files = crate::output::counted(self.0, "file");
+        write!(formatter, "{files} skipped or incomplete; correct such files, or list them in .ignore")
+    }
+}
+
+impl std::error::Error for UnreadFiles {}
+
 /// Arguments of `flotilla ingest`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -41,7 +54,7 @@ pub const NOT_BUILT: &str =
   flotilla ingest ./offers --field team=sales
 
 Omits hidden files, symbolic links, and the files in .gitignore and .ignore. Later runs write only the changes, and remove the
-records of deleted files. A file that cannot be read is reported, and keeps its records.")]
+records of deleted files. A file that cannot be read is reported, and keeps its records; the exit code is then 3.")]
 #[cfg_attr(not(feature = "documents"), allow(dead_code))]
 #[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: documents]")))]
 pub struct IngestArgs {
@@ -76,7 +89,8 @@ impl IngestArgs {
             && std::path::Path::new(name).exists()
         {
             anyhow::bail!(
-                "ingest reads one folder, but `{name}` is a second path; for a collection, write --collection {name}"
+                "ingest reads one folder, but `{name}` is a second path; for a collection, write {}",
+                crate::shell::option("--collection", name)
             );
         }
         // A misspelled folder must not create a database.
@@ -86,10 +100,11 @@ impl IngestArgs {
         let collection = self.collection.given().unwrap_or("documents").to_owned();
         let mut session = session::IngestSession::new(client, collection, fields, self.output);
         session.prepare_collection(self.model).await?;
-        session.update(&listing, !self.watch).await?;
+        let unread = session.update(&listing, !self.watch).await?;
         if self.watch {
             session.watch(listing).await;
         }
+        anyhow::ensure!(unread == 0, UnreadFiles(unread));
         Ok(())
     }
 

@@ -4,9 +4,9 @@
 //! [`record_selector`], [`field_arg`], [`filter_arg`], [`output`], [`progress`], [`read_args`], [`table`],
 //! [`target`]. `flotilla_formats` contains the file formats.
 
-// Unlike those of the standard library, these macros do not panic if the reader has closed the pipe.
+// Unlike those of the standard library, these macros escape control characters.
 #[macro_use(eprint, eprintln)]
-extern crate anstream;
+extern crate flotilla_formats;
 
 pub mod aggregate;
 pub mod aliases;
@@ -53,4 +53,4 @@ pub mod top;
 pub mod verify;
 
 pub use command::Command;
-pub use flotilla_formats::{cells, datetime, files, json};
+pub use flotilla_formats::{cells, datetime, eprintln, files, json, shell, terminal};

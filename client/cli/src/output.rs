@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::cells::{cell, value_at};
 use crate::datetime;
 use crate::table::{Align, ItemTable, Table};
+use crate::terminal;
 
 /// Maximum number of payload columns next to key and score.
 const COLUMNS_MAX: usize = 6;
@@ -49,7 +50,7 @@ pub fn print(format: OutputFormat, text: &str, document: &serde_json::Value) -> 
 
 /// Like [`print()`], for a text that ends with a line break, such as a table.
 pub fn print_lines(format: OutputFormat, text: &str, document: &serde_json::Value) -> anyhow::Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = terminal::stdout();
     match format {
         OutputFormat::Table => out.write_all(text.as_bytes())?,
         OutputFormat::Json => writeln!(out, "{document}")?,

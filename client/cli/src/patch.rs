@@ -1,18 +1,19 @@
 //! `flotilla patch`: changes fields of existing records.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan, ValueUpdates};
+use flotilla_client::{Client, Coverage, Get, Patch, PayloadEdit, RecordParts, Scan, ValueUpdates};
 use flotilla_model::limits::PROJECTION_MAX;
-use flotilla_model::record::{Payload, Value};
+use flotilla_model::record::{Key, Payload, Value};
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
 use crate::target::Target;
-use crate::{field_arg, json, read_args};
+use crate::{field_arg, json, read_args, shell};
 
 /// Timeout of a patch by filter: the longest one that a server accepts by default.
 const FILTER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -31,7 +32,8 @@ const FILTER_TIMEOUT: Duration = Duration::from_secs(600);
 Paths are dotted and may lead through maps; missing maps are created. Values are JSON, so text needs double quotes. With
 --filter, the command waits up to 10 minutes. It fails if neither the schema nor any record has a field of the filter;
 --allow-unknown-fields accepts such fields. The output is one JSON line, which lists unchanged records with the reason:
-  {\"patched\": 1, \"conflict_count\": 1, \"conflicts\": [{\"key\": \"vm-2\", \"version\": 0, \"reason\": \"..\"}]}"
+  {\"patched\": 1, \"conflict_count\": 1, \"conflicts\": [{\"key\": \"vm-2\", \"version\": 0, \"reason\": \"..\"}]}
+After such a conflict, the exit code is 1. With several keys, nothing changes if one is missing or has another version."
 )]
 pub struct PatchArgs {
     #[command(flatten)]
@@ -69,9 +71,8 @@ fn assignment(argument: &str) -> Result<(String, Value), String> {
         if json::is_number_too_large(&error) {
             format!("the value of `{path}`: {}", json::NUMBER_TOO_LARGE)
         } else {
-            format!(
-                "the value of `{path}` is not JSON; quote text like this: '{path}=\"some text\"' ({error})"
-            )
+            let example = shell::word(&format!("{path}=\"some text\""));
+            format!("the value of `{path}` is not JSON; quote text like this: {example} ({error})")
         }
     })?;
     json::check_numbers(&value, text.as_bytes())?;
@@ -112,6 +113,28 @@ impl PatchArgs {
         }
     }
 
+    /// Rejects several keys if one of them would be a conflict, because the server would patch the others.
+    async fn check_keys(&self, client: &Client) -> anyhow::Result<()> {
+        let keys: Vec<Key> = self.records.keys().collect();
+        if keys.len() < 2 {
+            return Ok(());
+        }
+        let get = Get::new(keys.clone()).with(RecordParts { payload: false, vectors: false });
+        let found = client.get(self.records.collection.get(), get).await?.records;
+        let versions: HashMap<Key, u64> =
+            found.iter().map(|record| (record.key.canonical(), record.version)).collect();
+        for key in keys {
+            let version = versions.get(&key.canonical());
+            let version =
+                *version.with_context(|| format!("no record has the key `{key}`; nothing was changed"))?;
+            ensure!(
+                self.if_version.is_none_or(|expected| expected == version),
+                "--if-version: record `{key}` has the version {version}; nothing was changed"
+            );
+        }
+        Ok(())
+    }
+
     /// Patches the records and prints the result.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let edit = PayloadEdit { set: by_path("set", &self.set)?, unset: self.unset.clone() };
@@ -122,6 +145,7 @@ impl PatchArgs {
         };
         let client = self.records.connect(&self.target).await?;
         let collection = self.records.collection.get();
+        self.check_keys(&client).await?;
         self.check_unset(&client).await;
         let mut printed_warnings = Vec::new();
         let result = match &self.records.filter {
@@ -157,9 +181,11 @@ impl PatchArgs {
         if let more @ 1.. = result.conflict_count.saturating_sub(result.conflicts.len() as u64) {
             text.push_str(&format!("\n  and {more} more"));
         }
-        output::print(self.output, &text, &document)?;
+        let printed = output::print(self.output, &text, &document);
         self.target.print_undo(collection, &result.undo);
-        Ok(())
+        let unchanged = output::counted(result.conflict_count, "record");
+        ensure!(result.conflict_count == 0, "could not patch {unchanged}; the output has the reasons");
+        printed
     }
 }
 

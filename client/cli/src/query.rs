@@ -11,7 +11,7 @@ use anyhow::ensure;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, ValueEnum};
 use flotilla_client::{Client, Count, Coverage, Record, RecordParts, Scan};
-use flotilla_formats::csv;
+use flotilla_formats::csv::{CsvWriter, EXPORTED_KEY};
 use flotilla_formats::write::csv::check_fields;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::{LIMIT_MAX, PROJECTION_MAX};
@@ -23,8 +23,8 @@ use crate::cells::{cell, for_each_leaf, value_at};
 use crate::collection_name::{GROUP_ID, NAME_ID, SourceCollection, is_filter, with_moment};
 use crate::field_arg::{self, FieldList};
 use crate::order_args::OrderArgs;
-use crate::read_args::{ReadArgs, STATE_CHANGED};
-use crate::{filter_arg, json, output};
+use crate::read_args::ReadArgs;
+use crate::{filter_arg, json, output, terminal};
 
 /// Maximum number of fields to show.
 const FIELDS_SHOWN_MAX: usize = 256;
@@ -69,6 +69,8 @@ pub struct QueryArgs {
     /// Output format; json prints one object per line
     #[arg(long, value_enum, default_value = "table")]
     output: QueryFormat,
+    #[command(flatten)]
+    csv: CsvWriter,
     /// Print the number of matching records instead of the records
     #[arg(long, conflicts_with = "order_by")]
     count: bool,
@@ -109,12 +111,13 @@ struct QuerySummary {
 impl QueryArgs {
     /// Runs the query and prints the result.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        self.move_filter().unwrap_or_else(|error| error.exit());
+        self.move_filter().unwrap_or_else(|error| terminal::exit_with(&error));
         if output::is_redirected() {
             self.limit.get_or_insert(if self.output == QueryFormat::Table { LIMIT_MAX } else { 0 });
         }
         let client = self.read.connect(&mut self.collection).await?;
-        let mut out = std::io::BufWriter::new(std::io::stdout());
+        let out = if self.output == QueryFormat::Csv { terminal::file_stdout() } else { terminal::stdout() };
+        let mut out = std::io::BufWriter::new(out);
         let started = Instant::now();
         let summary = self.execute(&client, &mut out).await?;
         out.flush()?;
@@ -195,16 +198,17 @@ impl QueryArgs {
         let fields = self.columns(client).await?;
         let mut summary = QuerySummary { rows: 0, coverage: Coverage::default(), notes: Vec::new() };
         let mut has_next = false;
-        let mut has_changed = false;
+        let mut has_warned = false;
         let mut omitted = None;
         let has_default_columns = self.output == QueryFormat::Csv && self.field_lists.is_empty();
         if self.output == QueryFormat::Csv {
-            let names = ["key"].into_iter().chain(fields.iter().map(String::as_str));
-            out.write_all(csv::line(',', names.map(|name| Some(name.to_owned()))).as_bytes())?;
+            let names = [&[EXPORTED_KEY.to_owned()], &fields[..]].concat();
+            out.write_all(self.csv.header(&names, |_| false).as_bytes())?;
         }
         let mut pages = pin!(client.scan_pages(self.collection.get(), self.scan()).await?);
         while let Some(page) = pages.next().await {
             let page = page?;
+            self.read.check_state(page.state_changed, &mut has_warned)?;
             for record in &page.records {
                 out.write_all(self.line(record, &fields).as_bytes())?;
                 if has_default_columns && omitted.is_none() {
@@ -212,7 +216,6 @@ impl QueryArgs {
                 }
             }
             has_next = page.next.is_some();
-            has_changed = page.state_changed;
             summary.rows += page.records.len() as u64;
             // Only the first page contains warnings.
             let warnings = std::mem::take(&mut summary.coverage.warnings);
@@ -222,8 +225,7 @@ impl QueryArgs {
         let omitted = omitted.map(|path| {
             format!("undeclared fields such as `{path}` have no column; select columns with --fields")
         });
-        let changed = has_changed.then(|| format!("{STATE_CHANGED}; repeat the query"));
-        summary.notes.extend(limit_note(has_next).into_iter().chain(omitted).chain(changed));
+        summary.notes.extend(limit_note(has_next).into_iter().chain(omitted));
         Ok(summary)
     }
 
@@ -239,7 +241,7 @@ impl QueryArgs {
     fn line(&self, record: &Record, fields: &[String]) -> String {
         if self.output == QueryFormat::Csv {
             let cells = fields.iter().map(|path| field_value(record, path).as_ref().and_then(cell));
-            return csv::line(',', [Some(record.key.to_string())].into_iter().chain(cells));
+            return self.csv.row([Some(record.key.to_string())].into_iter().chain(cells));
         }
         if fields.is_empty() {
             return format!("{}\n", json::record_to(record));

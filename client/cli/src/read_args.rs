@@ -12,7 +12,7 @@ use crate::output;
 use crate::target::Target;
 
 /// Describes the result of a scan with pages of different states.
-pub const STATE_CHANGED: &str = "the server no longer has the state from the start. The result may mix records of different states or lack some";
+const STATE_CHANGED: &str = "the server no longer has the state from the start. The result may mix records of different states or lack some";
 
 /// Maximum lag of bounded reads without --max-lag-ms.
 const LAG_MS_DEFAULT: u64 = 5_000;
@@ -83,6 +83,15 @@ impl ReadArgs {
             }
             (None, None) => options,
         }
+    }
+
+    /// Rejects a page of another state than the first one. With `--allow-partial`, warns once instead.
+    pub fn check_state(&self, has_changed: bool, has_warned: &mut bool) -> anyhow::Result<()> {
+        ensure!(!has_changed || self.allow_partial, "{STATE_CHANGED}; run the command again");
+        if has_changed && !std::mem::replace(has_warned, true) {
+            eprintln!("warning: {STATE_CHANGED}");
+        }
+        Ok(())
     }
 
     /// Connects to the server with these read options, and resolves an omitted collection.

@@ -14,7 +14,7 @@ use crate::collection_name::SourceCollection;
 use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
-use crate::{filter_arg, json};
+use crate::{filter_arg, json, terminal};
 
 /// Default number of records in a page.
 const PAGE_RECORDS: u32 = 100;
@@ -72,11 +72,9 @@ impl ScanArgs {
         let page = client
             .scan(self.collection.get(), self.request().limit(self.limit.unwrap_or(PAGE_RECORDS)))
             .await?;
+        self.read.check_state(page.state_changed, &mut false)?;
         self.print(&page.records)?;
         read_args::print_missing(&page.coverage);
-        if page.state_changed {
-            print_state_changed();
-        }
         if let Some(next) = page.next {
             eprintln!("next page: --next {next}");
         }
@@ -85,13 +83,10 @@ impl ScanArgs {
 
     async fn scan_all(&self, client: &Client) -> anyhow::Result<()> {
         let mut pages = pin!(client.scan_pages(self.collection.get(), self.request()).await?);
-        let mut has_changed = false;
+        let mut has_warned = false;
         while let Some(page) = pages.next().await {
             let page = page?;
-            if page.state_changed && !has_changed {
-                print_state_changed();
-            }
-            has_changed |= page.state_changed;
+            self.read.check_state(page.state_changed, &mut has_warned)?;
             self.print(&page.records)?;
             read_args::print_missing(&page.coverage);
         }
@@ -108,7 +103,7 @@ impl ScanArgs {
     }
 
     fn print(&self, records: &[Record]) -> anyhow::Result<()> {
-        let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+        let mut out = std::io::BufWriter::new(terminal::stdout());
         match self.output {
             OutputFormat::Table => {
                 let rows = records.iter().map(|record| (record, None));
@@ -125,11 +120,6 @@ impl ScanArgs {
         }
         Ok(out.flush()?)
     }
-}
-
-/// Prints a warning that the pages of a scan do not show one state.
-fn print_state_changed() {
-    eprintln!("warning: {}; start the scan again", read_args::STATE_CHANGED);
 }
 
 /// Arguments of `flotilla count`.

@@ -12,6 +12,7 @@ use crate::output::{OutputFormat, counted, one_line, size_text, thousands, time_
 use crate::table::Align::{Left, Right};
 use crate::table::Table;
 use crate::target::Target;
+use crate::terminal;
 
 const STEPS_PER_MINUTE: usize = (60_000 / STEP_MS) as usize;
 const SLOW_QUERIES_SHOWN: usize = 5;
@@ -35,7 +36,7 @@ impl StatusArgs {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<()> {
         let summary = self.target.client().await?.summary().await?;
-        let mut out = std::io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.output {
             OutputFormat::Table => out.write_all(render(&summary).as_bytes())?,
             OutputFormat::Json => flotilla_http::write_response("/v1/cluster/summary", &summary, out)?,

@@ -25,7 +25,8 @@ pub struct Table {
 impl Table {
     /// Creates a table from the name, alignment and maximum width of each column.
     pub fn new(columns: &[(&str, Align, usize)]) -> Table {
-        let columns = columns.iter().map(|(name, align, max_width)| ((*name).to_owned(), *align, *max_width));
+        let columns =
+            columns.iter().map(|(name, align, max_width)| (truncate(name, usize::MAX), *align, *max_width));
         Table { columns: columns.collect(), rows: Vec::new() }
     }
 

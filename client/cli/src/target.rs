@@ -7,9 +7,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_client::{Client, Credentials, Hosts, ReadPreference, Secret};
+use itertools::Itertools as _;
 use tonic::transport::Endpoint;
 
 use crate::folder_lease::{self, FolderAddress};
+use crate::{datetime, shell};
 
 /// Environment variable that contains an API key.
 const API_KEY_VARIABLE: &str = "FLOTILLA_API_KEY";
@@ -67,6 +69,9 @@ pub struct Target {
     /// Data folder to use instead of --to, with all rights: joins the process that has it open, or opens it
     #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["api_key_file", "tls_ca", "tls_cert", "tls_key"])]
     pub data: Option<PathBuf>,
+    /// Time that a slow call may take, such as 10m [default: 30s; more for calls that are usually slow]
+    #[arg(long, value_name = "TIME", value_parser = datetime::span, global = true)]
+    call_timeout: Option<Duration>,
     /// Authentication and TLS options.
     #[command(flatten)]
     pub access: AccessArgs,
@@ -82,6 +87,11 @@ impl Target {
 
     /// Like [`Target::client`], but `--data` creates a missing database, and allows these models of the hub.
     pub async fn client_with_models(&self, models: &[String]) -> anyhow::Result<Client> {
+        let client = self.connect(models).await?;
+        Ok(self.call_timeout.into_iter().fold(client, Client::with_long_timeout))
+    }
+
+    async fn connect(&self, models: &[String]) -> anyhow::Result<Client> {
         let Some(folder) = self.data.clone() else {
             // An empty environment variable counts as not set.
             let url = if self.to.is_empty() { DEFAULT_URL } else { &self.to };
@@ -110,15 +120,33 @@ impl Target {
         self.data.as_deref().map_or(Ok(()), folder_lease::check_database)
     }
 
+    /// Returns a command for a shell that has the same server and credentials as this one. `options` must be
+    /// [quoted](shell).
+    pub fn command(&self, action: &str, collection: Option<&str>, options: &str) -> String {
+        let collection = collection.map(|name| {
+            if name.starts_with('-') { shell::option("--collection", name) } else { shell::word(name) }
+        });
+        let url = self.has_explicit_url().then(|| shell::option("--to", &self.to));
+        let AccessArgs { api_key_file, tls_ca, tls_cert, tls_key } = &self.access;
+        let paths = [
+            ("--data", &self.data),
+            ("--api-key-file", api_key_file),
+            ("--tls-ca", tls_ca),
+            ("--tls-cert", tls_cert),
+            ("--tls-key", tls_key),
+        ];
+        let paths = paths.map(|(name, path)| Some(shell::option(name, &path.as_ref()?.to_string_lossy())));
+        let options = (!options.is_empty()).then(|| options.to_owned());
+        format!(
+            "flotilla {}",
+            [Some(action.to_owned()), collection, options, url].iter().chain(&paths).flatten().join(" ")
+        )
+    }
+
     /// Prints the command that returns a collection to `moment`, unless that is empty.
     pub fn print_undo(&self, collection: &str, moment: &str) {
-        let option = match &self.data {
-            Some(folder) => format!(" --data {}", folder.display()),
-            None if self.has_explicit_url() => format!(" --to {}", self.to),
-            None => String::new(),
-        };
         if !moment.is_empty() {
-            eprintln!("to undo: flotilla undo {collection}@{moment}{option}");
+            eprintln!("to undo: {}", self.command("undo", Some(&format!("{collection}@{moment}")), ""));
         }
     }
 

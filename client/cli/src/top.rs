@@ -8,6 +8,7 @@ use flotilla_proto::v1::RunningRequest;
 use crate::output::{self, OutputFormat, size_text, thousands};
 use crate::table::ItemTable;
 use crate::target::Target;
+use crate::terminal;
 
 /// Arguments of `flotilla top`.
 #[derive(Args, Debug)]
@@ -35,7 +36,7 @@ impl TopArgs {
             return output::print_lines(self.output, &text, &serde_json::json!({"cancelled": id}));
         }
         let response = client.list_requests().await?;
-        let mut out = std::io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.output {
             OutputFormat::Table if response.requests.is_empty() => writeln!(out, "no running requests")?,
             OutputFormat::Table => out.write_all(table(&response.requests).as_bytes())?,

@@ -11,14 +11,23 @@
 //!
 //! Each cell records whether it was quoted, to distinguish empty text (`""`) from a missing value.
 //!
+//! Written texts are escaped if they look like a [`formula`]. The reader restores them in quoted cells, and
+//! in all cells of an export, whose quotes a spreadsheet drops. Elsewhere, an apostrophe belongs to the text.
+//!
 //! This module does not handle headers and types; see `import::csv`.
 
 use std::io::{BufRead, Read as _};
 use std::path::Path;
 
 use anyhow::{bail, ensure};
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
+use itertools::Itertools as _;
+use smart_default::SmartDefault;
 
+mod formula;
+
+/// Name of the first column of exported files, which contains the keys.
+pub const EXPORTED_KEY: &str = "key";
 /// Maximum size of a row in bytes.
 pub const ROW_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of cells per row.
@@ -62,6 +71,8 @@ pub struct CsvReader<R> {
     lines: u64,
     /// Line at which the last row started.
     row_line: u64,
+    /// Whether the first cell is [`EXPORTED_KEY`].
+    is_export: bool,
 }
 
 /// Parses a delimiter from the command line: one ASCII character, or `tab`.
@@ -87,6 +98,7 @@ impl<R: BufRead> CsvReader<R> {
             bytes: Vec::new(),
             lines: 0,
             row_line: 0,
+            is_export: false,
         }
     }
 
@@ -185,7 +197,13 @@ impl<R: BufRead> CsvReader<R> {
             let is_quoted = self.quoting != Some(Quoting::None) && self.bytes.get(offset) == Some(&QUOTE);
             let text = if is_quoted { self.quoted(&mut offset)? } else { self.plain(&mut offset) };
             match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| NOT_UTF8.to_owned())) {
-                Ok(text) => cells.push(Cell { text, is_quoted }),
+                Ok(mut text) => {
+                    self.is_export |= self.row_line == 1 && column == 1 && text == EXPORTED_KEY;
+                    if is_quoted || self.is_export {
+                        formula::restore(&mut text);
+                    }
+                    cells.push(Cell { text, is_quoted });
+                }
                 Err(reason) => return Ok(Err(CsvRowError(format!("cell {column} {reason}")))),
             }
             if self.bytes.get(offset) != Some(&self.delimiter) {
@@ -240,29 +258,58 @@ impl<R: BufRead> CsvReader<R> {
     }
 }
 
-/// Appends a row. `None` becomes an empty cell. Text is quoted if it is empty or ambiguous.
-pub fn write_row<'a>(out: &mut String, delimiter: char, cells: impl IntoIterator<Item = Option<&'a str>>) {
-    let start = out.len();
-    for (i, cell) in cells.into_iter().enumerate() {
-        if i > 0 {
-            out.push(delimiter);
-        }
-        match cell {
-            None => {}
-            Some(text) if needs_quotes(text, delimiter) => out.push_str(&quoted(text)),
-            Some(text) => out.push_str(text),
-        }
-    }
-    // A row with a single empty cell would be a blank line.
-    if out.len() == start {
-        out.push_str("\"\"");
-    }
-    out.push('\n');
+/// Formats the rows of all CSV outputs.
+#[derive(Args, Clone, Copy, Debug, SmartDefault)]
+pub struct CsvWriter {
+    /// For CSV: put no apostrophe before texts that a spreadsheet would run, such as =1+1
+    #[arg(long)]
+    keep_formulas: bool,
+    #[arg(skip = ',')]
+    #[default(',')]
+    delimiter: char,
 }
 
-/// Returns a cell in quotes.
-pub fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
+impl CsvWriter {
+    /// Uses the delimiter that the extension of a file implies.
+    pub fn for_file(self, path: &Path) -> CsvWriter {
+        CsvWriter { delimiter: default_delimiter(path).into(), ..self }
+    }
+
+    /// Returns the row of the column names. Those for which `is_marked` holds are in quotes.
+    pub fn header(self, names: &[String], is_marked: impl Fn(&str) -> bool) -> String {
+        // In an export, quotes mark a text column, and an escaped name needs none.
+        let is_export = names.first().is_some_and(|name| name == EXPORTED_KEY);
+        let needs_mark = |name: &str| is_marked(name) || !is_export && self.escapes(name);
+        self.line(names.iter().map(|name| self.cell(name.clone(), needs_mark(name))))
+    }
+
+    /// Returns a row with its line break. `None` becomes an empty cell.
+    pub fn row(self, cells: impl Iterator<Item = Option<String>>) -> String {
+        let cell = |text: String| {
+            let is_escaped = self.escapes(&text);
+            self.cell(text, is_escaped)
+        };
+        self.line(cells.map(|text| text.map(cell).unwrap_or_default()))
+    }
+
+    fn escapes(self, text: &str) -> bool {
+        !self.keep_formulas && formula::needs_escape(text)
+    }
+
+    fn cell(self, text: String, is_quoted: bool) -> String {
+        let text = if self.escapes(&text) { format!("'{text}") } else { text };
+        if is_quoted || needs_quotes(&text, self.delimiter) || formula::follows_delimiter(&text) {
+            format!("\"{}\"", text.replace('"', "\"\""))
+        } else {
+            text
+        }
+    }
+
+    fn line(self, mut cells: impl Iterator<Item = String>) -> String {
+        let line = cells.join(self.delimiter.encode_utf8(&mut [0; 4]));
+        // A row with a single empty cell would be a blank line.
+        if line.is_empty() { "\"\"\n".to_owned() } else { line + "\n" }
+    }
 }
 
 /// Returns whether a cell without quotes would be read as another text.
@@ -272,14 +319,6 @@ pub fn needs_quotes(text: &str, delimiter: char) -> bool {
         || text.starts_with('\u{feff}')
         || text.starts_with(char::is_whitespace)
         || text.ends_with(char::is_whitespace)
-}
-
-/// Returns a row with its line break, as [`write_row`] writes it.
-pub fn line(delimiter: char, cells: impl Iterator<Item = Option<String>>) -> String {
-    let cells: Vec<Option<String>> = cells.collect();
-    let mut line = String::new();
-    write_row(&mut line, delimiter, cells.iter().map(Option::as_deref));
-    line
 }
 
 /// Returns the delimiter that the extension of a file implies.
@@ -348,8 +387,9 @@ mod tests {
     #[test]
     fn written_rows_are_read_back() {
         let mut rng = StdRng::seed_from_u64(7);
-        let letters = ['a', ',', '"', '\n', '\r', ';', ' ', 'é', '\u{feff}', '0'];
-        for _ in 0..2_000 {
+        let letters =
+            ['a', ',', '"', '\n', '\r', ';', ' ', 'é', '\u{feff}', '0', '\'', '=', '-', '+', '@', '\t'];
+        for _ in 0..20_000 {
             let delimiter = [',', ';', '\t'][rng.random_range(0..3)];
             let cell = |rng: &mut StdRng| -> Option<String> {
                 let len = rng.random_range(0..5);
@@ -357,8 +397,7 @@ mod tests {
                 rng.random_bool(0.8).then_some(text)
             };
             let row: Vec<Option<String>> = (0..rng.random_range(1..5)).map(|_| cell(&mut rng)).collect();
-            let mut text = String::new();
-            write_row(&mut text, delimiter, row.iter().map(Option::as_deref));
+            let text = CsvWriter { delimiter, keep_formulas: false }.row(row.iter().cloned());
             let mut reader = CsvReader::new(text.as_bytes(), delimiter as u8);
             let parsed = reader.next_row().unwrap().unwrap().unwrap();
             let parsed = parsed.into_iter().map(|c| (c.is_quoted || !c.text.is_empty()).then_some(c.text));
@@ -366,6 +405,21 @@ mod tests {
             assert_eq!(parsed.collect::<Vec<_>>(), expected, "{text:?}");
             assert_eq!(reader.next_row().unwrap(), None);
         }
+    }
+
+    #[test]
+    fn formulas_are_escaped_and_numbers_are_not() {
+        let texts = ["=1+1", "'=1", " @a", "-1+1", "-inf", "+49", "a;=1", "-5", "-1.5e-7", "'a", "a=1"];
+        let row = |writer: CsvWriter| writer.row(texts.iter().map(|text| Some((*text).to_owned())));
+        let expected = r#""'=1+1","''=1","' @a","'-1+1","'-inf","'+49","a;=1",-5,-1.5e-7,'a,a=1"#;
+        assert_eq!(row(CsvWriter::default()).trim_end(), expected);
+        assert!(row(CsvWriter { keep_formulas: true, delimiter: ',' }).starts_with("=1+1,'=1,"));
+    }
+
+    #[test]
+    fn apostrophes_of_other_programs_remain() {
+        assert_eq!(rows(b"id,a\n'=1,\"'a\"\n")[1], Ok(vec!["'=1".to_owned(), "<'a>".to_owned()]));
+        assert_eq!(rows(b"key,a\n'=1,'a\n")[1], Ok(vec!["=1".to_owned(), "'a".to_owned()]));
     }
 
     #[test]

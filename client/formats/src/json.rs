@@ -1,6 +1,10 @@
 //! Converts values, keys, vectors and records from and to JSON.
 
+use std::collections::BTreeMap;
+
 use flotilla_model::record::{FLOAT_INTEGERS_END, Key, Payload, Record, Value, Vector};
+use flotilla_model::schema::{CollectionSpec, joined_text, text_hash};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number};
 
 mod strict;
@@ -125,7 +129,32 @@ fn numbers_from(json: &serde_json::Value) -> Option<Vec<f32>> {
 }
 
 /// Names of the parts of a record in JSON.
-pub const RECORD_PARTS: [&str; 5] = ["key", "version", "payload", "vectors", "expires_at_ms"];
+pub const RECORD_PARTS: [&str; 6] = ["key", "version", "payload", "vectors", "expires_at_ms", DERIVED_FROM];
+/// The part of an exported record that identifies the text of each derived vector.
+const DERIVED_FROM: &str = "derived_from";
+
+/// The fields from which a model has computed a vector, and the hash of their text.
+#[derive(Deserialize, PartialEq, Serialize)]
+struct VectorSource {
+    fields: Vec<String>,
+    hash: String,
+}
+
+impl VectorSource {
+    fn of(payload: &Payload, fields: &[String]) -> VectorSource {
+        let hash = text_hash(&joined_text(payload, fields).unwrap_or_default());
+        VectorSource { fields: fields.to_vec(), hash: format!("{hash:016x}") }
+    }
+}
+
+/// Like [`record_to`], with the sources of the derived vectors. So an import detects an edited text.
+pub fn exported_record_to(record: &Record, spec: &CollectionSpec) -> serde_json::Value {
+    let mut json = record_to(record);
+    for (name, embedding) in spec.embeddings.iter().filter(|(name, _)| record.vectors.contains_key(*name)) {
+        json[DERIVED_FROM][name] = serde_json::json!(VectorSource::of(&record.payload, &embedding.fields));
+    }
+    json
+}
 
 /// Converts a record to JSON: key, version, payload and, if present, vectors and expiry time.
 pub fn record_to(record: &Record) -> serde_json::Value {
@@ -142,11 +171,15 @@ pub fn record_to(record: &Record) -> serde_json::Value {
     json
 }
 
-/// Parses a record from JSON. Ignores its version, since each write assigns a new one.
+/// Parses a record from JSON. Ignores its version, since each write assigns a new one, and the derived
+/// vectors of texts that were edited after the export.
 pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record, String> {
     let key = fields.remove("key").ok_or("`key` is missing")?;
     let key = key_from(&key).ok_or_else(|| format!("`key` is {key}; {KEY_FORMAT}"))?;
     let mut record = Record::new(key);
+    let sources = serde_json::from_value(fields.remove(DERIVED_FROM).unwrap_or_default());
+    let sources: Option<BTreeMap<String, VectorSource>> =
+        sources.map_err(|error| format!("`{DERIVED_FROM}`: {error}"))?;
     for (name, value) in fields {
         match (name.as_str(), value) {
             ("payload", serde_json::Value::Object(fields)) => record.payload = payload_from(fields),
@@ -171,6 +204,11 @@ pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record,
                     "unknown `{name}`: a record has key, payload, vectors, expires_at_ms and version"
                 ));
             }
+        }
+    }
+    for (name, source) in sources.unwrap_or_default() {
+        if source != VectorSource::of(&record.payload, &source.fields) {
+            record.vectors.remove(&name);
         }
     }
     Ok(record)
@@ -287,5 +325,21 @@ mod tests {
             assert_eq!(key(json), None, "{json}");
         }
         assert_eq!(key_of(&Value::Float(42.0)), key_of(&Value::Int(42)));
+    }
+
+    #[test]
+    fn edited_text_loses_its_exported_vector() {
+        let embedding = flotilla_model::schema::Embedding { fields: vec!["t".into()], ..Default::default() };
+        let spec = CollectionSpec { embeddings: [("v".into(), embedding)].into(), ..Default::default() };
+        let record =
+            Record::new(1).field("t", "old").field("n", 1).vector("v", vec![1.0]).vector("w", vec![2.0]);
+        let vectors_after = |field: &str| {
+            let mut json = exported_record_to(&record, &spec);
+            json["payload"][field] = "new".into();
+            let read = record_from(serde_json::from_value(json).unwrap()).unwrap();
+            read.vectors.into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(vectors_after("n"), ["v", "w"]);
+        assert_eq!(vectors_after("t"), ["w"]);
     }
 }

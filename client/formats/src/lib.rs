@@ -2,11 +2,11 @@
 //!
 //! [`read`] and [`write`](mod@write) convert between files and records. [`vector_file`] reads matrices of
 //! vectors. The other modules contain the notations of single values and rows, which the commands also use
-//! for their output.
+//! for their output. [`terminal`] and [`shell`] keep users' text from acting in that output.
 
-// Unlike that of the standard library, this macro does not panic if the reader has closed the pipe.
-#[macro_use(eprintln)]
-extern crate anstream;
+// First, so that its macros replace those of the standard library in all modules.
+#[macro_use]
+pub mod terminal;
 
 pub mod cells;
 pub mod csv;
@@ -17,6 +17,7 @@ pub mod fuzz;
 pub mod json;
 pub mod read;
 pub mod record_size;
+pub mod shell;
 #[cfg(test)]
 mod tests;
 pub mod text_width;

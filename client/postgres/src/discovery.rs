@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_client::{CollectionChange, ErrorKind};
+use flotilla_formats::shell;
 use flotilla_proto::syncs::SYNC_TABLES_MAX;
 use flotilla_proto::v1;
 use itertools::Itertools as _;
@@ -120,7 +121,8 @@ async fn prepare_table(
     ensure!(others.len() < SYNC_TABLES_MAX, "the sync has {SYNC_TABLES_MAX} tables already");
     let name = &options.collection;
     let client = session.client;
-    let advice = format!("add it with --name {} --table {} --collection NAME", session.name, found.name);
+    let selection = format!("--name {} {}", session.name, shell::option("--table", &found.name));
+    let advice = format!("add it with {selection} --collection NAME");
     let syncs = client.list_syncs("").await?;
     let mut used = syncs
         .iter()
@@ -131,9 +133,7 @@ async fn prepare_table(
         let table = Table::describe(connection, options, "").await?;
         ensure!(
             !table.key.is_empty(),
-            "it has no primary key: add one, or pass --name {} --table {} with --key and --every",
-            session.name,
-            found.name
+            "it has no primary key: add one, or pass {selection} with --key and --every"
         );
         let exists = match client.get_collection(name).await {
             Ok((collection, _)) if is_copy_of(&collection.spec, name, &table) => true,

@@ -74,8 +74,9 @@ enum Command {
 impl Cli {
     /// Parses the arguments of this process. Exits after an error, `--help` or `--version`.
     pub fn from_command_line() -> Cli {
-        let matches = help::with_groups(Cli::command()).get_matches();
-        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        let matches = help::with_groups(Cli::command()).try_get_matches();
+        let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+        cli.unwrap_or_else(|error| flotilla_cli::terminal::exit_with(&error))
     }
 
     /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other

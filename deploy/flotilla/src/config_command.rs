@@ -86,7 +86,7 @@ impl ConfigArgs {
                     ShowFormat::Yaml => show(&settings),
                     ShowFormat::Json => format!("{}\n", values(&settings)),
                 };
-                Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+                Ok(flotilla_cli::terminal::stdout().write_all(text.as_bytes())?)
             }
         }
     }

@@ -13,6 +13,7 @@ use clap::Args;
 use flotilla_cli::import::send::upsert;
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target;
+use flotilla_cli::{shell, terminal};
 use flotilla_client::{Client, WriteMode};
 use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 use flotilla_node::env::clock;
@@ -216,16 +217,16 @@ Open the console in a browser: {address}/dashboard/
 Or try, in another terminal:
   flotilla search --to {address} --collection {COLLECTION} --key vm-000042 --filter 'cpu >= 8' --with-payload
   flotilla count --to {address} --collection {COLLECTION} --filter 'power_state = \"on\"'
-Ctrl-C stops it; `flotilla up --data {}` serves the folder again.",
+Ctrl-C stops it; `flotilla up {}` serves the folder again.",
         folder.display(),
-        folder.display()
+        shell::option("--data", &folder.to_string_lossy())
     ))?;
     stop.await;
     running.stop().await.context("stopping")
 }
 
 fn print_text(text: &str) -> anyhow::Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = terminal::stdout();
     writeln!(out, "{text}")?;
     Ok(out.flush()?)
 }

@@ -37,9 +37,9 @@
 //! other modules contain the commands that run a server process, and their common parts. `flotilla_cli`
 //! contains the user commands.
 
-// Unlike that of the standard library, this macro does not panic if the reader has closed the pipe.
+// Unlike that of the standard library, this macro escapes control characters.
 #[macro_use(eprintln)]
-extern crate anstream;
+extern crate flotilla_cli;
 
 mod backup;
 mod builder;

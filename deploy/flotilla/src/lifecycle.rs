@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flotilla_cli::terminal;
 use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
 use flotilla_platform::process;
@@ -35,7 +36,7 @@ pub(crate) async fn wait_for_lost_folder(folder: &Path) -> anyhow::Error {
 
 /// Prints the line that shows that the server accepts calls, and reports this to systemd.
 pub fn announce_ready(line: &str) -> std::io::Result<()> {
-    writeln!(std::io::stdout(), "{line}")?;
+    writeln!(terminal::stdout(), "{line}")?;
     notify_systemd("READY=1");
     Ok(())
 }

@@ -106,7 +106,10 @@ pub fn log(filter: EnvFilter) {
         Err(_) => filter,
     };
     let has_colors = log_lines::has_colors(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR"));
-    let lines = fmt::layer().event_format(LogLineFormatter::default()).with_ansi(has_colors);
+    let lines = fmt::layer()
+        .fmt_fields(log_lines::EscapedFields)
+        .event_format(LogLineFormatter::default())
+        .with_ansi(has_colors);
     // The hint keeps the level of `filter`.
     let needed = filter_fn(|line| !is_stopped_heartbeat(line)).with_max_level_hint(LevelFilter::TRACE);
     let lines = lines.with_writer(std::io::stderr).with_filter(filter.and(needed));

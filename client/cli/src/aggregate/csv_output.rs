@@ -1,12 +1,12 @@
 //! Formats the result of `flotilla aggregate` as CSV.
 
 use super::result_cell::ResultCell;
-use flotilla_formats::csv;
+use flotilla_formats::csv::CsvWriter;
 
 /// Returns the header and the rows.
-pub(super) fn document(columns: &[String], rows: &[Vec<ResultCell>]) -> String {
-    let header = csv::line(',', columns.iter().cloned().map(Some));
-    rows.iter().fold(header, |text, row| text + &csv::line(',', row.iter().map(ResultCell::exact_text)))
+pub(super) fn document(writer: CsvWriter, columns: &[String], rows: &[Vec<ResultCell>]) -> String {
+    let header = writer.header(columns, |_| false);
+    rows.iter().fold(header, |text, row| text + &writer.row(row.iter().map(ResultCell::exact_text)))
 }
 
 /// Returns a note for each column with an estimate. A mark in the cell would turn the number into text for

@@ -5,6 +5,7 @@ use flotilla_model::limits::GROUP_BYTES_MAX;
 
 use super::result_cell::format_group;
 use super::{Grouping, GroupingKind};
+use crate::shell;
 
 /// Records that the groups of one level do not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -68,8 +69,8 @@ impl OmittedRecords {
         if self.long_text > 0 {
             let long = self.counted(scope, self.long_text, self.has_overlaps, ["has", "have"]);
             notes.push(format!(
-                "{long} a text of more than {GROUP_BYTES_MAX} bytes in `{field}`, which forms no group; use --by \
-                 {field}:prefix=N"
+                "{long} a text of more than {GROUP_BYTES_MAX} bytes in `{field}`, which forms no group; use {}",
+                shell::field_option("--by", field, "prefix=N")
             ));
         }
         if self.has_overlaps && self.over_limit + self.long_text > 0 {

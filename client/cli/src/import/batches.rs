@@ -25,6 +25,7 @@ use super::batch::{Batch, RejectedRow, RowContent};
 use super::derived_vectors;
 use super::derived_vectors::TEXT_BYTES;
 use super::key_field::KeyField;
+use super::repeated_keys::SeenKeys;
 use crate::json;
 
 /// Estimated size at which a batch ends early. This is well below the maximum message size.
@@ -67,6 +68,8 @@ pub struct Batches {
     pub size: usize,
     /// Whether the server embeds the texts, so that batches of long ones must be small.
     pub has_model: bool,
+    /// If present, a repeated key is an error.
+    pub seen_keys: Option<SeenKeys>,
     row: u64,
     /// Batches that were read ahead.
     buffered: VecDeque<Batch>,
@@ -211,9 +214,26 @@ impl Batches {
     }
 
     fn read_batch(&mut self) -> anyhow::Result<Option<Batch>> {
-        if let Some(batch) = self.read_table()? {
-            return Ok(Some(batch));
+        let batch = match self.read_table()? {
+            Some(table) => Some(table),
+            None => self.read_records()?,
+        };
+        if let (Some(batch), Some(keys)) = (&batch, &mut self.seen_keys) {
+            keys.add(batch)?;
         }
+        Ok(batch)
+    }
+
+    /// Reads the remaining rows if their keys need a check, but not the file of their vectors.
+    pub fn check_keys(mut self, progress: impl Fn(u64)) -> anyhow::Result<()> {
+        self.vectors = None;
+        while self.seen_keys.is_some() && self.read_batch()?.is_some() {
+            progress(self.row);
+        }
+        Ok(())
+    }
+
+    fn read_records(&mut self) -> anyhow::Result<Option<Batch>> {
         let mut batch = Batch { rows: self.row..self.row, whole: self.whole, ..Batch::default() };
         let mut bytes = 0;
         let mut text_bytes = 0;

@@ -15,6 +15,7 @@ use super::{PreparedImport, derived_vectors};
 use crate::output;
 use crate::progress::Progress;
 use crate::table::{Align, Table};
+use crate::terminal;
 
 /// Maximum number of invalid rows to show.
 const SHOWN_MAX: usize = 10;
@@ -53,7 +54,7 @@ pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> 
     if derived_vectors::supplied(&spec).next().is_some() {
         report.without_vector = batches.without_vector.load(Ordering::Relaxed);
     }
-    let mut out = std::io::stdout().lock();
+    let mut out = terminal::stdout();
     Ok(out.write_all(report.to_text(&spec, is_new).as_bytes())?)
 }
 

@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 
 use super::batch::Batch;
 use crate::cells::for_each_leaf;
+use crate::shell;
 
 /// Maximum number of fields that a note names.
 const SHOWN_MAX: usize = 10;
@@ -59,7 +60,7 @@ pub fn json_text_note(batch: &Batch) -> Option<String> {
         });
     }
     let fields = is_json.into_iter().filter(|(_, is_json)| *is_json).take(SHOWN_MAX);
-    let options: Vec<String> = fields.map(|(path, _)| format!("--json-field {path}")).collect();
+    let options: Vec<String> = fields.map(|(path, _)| shell::option("--json-field", &path)).collect();
     (!options.is_empty()).then(|| {
         format!("some fields contain JSON objects as text; to store their fields, set {}", options.join(" "))
     })

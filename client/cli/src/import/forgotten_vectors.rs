@@ -15,6 +15,7 @@ use super::batch::Batch;
 use super::batches::Batches;
 use super::derived_vectors;
 use crate::cells::for_each_leaf;
+use crate::shell;
 
 /// Name of the vector without `--vector-name`.
 const DEFAULT_VECTOR: &str = "default";
@@ -123,8 +124,12 @@ pub fn check_export(records: &Records, has_keys: bool, has_vectors: bool) -> any
 
 /// Returns the options that read a vector from a field.
 fn vector_options(field: &str, vector: &str) -> String {
-    let name = if vector == DEFAULT_VECTOR { String::new() } else { format!(" --vector-name {vector}") };
-    format!("--vector-field {field}{name}")
+    let field = shell::option("--vector-field", field);
+    if vector == DEFAULT_VECTOR {
+        field
+    } else {
+        format!("{field} {}", shell::option("--vector-name", vector))
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use super::batches::{Batches, Vectors};
 use super::encoded_values;
 use super::named_fields::NamedFields;
 use super::new_collection::SchemaInference;
+use super::repeated_keys::SeenKeys;
 use super::undeclared_fields::UndeclaredFields;
 use super::write_mode::ModeArg;
 use super::{
@@ -55,9 +56,14 @@ impl ImportArgs {
         let name = source.map(|source| source.name.clone()).or(vectors_name).unwrap_or_default();
         // Standard input can be read only once.
         let is_file = source.is_none_or(ImportInput::is_file);
+        // The survey checks the keys before the first write. Standard input checks them while it is written.
+        let checks_keys = !self.allow_repeated_keys && (self.key.is_some() || batches.whole);
+        let seen_keys = || checks_keys.then(SeenKeys::default);
+        batches.seen_keys = seen_keys().filter(|_| !is_file);
         let survey = is_file.then(open).transpose()?;
         self.check_named_fields(&mut batches, survey).with_context(|| name.clone())?;
         let mut survey = is_file.then(open).transpose()?;
+        survey.iter_mut().for_each(|survey| survey.seen_keys = seen_keys());
         let first_rows = survey.as_mut().unwrap_or(&mut batches);
         self.check_encoded_values(first_rows, existing.as_ref()).with_context(|| name.clone())?;
         let mut undeclared = UndeclaredFields::default();
@@ -70,7 +76,10 @@ impl ImportArgs {
                 .with_context(|| name.clone())?;
         }
         let spec = match (&existing, batches.records.collection().cloned()) {
-            (Some(spec), _) => spec.clone(),
+            (Some(spec), _) => {
+                check_keys(survey, total).with_context(|| name.clone())?;
+                spec.clone()
+            }
             (None, Some(collection)) => {
                 self.exported_spec(collection, &mut batches, survey, total).with_context(|| name.clone())?
             }
@@ -286,6 +295,8 @@ impl ImportArgs {
                 );
                 Ok(())
             })?;
+        } else {
+            check_keys(survey, total)?;
         }
         notes.iter().for_each(|note| eprintln!("{note}"));
         let partitions = self.partitions.unwrap_or(spec.partitions);
@@ -308,6 +319,13 @@ fn check_rows(
     })?;
     progress.finish();
     Ok(())
+}
+
+fn check_keys(survey: Option<Batches>, total: Option<u64>) -> anyhow::Result<()> {
+    let progress = Progress::new("checking", total);
+    let checked = survey.map_or(Ok(()), |survey| survey.check_keys(|rows| progress.set(rows)));
+    progress.clear();
+    checked
 }
 
 /// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only

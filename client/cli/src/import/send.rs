@@ -22,7 +22,9 @@ use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
 use super::rejects::RejectsFile;
 use super::resume::ImportProgress;
+use crate::models::is_model_pause;
 use crate::progress::Progress;
+use crate::terminal;
 
 /// How long to retry a batch while the server is overloaded.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -76,7 +78,7 @@ pub fn print_summary(
     for &(name, count) in counts.iter().filter(|(_, count)| *count > 0) {
         line[name] = count.into();
     }
-    Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+    Ok(writeln!(terminal::stdout(), "{line}")?)
 }
 
 /// Writes batches to a collection and rejected rows to a file.
@@ -247,10 +249,10 @@ impl ImportSink {
     /// Returns whether a batch waits for the server after this error. `started` is the time of its first
     /// attempt. Prints each reason once.
     fn waits(&self, error: &Error, started: Instant) -> bool {
-        if started.elapsed() >= OVERLOAD_TIMEOUT {
+        let message = error.to_string();
+        if started.elapsed() >= OVERLOAD_TIMEOUT && !is_model_pause(&message) {
             return false;
         }
-        let message = error.to_string();
         // Each message can contain other numbers, such as the delay.
         let reason = message.chars().filter(|c| !c.is_ascii_digit()).collect();
         if self.counts.wait_reasons.lock().unwrap_or_else(PoisonError::into_inner).insert(reason) {

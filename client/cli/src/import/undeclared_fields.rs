@@ -11,9 +11,12 @@ use flotilla_formats::read::field_types::FieldTypeInference;
 use flotilla_model::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
 use flotilla_model::record::{Value, names_on_path};
 use flotilla_model::schema::{CollectionSpec, FieldType};
+use itertools::Itertools as _;
 
 use super::batch::Batch;
 use super::batches::Batches;
+use crate::shell;
+use crate::target::Target;
 
 /// Maximum time for searching the existing records for text.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
@@ -60,9 +63,11 @@ impl UndeclaredFields {
     }
 
     /// Prints a note with the command that declares the fields, if there are any.
-    pub async fn print(mut self, client: &Client, collection: &str) {
+    pub async fn print(mut self, client: &Client, target: &Target, collection: &str) {
         self.find_text(client, collection).await;
-        if let Some(note) = self.note(collection) {
+        if let Some(note) =
+            self.note(|options| target.command("collections update", Some(collection), options))
+        {
             eprintln!("{note}");
         }
     }
@@ -89,16 +94,17 @@ impl UndeclaredFields {
         }
     }
 
-    /// Returns the note, or `None` without fields.
-    fn note(&self, collection: &str) -> Option<String> {
+    /// Returns the note, or `None` without fields. `command` completes the options to a command.
+    fn note(&self, command: impl Fn(&str) -> String) -> Option<String> {
         if self.types.is_empty() {
             return None;
         }
-        let options: String =
-            self.types.iter().map(|(path, kind)| format!(" --field '{path}:{}'", kind.name())).collect();
+        let mut options =
+            self.types.iter().map(|(path, kind)| shell::field_option("--field", path, &kind.name()));
+        let command = command(&options.join(" "));
         let mut note = format!(
             "the collection does not declare some fields of the file: it compares their dates as text, and another file can have \
-             other types; to declare them, run `flotilla collections update {collection}{options}`"
+             other types; to declare them, run `{command}`"
         );
         if self.omitted > 0 {
             note.push_str(&format!(
@@ -132,6 +138,10 @@ mod tests {
 
     use super::*;
 
+    fn update(options: &str) -> String {
+        format!("update shops {options}")
+    }
+
     #[test]
     fn undeclared_fields_are_named_with_their_types() {
         let fields = [("name".to_owned(), FieldType::Keyword)].into();
@@ -143,12 +153,12 @@ mod tests {
             .field("zip", "01067");
         let batch = Batch { records: vec![record], ..Batch::default() };
         let note = |spec: &CollectionSpec, is_csv| {
-            UndeclaredFields::of(spec, &batch, Some("id"), is_csv).note(&spec.name)
+            UndeclaredFields::of(spec, &batch, Some("id"), is_csv).note(update)
         };
         let csv = note(&spec, true).unwrap();
-        assert!(csv.ends_with("update shops --field 'since:datetime' --field 'zip:keyword'`"), "{csv}");
+        assert!(csv.ends_with("update shops --field since:datetime --field zip:keyword`"), "{csv}");
         let json = note(&spec, false).unwrap();
-        assert!(json.ends_with("update shops --field 'since:datetime'`"), "{json}");
+        assert!(json.ends_with("update shops --field since:datetime`"), "{json}");
         spec.strict = true;
         assert_eq!(note(&spec, true), None);
     }
@@ -159,11 +169,11 @@ mod tests {
             let spec = CollectionSpec { name: "shops".into(), ..CollectionSpec::default() };
             let record = (0..count).fold(Record::new(1), |record, i| record.field(&format!("f{i:03}"), "A"));
             let batch = Batch { records: vec![record], ..Batch::default() };
-            UndeclaredFields::of(&spec, &batch, None, true).note("shops").unwrap()
+            UndeclaredFields::of(&spec, &batch, None, true).note(update).unwrap()
         };
         let all = note_of(FIELDS_MAX);
         assert_eq!(all.matches("--field").count(), FIELDS_MAX);
-        assert!(all.ends_with("--field 'f255:keyword'`"), "{all}");
+        assert!(all.ends_with("--field f255:keyword`"), "{all}");
         let most = note_of(FIELDS_MAX + 3);
         assert_eq!(most.matches("--field").count(), FIELDS_MAX);
         assert!(most.ends_with("omits 3 fields, because a collection can declare at most 256"), "{most}");
@@ -173,8 +183,8 @@ mod tests {
     fn numbers_that_can_be_codes_are_reported() {
         let spec = CollectionSpec { name: "shops".into(), ..CollectionSpec::default() };
         let batch = Batch { records: vec![Record::new(1).field("zip", 10115)], ..Batch::default() };
-        let note = UndeclaredFields::of(&spec, &batch, None, true).note("shops").unwrap();
-        let expected = "--field 'zip:integer'`; existing records can have other types in these fields, and codes such as postal \
+        let note = UndeclaredFields::of(&spec, &batch, None, true).note(update).unwrap();
+        let expected = "--field zip:integer`; existing records can have other types in these fields, and codes such as postal \
                         codes need the type `keyword`";
         assert!(note.ends_with(expected), "{note}");
     }
@@ -192,8 +202,8 @@ mod tests {
         let batch = Batch { records: vec![record], ..Batch::default() };
         let mut fields = UndeclaredFields::of(&spec, &batch, None, true);
         fields.find_text(&client, "shops").await;
-        let note = fields.note("shops").unwrap();
-        assert!(note.contains("--field 'n:integer' --field 'zip:keyword'`"), "{note}");
+        let note = fields.note(update).unwrap();
+        assert!(note.contains("--field n:integer --field zip:keyword`"), "{note}");
         assert!(note.contains("existing records have text in `zip`: import the file again"), "{note}");
         client.close().await.unwrap();
     }

@@ -31,6 +31,9 @@ const DEFERRED_BYTES_MIN: u64 = 1 << 20;
 /// Each part of a file repeats them.
 const STORED_WARNINGS_MAX: usize = 20;
 
+/// The reason to skip a file without a loss.
+pub const NO_TEXT: &str = "the file contains no text";
+
 /// The numbers of files. A renamed file counts as added and as removed.
 #[derive(Default, Serialize)]
 pub struct IngestReport {
@@ -217,7 +220,7 @@ impl<'a> IngestPass<'a> {
         self.warn(&name, &document.warnings);
         let parts = document.parts(&name);
         if parts.is_empty() && !content.trim_ascii().is_empty() {
-            self.skip(path, "the file contains no text");
+            self.skip(path, NO_TEXT);
         }
         self.add_languages(&parts).await;
         let state = PartState {

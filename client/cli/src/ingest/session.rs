@@ -14,8 +14,9 @@ use serde_json::json;
 
 use super::fields::Fields;
 use super::listing::FolderListing;
-use super::pass::{IngestPass, IngestReport, ParserFailures, SkippedFile};
+use super::pass::{IngestPass, IngestReport, NO_TEXT, ParserFailures, SkippedFile};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
+use crate::models::is_model_pause;
 use crate::output::{self, OutputFormat};
 use crate::progress::Progress;
 
@@ -81,12 +82,15 @@ impl IngestSession {
         }
     }
 
-    pub async fn update(&mut self, listing: &FolderListing, waits: bool) -> anyhow::Result<()> {
+    /// Returns the number of files with a text that is not completely stored.
+    pub async fn update(&mut self, listing: &FolderListing, waits: bool) -> anyhow::Result<u64> {
         let mut report = self.run_pass(listing).await?;
         if waits {
             report.incomplete.extend(self.wait_for_vectors().await?);
         }
-        self.print(&report)
+        self.print(&report)?;
+        let unread = report.skipped.iter().chain(&report.incomplete).filter(|file| file.reason != NO_TEXT);
+        Ok(unread.unique_by(|file| &file.file).count() as u64)
     }
 
     /// Waits for the background fill, but not for a change of the model. Returns a file that the model
@@ -94,6 +98,7 @@ impl IngestSession {
     async fn wait_for_vectors(&self) -> anyhow::Result<Option<SkippedFile>> {
         let progress = Progress::new("embed", None).with_noun("records");
         let mut last_change = (0, Instant::now());
+        let mut was_paused = false;
         loop {
             let (collection, status) = self.client.get_collection(&self.collection).await?;
             let waiting = status.embeddings.into_iter().find(|(name, fill)| {
@@ -106,7 +111,12 @@ impl IngestSession {
             if last_change.0 == 0 {
                 progress.print("all files can be searched by words; waiting for the model");
             }
-            if fill.pending != last_change.0 {
+            let is_paused = is_model_pause(&fill.error);
+            if is_paused && !was_paused {
+                progress.print(&format!("waiting for the server: {}", fill.error));
+            }
+            was_paused = is_paused;
+            if is_paused || fill.pending != last_change.0 {
                 last_change = (fill.pending, Instant::now());
             }
             let rejected = fill.error.strip_prefix("record `").and_then(|rest| rest.split_once("`: "));

@@ -11,6 +11,7 @@ use flotilla_proto::v1;
 use serde_json::{Map, Value, json};
 
 use crate::json::record_to;
+use crate::terminal;
 
 pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> anyhow::Result<()> {
     let mut connection = Connection::open(source).await?;
@@ -22,7 +23,7 @@ pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> a
         reader.table.check_before_copy(&mut connection).await?;
     }
     connection.begin_snapshot().await?;
-    writeln!(std::io::stdout(), "{}", schema(&reader.table, reader.count(&mut connection).await?))?;
+    writeln!(terminal::stdout(), "{}", schema(&reader.table, reader.count(&mut connection).await?))?;
     for line in std::io::stdin().lines() {
         let (cursor, limit): (Option<String>, usize) = serde_json::from_str(&line?)?;
         let mut cursor = cursor.map(Key::from);
@@ -34,7 +35,7 @@ pub(super) async fn serve(source: &str, table: String, key: Option<String>) -> a
             let cells = row.cells.map_err(|reason| anyhow!("record {}: {reason}", row.key))?;
             records.push(record_to(&reader.record(&row.key, cells)));
         }
-        writeln!(std::io::stdout(), "{}", json!({"records": records, "next": next}))?;
+        writeln!(terminal::stdout(), "{}", json!({"records": records, "next": next}))?;
     }
     Ok(())
 }

@@ -42,6 +42,7 @@ use flotilla_model::schema::FieldType;
 use super::encoding::Input;
 use super::field_paths::{column_path, insert_at_path, without_final_dots};
 use super::row::{InvalidRow, RowResult};
+pub use crate::csv::EXPORTED_KEY;
 use crate::csv::{Cell, CsvReader, CsvRowError, Quoting};
 use crate::json;
 use crate::text_width::truncate;
@@ -66,8 +67,6 @@ use type_counts::TypeCounts;
 const SAMPLE_BYTES: usize = 32 << 20;
 /// Maximum number of characters of an invalid cell in error messages.
 const SHOWN_CHARS_MAX: usize = 64;
-/// Name of the column with the keys in exported files.
-pub const EXPORTED_KEY: &str = "key";
 /// Start of the names of the columns with vectors in exported files.
 pub const VECTOR_PREFIX: &str = "vector:";
 

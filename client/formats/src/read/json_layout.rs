@@ -12,6 +12,7 @@ use serde_json::{Map, Value as Json};
 use super::format::Layout;
 use super::read_options::ReadOptions;
 use crate::json;
+use crate::shell;
 
 mod pandas;
 mod vector_stores;
@@ -72,7 +73,10 @@ impl Layout {
         if pandas::has_numbered_rows(object) {
             options.push("--layout index if each of its values is a record".to_owned());
         } else if let Some((_, path)) = longest_list(object, LIST_DEPTH_MAX) {
-            options.push(format!("--records-field {path} if this list contains the records"));
+            options.push(format!(
+                "{} if this list contains the records",
+                shell::option("--records-field", &path)
+            ));
         }
         if pandas::has_parallel_lists(object) || !object.is_empty() && object.values().all(Json::is_object) {
             options.push("--layout columns if each of its values is a column".to_owned());

@@ -48,6 +48,7 @@ use super::field_paths::{column_path, field_name, insert_at_path, without_final_
 use super::read_options::ReadOptions;
 use super::row::{InvalidRow, RowResult};
 use crate::files;
+use crate::shell;
 
 pub use export_layout::ExportLayout;
 pub use plain_rows::PlainRows;
@@ -102,7 +103,10 @@ impl FieldColumn {
                 Ok(Value::List(items.chunks(width).map(|member| Value::List(member.to_vec())).collect()))
             }
             (Ok(value), _) => Ok(value),
-            (Err(error), _) => Err(format!("column `{name}`: {error}; --skip-field {name} omits the column")),
+            (Err(error), _) => Err(format!(
+                "column `{name}`: {error}; {} omits the column",
+                shell::option("--skip-field", name)
+            )),
         }
     }
 }

@@ -19,7 +19,7 @@ use flotilla_model::schema::{FieldType, check_path};
 
 use super::export_output::ExportOutput;
 use crate::cells::{cell, for_each_leaf, value_at};
-use crate::csv::{CELLS_MAX, line, needs_quotes, quoted};
+use crate::csv::{CELLS_MAX, CsvWriter};
 use crate::json;
 use crate::read::csv::can_mark_as_text;
 
@@ -195,18 +195,16 @@ impl Columns {
 pub struct CsvExporter {
     out: ExportOutput,
     columns: Columns,
-    delimiter: char,
+    writer: CsvWriter,
 }
 
 impl CsvExporter {
     /// Creates a CSV file and writes the header.
-    pub fn begin(mut out: ExportOutput, columns: Columns, delimiter: char) -> anyhow::Result<CsvExporter> {
-        let names = columns.names().map(|name| {
-            let is_quoted = columns.marked_fields.contains(&name) || needs_quotes(&name, delimiter);
-            if is_quoted { quoted(&name) } else { name }
-        });
-        writeln!(out, "{}", names.collect::<Vec<String>>().join(&delimiter.to_string()))?;
-        Ok(CsvExporter { out, columns, delimiter })
+    pub fn begin(mut out: ExportOutput, columns: Columns, writer: CsvWriter) -> anyhow::Result<CsvExporter> {
+        let header =
+            writer.header(&columns.names().collect::<Vec<_>>(), |name| columns.marked_fields.contains(name));
+        out.write_all(header.as_bytes())?;
+        Ok(CsvExporter { out, columns, writer })
     }
 
     /// Writes one row. Fails if the columns cannot represent the record.
@@ -215,7 +213,7 @@ impl CsvExporter {
         let vectors = self.columns.vectors.iter().map(|name| record.vectors.get(name));
         let vectors = vectors.map(|vector| Some(json::vector_to(vector?).to_string()));
         let cells = [Some(record.key.to_string())].into_iter().chain(fields).chain(vectors);
-        Ok(self.out.write_all(line(self.delimiter, cells).as_bytes())?)
+        Ok(self.out.write_all(self.writer.row(cells).as_bytes())?)
     }
 
     fn named(&self, record: &Record) -> Vec<Option<String>> {
@@ -277,7 +275,7 @@ mod tests {
     fn file(records: &[Record], columns: Columns) -> anyhow::Result<String> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("f.csv");
-        let mut csv = CsvExporter::begin(ExportOutput::begin(&path)?, columns, ',')?;
+        let mut csv = CsvExporter::begin(ExportOutput::begin(&path)?, columns, CsvWriter::default())?;
         records.iter().try_for_each(|record| csv.write(record))?;
         csv.finish()?;
         Ok(std::fs::read_to_string(path)?)

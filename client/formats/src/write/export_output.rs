@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use crate::files;
+use crate::{files, terminal};
 
 const BUFFER_BYTES: usize = 1 << 18;
 
@@ -32,7 +32,7 @@ impl ExportOutput {
     pub fn begin(path: &Path) -> anyhow::Result<ExportOutput> {
         let mut staged = None;
         let sink: Box<dyn Write + Send> = if is_stdout(path) {
-            Box::new(std::io::stdout())
+            Box::new(terminal::file_stdout())
         } else {
             let mut temp_path = path.to_owned();
             // Unique per process, so that concurrent exports to the same path do not conflict.

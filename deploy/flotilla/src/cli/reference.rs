@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use clap::{Args, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use flotilla_cli::terminal;
 
 /// Arguments of `flotilla completions`.
 #[derive(Args, Debug)]
@@ -45,7 +46,7 @@ impl CompletionsArgs {
         // The generator panics if it cannot write, for example into a closed pipe.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut program, name, &mut script);
-        Ok(std::io::stdout().lock().write_all(&script)?)
+        Ok(terminal::stdout().write_all(&script)?)
     }
 }
 
@@ -65,6 +66,6 @@ impl ManArgs {
         }
         let mut page = Vec::new();
         Man::new(command.clone()).render(&mut page)?;
-        Ok(std::io::stdout().lock().write_all(&page)?)
+        Ok(terminal::stdout().write_all(&page)?)
     }
 }

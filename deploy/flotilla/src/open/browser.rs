@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use flotilla_cli::folder_lease::check_database;
+use flotilla_cli::terminal;
 use flotilla_platform::process::{OPENER, spawn_in_own_group};
 
 use super::OpenArgs;
@@ -36,7 +37,7 @@ impl ConsoleArgs {
         }
         let open = OpenArgs { folder: self.data, models: self.models, listen: true, ..OpenArgs::default() };
         open.hold(std::future::pending(), |addresses| {
-            addresses.port.iter().try_for_each(|port| writeln!(io::stdout(), "{}", port.console))?;
+            addresses.port.iter().try_for_each(|port| writeln!(terminal::stdout(), "{}", port.console))?;
             eprintln!("Open this link if no browser appears. Ctrl-C ends the command.");
             Ok(launch(&open.folder)?)
         })

@@ -6,12 +6,14 @@ use std::ffi::OsString;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use flotilla_cli::terminal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
-use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Format, Writer};
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
@@ -64,15 +66,26 @@ where
         let mut values = EventValues::default();
         event.record(&mut values);
         let metadata = event.metadata();
-        writeln!(
-            writer,
+        let line = format!(
             r#"{{"timestamp":{},"level":{},"target":{},"message":{},"fields":{}}}"#,
             Value::from(timestamp),
             Value::from(metadata.level().as_str()),
             Value::from(metadata.target()),
             Value::from(values.message),
             Value::from(values.fields)
-        )
+        );
+        writeln!(writer, "{}", terminal::escape(&line))
+    }
+}
+
+/// Formats the fields of text lines. Users' text in them can neither control a terminal nor forge a line.
+pub(super) struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&terminal::escape(&text).replace('\n', "\n  "))
     }
 }
 

@@ -6,7 +6,7 @@ use super::column_type::ColumnType;
 use super::notation::DecimalMark;
 use super::type_counts::{Outlier, TypeCounts};
 use super::{ColumnTypes, InferredColumn};
-use crate::json;
+use crate::{json, shell};
 
 impl ColumnTypes {
     /// Returns a note for each undeclared text column that looks like numbers or dates, and for each column
@@ -25,18 +25,21 @@ fn column_note(name: &str, count: &TypeCounts, column: &InferredColumn) -> Optio
                     let value = number.trim_end_matches('0').trim_end_matches(['.', ',']);
                     format!(
                         "column `{name}` contains numbers, so `{number}` and `{value}` are equal; to keep chapters, versions or \
-                         times as text, first create the collection with `--field '{name}:keyword'`"
+                         times as text, {}", declare(name, "keyword")
                     )
                 }),
                 ColumnType::Integer => count.grouped_code().map(|code| {
                     format!(
-                        "column `{name}`: `{code}` is read as {}; to keep codes as text, first create the collection with \
-                         `--field '{name}:keyword'`",
-                        code.replace('.', "")
+                        "column `{name}`: `{code}` is read as {}; to keep codes as text, {}",
+                        code.replace('.', ""), declare(name, "keyword")
                     )
                 }),
                 _ => None,
             }
+}
+
+fn declare(name: &str, kind: &str) -> String {
+    format!("first create the collection with `{}`", shell::field_option("--field", name, kind))
 }
 
 /// Returns the reason why a column is text, if it looks like numbers or dates.
@@ -49,14 +52,15 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
     if let Some(number) = count.point_example() {
         return Some(format!(
             "column `{name}` is text, because `{number}` has a point, but the numbers of the file have decimal commas; for \
-             numbers, first create the collection with `--field '{name}:float'`"
+             numbers, {}",
+            declare(name, "float")
         ));
     }
     let number = if decimal == DecimalMark::Comma { "1234,5" } else { "1234.5" };
     let notation = format!(
         "write numbers as {number}, dates as 2026-01-31 or 31.01.2026, and times as 2026-01-31 19:00"
     );
-    let declaration = format!("for dates, first create the collection with `--field '{name}:datetime'`");
+    let declaration = format!("for dates, {}", declare(name, "datetime"));
     if let Some(example) = count.unsupported_example() {
         let has_grouping_points = example.contains('.') && DecimalMark::Comma.normalized(example).is_some();
         let advice: &str = match decimal {
@@ -91,11 +95,11 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
     } else if is_integer && json::is_rounded(example) {
         "integers have at most 64 bits".to_owned()
     } else if kind == "numbers" && is_integer {
-        format!("for numbers, first create the collection with `--field '{name}:float'`")
+        format!("for numbers, {}", declare(name, "float"))
     } else if has_value {
         notation
     } else {
-        format!("if this is a missing value, set `--missing '{example}'`")
+        format!("if this is a missing value, set `{}`", shell::option("--missing", example))
     };
     Some(format!(
         "column `{name}` is text, because of `{example}`; {fitting} of {cells} values are {kind}; {advice}"
@@ -139,7 +143,7 @@ mod tests {
             notes,
             [
                 "column `Kapitel` is text, because `1.10` has a point, but the numbers of the file have decimal commas; for numbers, \
-              first create the collection with `--field 'Kapitel:float'`"
+              first create the collection with `--field Kapitel:float`"
             ]
         );
     }
@@ -228,9 +232,9 @@ mod tests {
             notes,
             [
                 "column `change` is text, because of `+4`; 2 of 3 values are numbers; for numbers, first create the collection with \
-                 `--field 'change:float'`",
+                 `--field change:float`",
                 "column `n` is text, because of `18446744073709551616`; 2 of 3 values are numbers; for numbers, first create the \
-                 collection with `--field 'n:float'`",
+                 collection with `--field n:float`",
             ]
         );
     }
@@ -256,14 +260,14 @@ mod tests {
         assert_eq!(
             advice,
             [
-                "for dates, first create the collection with `--field 'd:datetime'`",
+                "for dates, first create the collection with `--field d:datetime`",
                 "write numbers as 1234.5, dates as 2026-01-31 or 31.01.2026, and times as 2026-01-31 19:00",
-                "if this is a missing value, set `--missing '0000-00-00'`",
+                "if this is a missing value, set `--missing 0000-00-00`",
             ]
         );
         let (record, notes) = import("change;month\n+3.00;2026-01\n.50;2026-02\n", &[]);
         assert_eq!(record, r#"{"change":3.0,"month":"2026-01"}"#);
-        assert!(notes.len() == 1 && notes[0].ends_with("`--field 'month:datetime'`"), "{notes:?}");
+        assert!(notes.len() == 1 && notes[0].ends_with("`--field month:datetime`"), "{notes:?}");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::export_layout::OldColumns;
 use crate::read::field_paths::field_name;
 use crate::read::read_options::ReadOptions;
 use crate::read::vector_encoding::{ENCODING_OPTION, VectorEncoding};
+use crate::shell;
 
 /// Names of the levels that Parquet inserts for a list.
 const LIST_LEVELS: [&str; 4] = ["list", "element", "item", "array"];
@@ -164,6 +165,7 @@ fn conversion(column: &ColumnDescriptor, path: &str, options: &ReadOptions) -> a
     let is_vector = options.vector_field.as_deref() == Some(path);
     // The values of a sparse vector are a column below its path.
     let is_in_vector = is_vector || options.vector_field.as_deref() == Some(path.trim_end_matches(".values"));
+    let skip = shell::option("--skip-field", path);
     let encoding = options.form.vector_encoding;
     let is_binary = column.converted_type() == ConvertedType::NONE
         && column.logical_type_ref().is_none()
@@ -184,8 +186,9 @@ fn conversion(column: &ColumnDescriptor, path: &str, options: &ReadOptions) -> a
         );
         ensure!(
             is_vector || encoding == Some(VectorEncoding::Numbers),
-            "column `{path}` contains lists of bytes, in which Milvus stores vectors: set --vector-field {path} with \
-             {ENCODING_OPTION}; or omit it with --skip-field {path}; --vector-encoding numbers alone keeps it as a field"
+            "column `{path}` contains lists of bytes, in which Milvus stores vectors: set {} with \
+             {ENCODING_OPTION}; or omit it with {skip}; --vector-encoding numbers alone keeps it as a field",
+            shell::option("--vector-field", path)
         );
     }
     Ok(match (column.logical_type_ref(), column.converted_type()) {
@@ -197,11 +200,11 @@ fn conversion(column: &ColumnDescriptor, path: &str, options: &ReadOptions) -> a
         (Some(LogicalType::Float16), _) | (_, ConvertedType::DECIMAL) => Conversion::Plain,
         (_, ConvertedType::INTERVAL) => {
             bail!(
-                "column `{path}` contains an interval, which records cannot store; set --skip-field {path}, or convert it to text"
+                "column `{path}` contains an interval, which records cannot store; set {skip}, or convert it to text"
             )
         }
         _ if column.physical_type() == Physical::FIXED_LEN_BYTE_ARRAY => bail!(
-            "column `{path}` contains binary data, which records cannot store; set --skip-field {path}, or read it as a vector \
+            "column `{path}` contains binary data, which records cannot store; set {skip}, or read it as a vector \
              with --vector-field and --vector-encoding"
         ),
         _ if is_in_vector => Conversion::Component,

@@ -1,0 +1,59 @@
+//! Quotes the values in printed commands, so that a shell passes them on unchanged and runs none of them.
+
+use itertools::Itertools as _;
+
+/// Returns the text as one word of a POSIX shell.
+pub fn word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "_-.,:/@+=".contains(c) || c == std::path::MAIN_SEPARATOR;
+    // zsh replaces `=NAME` by the path of a program.
+    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    let mut word = String::from("'");
+    for c in text.chars() {
+        match c {
+            '\'' => word.push_str(r#"'"'"'"#),
+            // In fish, a backslash within the quotes could escape their end.
+            '\\' => word.push_str(r"'\\'"),
+            // A terminal would execute the character itself, and a copy of the command would lack it.
+            _ if c.is_control() => {
+                let bytes = c.to_string().bytes().map(|byte| format!(r"\x{byte:02x}")).join("");
+                word.push_str(&format!("'$'{bytes}''"));
+            }
+            _ => word.push(c),
+        }
+    }
+    word + "'"
+}
+
+/// Returns an option such as `--data` with its value, which can itself look like an option.
+pub fn option(name: &str, value: &str) -> String {
+    format!("{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, word(value))
+}
+
+/// Returns an option with the value `PATH:SUFFIX`. Such options read backquotes as the quotes of a name.
+pub fn field_option(name: &str, path: &str, suffix: &str) -> String {
+    let path = if path.contains('`') { format!("`{}`", path.replace('`', "``")) } else { path.to_owned() };
+    option(name, &format!("{path}:{suffix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unsafe_words_are_quoted() {
+        for (text, expected) in [
+            ("größe:float", "größe:float"),
+            ("", "''"),
+            ("My Data", "'My Data'"),
+            ("~", "'~'"),
+            ("a'$(b)", r#"'a'"'"'$(b)'"#),
+            ("a\u{1b}\u{9b}", r"'a'$'\x1b'''$'\xc2\x9b'''"),
+        ] {
+            assert_eq!(word(text), expected);
+        }
+        assert_eq!(option("--missing", "-x"), "--missing=-x");
+        assert_eq!(field_option("--field", "`a`", "bool"), "--field '```a```:bool'");
+    }
+}
