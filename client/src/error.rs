@@ -40,6 +40,7 @@ pub struct Error {
     violations: Vec<Violation>,
     tenant_limit: Option<String>,
     is_cancelled: bool,
+    is_model_pause: bool,
     pub(crate) is_timeout: bool,
     pub(crate) is_quorum_lost: bool,
 }
@@ -53,6 +54,7 @@ impl Error {
             violations: Vec::new(),
             tenant_limit: None,
             is_cancelled: false,
+            is_model_pause: false,
             is_timeout: false,
             is_quorum_lost: false,
         }
@@ -76,6 +78,12 @@ impl Error {
     /// Returns whether an operator has cancelled the call. An automatic retry would undo this decision.
     pub fn is_cancelled(&self) -> bool {
         self.is_cancelled
+    }
+
+    /// Returns whether the provider of a model asks for a pause. The server keeps the finished vectors, so
+    /// each retry after [`ErrorKind::Wait`] continues the work. An endless pause becomes another error.
+    pub fn is_model_pause(&self) -> bool {
+        self.is_model_pause
     }
 
     /// Creates an error for an invalid response of the server.
@@ -115,6 +123,7 @@ impl From<Status> for Error {
             violations,
             tenant_limit: tenant_limit(&status),
             is_cancelled,
+            is_model_pause: status.get_details_error_info().is_some_and(|info| info.reason == "MODEL_PAUSE"),
             is_timeout: status.code() == Code::DeadlineExceeded || is_timeout(&status),
             is_quorum_lost: is_quorum_lost(&status),
         }

@@ -4,6 +4,7 @@ import json
 import math
 import re
 import threading
+import time
 import zlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -35,13 +36,19 @@ class ModelEndpoint:
     `texts` contains a pair of model and text for each embedded text. `fault` is None, an HTTP status, "down", "slow" (no
     response until the fault changes), "dims" or "nan". A text with the word `unreadable` fails its request with status 400.
     So does a request with more than `texts_max` texts or `chars_max` characters.
+
+    Like Azure OpenAI (github.com/sigoden/aichat/issues/877), it answers a request beyond its `quota` of characters with status 429
+    and `Retry-After`. The quota refills after these `pause_s` seconds.
     """
 
     def __init__(self, key=None):
         self.key = key
         self.texts = []
         self.requests = 0
-        self.texts_max = self.chars_max = math.inf
+        self.texts_max = self.chars_max = self.quota = math.inf
+        self.pause_s = 1
+        self.pauses = self.used = 0
+        self.refill_at = math.inf
         self.changed = threading.Condition()
         self.fault = None
         self.server = Listener(("127.0.0.1", 0), Handler)
@@ -76,6 +83,18 @@ class ModelEndpoint:
         endpoints = {model: {"url": self.url, **settings} for model in models}
         return {"FLOTILLA_MODELS_ENDPOINTS": json.dumps(endpoints), **variables}
 
+    def is_within_quota(self, texts):
+        with self.changed:
+            if time.monotonic() >= self.refill_at:
+                self.used, self.refill_at = 0, math.inf
+            if self.used + sum(map(len, texts)) <= self.quota:
+                self.used += sum(map(len, texts))
+                return True
+            if self.refill_at == math.inf:
+                self.pauses += 1
+                self.refill_at = time.monotonic() + self.pause_s
+            return False
+
     def respond(self, path, authorization, request):
         with self.changed:
             self.requests += 1
@@ -92,6 +111,8 @@ class ModelEndpoint:
             return 400, {"error": {"message": "invalid input"}}
         if len(texts) > self.texts_max or sum(map(len, texts)) > self.chars_max:
             return 400, {"error": {"message": "the batch exceeds the limit"}}
+        if not self.is_within_quota(texts):
+            return 429, {"error": {"code": "429", "message": "the rate limit is exceeded"}}
         if path.endswith("/rerank"):
             scores = [math.nan if fault == "nan" else relevance(request["query"], text) for text in texts]
             results = [{"index": index, "relevance_score": score} for index, score in enumerate(scores)]
@@ -128,6 +149,8 @@ class Handler(BaseHTTPRequestHandler):
         body = json.dumps(response).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
+        if status == 429 and not self.server.endpoint.fault:
+            self.send_header("Retry-After", str(self.server.endpoint.pause_s))
         self.end_headers()
         self.wfile.write(body)
 

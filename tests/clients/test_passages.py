@@ -100,7 +100,7 @@ def test_random_operations_equal_the_model(documents, endpoint):
                 documents.records("patch", matching={"filter": f"key = {key}", "set": {"text": text}})
             else:
                 documents.write({key: text}) if operation == "edit" else documents.patch({"key": key, "set": {"text": text}})
-                assert embedded(endpoint) == (new if len(state[key]) > 2 else sorted(state[key]))
+                assert embedded(endpoint) == new
         documents.wait_for(model)
 
         query = " ".join(paragraphs(rng, 3))[:190]

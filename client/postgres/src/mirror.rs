@@ -51,6 +51,17 @@ impl Mirror {
         Ok(Mirror { reader, spec, client: client.bulk(CONCURRENT_WRITES_MAX) })
     }
 
+    /// Returns a function that decides whether a write that starts now waits after a refusal.
+    fn waits(&self) -> impl Fn(&flotilla_client::Error) -> bool {
+        let started = Instant::now();
+        move |error| {
+            if error.is_model_pause() {
+                tracing::warn!(collection = self.spec.name, "the sync waits: {error}");
+            }
+            error.is_model_pause() || started.elapsed() < OVERLOAD_WAIT_MAX
+        }
+    }
+
     /// Fails if a user has changed the fields or the vectors of the collection. Wakes no partition.
     pub(crate) async fn check_schema(&self) -> anyhow::Result<()> {
         let known = &self.spec;
@@ -199,8 +210,7 @@ impl Mirror {
             }
         }
         for patches in patches.chunks(BATCH_MAX) {
-            let started = Instant::now();
-            let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;
+            let waits = self.waits();
             let result = self.client.patch_despite_overload(&self.spec.name, patches.to_vec(), waits).await?;
             // A conflict shows the write of another client. The whole row replaces that.
             let conflicts: HashSet<Key> =
@@ -237,8 +247,7 @@ impl Mirror {
     /// the rejected rows. Returns these rows.
     pub(crate) async fn copy(&self, rows: Vec<SourceRow>) -> anyhow::Result<Vec<(Key, String)>> {
         if let Some(table) = self.table(&rows).filter(|_| self.client.batch_size(rows.len()) == rows.len()) {
-            let started = Instant::now();
-            let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;
+            let waits = self.waits();
             match self
                 .client
                 .upsert_table(&self.spec.name, &table, WriteMode::Upsert, Duration::ZERO, waits)
@@ -288,8 +297,7 @@ impl Mirror {
             rows.into_iter().map(|(key, record)| record.map_err(|reason| (key, reason))).partition_result();
         let mut batches = records.chunks(self.client.batch_size(records.len().max(1))).collect_vec();
         while let Some(batch) = batches.pop().filter(|batch| !batch.is_empty()) {
-            let started = Instant::now();
-            let waits = |_: &_| started.elapsed() < OVERLOAD_WAIT_MAX;
+            let waits = self.waits();
             let upsert = self.client.upsert_despite_overload(
                 &self.spec.name,
                 batch,

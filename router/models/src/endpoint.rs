@@ -1,11 +1,14 @@
-//! Models behind OpenAI's API for embeddings, or behind the `/rerank` API of Cohere, Jina and vLLM.
+//! Models behind OpenAI's API for embeddings, or the `/rerank` API of Cohere, Jina, vLLM, Voyage or TEI.
 
 mod config;
 mod connection;
+mod quota;
+mod reply;
 #[cfg(test)]
 mod tests;
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use flotilla_meter as meter;
@@ -18,13 +21,26 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 pub use self::config::EndpointConfig;
-use self::connection::Connection;
 pub use self::connection::client_builder;
-use crate::model::check_count;
+use self::connection::{Connection, Request};
+use self::quota::Quota;
+use self::reply::Reply;
 use crate::{Error, Model, ModelDescription, Output, Priority, TokenCount, estimate_tokens};
 
-/// Size of the texts of one request. A token has at least one byte, and OpenAI accepts 300,000 tokens.
-const BATCH_BYTES_MAX: usize = 256 << 10;
+const BATCH_SIZE_DEFAULT: u32 = 32;
+/// Cohere bills up to 100 texts as one search. The default candidates have as many passages.
+const RERANK_BATCH_SIZE_DEFAULT: u32 = 100;
+/// Estimated tokens of one request for embeddings: 256 KiB. A real token has at least one byte, and OpenAI
+/// accepts 300,000.
+const BATCH_TOKENS_MAX: u64 = 64 << 10;
+/// Fields that some providers know by another name: the words of their rejection, and both names.
+const RENAMED_FIELDS: [(&str, &str, &str); 3] = [
+    // Voyage.
+    ("'dimensions' is not supported", "dimensions", "output_dimension"),
+    ("'top_n' is not supported", "top_n", "top_k"),
+    // TEI.
+    ("missing field `texts`", "documents", "texts"),
+];
 /// Larger responses are parsed outside of the runtime.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The work to parse one byte.
@@ -44,6 +60,8 @@ pub struct Endpoint {
     /// The dimensions of the last probe, and its time.
     probe: Mutex<Option<(u32, Instant)>>,
     accepted_dims: OnceLock<u32>,
+    /// One bit for each of the [`RENAMED_FIELDS`] with which a request has succeeded.
+    renamed_fields: AtomicU8,
 }
 
 /// The two requests of an endpoint.
@@ -75,6 +93,13 @@ struct Entry<T> {
     value: T,
 }
 
+/// TEI returns a bare list of these.
+#[derive(Deserialize)]
+struct Rank<T> {
+    index: usize,
+    score: T,
+}
+
 fn after_checkpoint<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<T, D::Error> {
     meter::checkpoint();
     T::deserialize(value)
@@ -91,6 +116,7 @@ impl Endpoint {
             model: config.model.clone().unwrap_or_else(|| name.to_owned()),
             probe: Mutex::default(),
             accepted_dims: config.dims.map(OnceLock::from).unwrap_or_default(),
+            renamed_fields: AtomicU8::new(0),
             connection: Connection::new(name, config)?,
         })
     }
@@ -118,6 +144,49 @@ impl Endpoint {
         Operation { path: "embeddings", texts_field: "input", other_fields, priority, keeps_order: true }
     }
 
+    fn divide(&self, texts: Vec<String>, size_default: u32, tokens_max: u64) -> Vec<Vec<String>> {
+        let size = self.connection.config.batch_size.unwrap_or(size_default) as usize;
+        let mut batches: Vec<Vec<String>> = Vec::new();
+        let mut tokens = 0;
+        for text in texts {
+            let text_tokens = self.estimate_tokens("", &text);
+            tokens += text_tokens;
+            match batches.last_mut() {
+                Some(batch) if batch.len() < size && tokens <= tokens_max => batch.push(text),
+                _ => {
+                    tokens = text_tokens;
+                    batches.push(vec![text]);
+                }
+            }
+        }
+        batches
+    }
+
+    /// Sends the request with the names of fields that the provider requires.
+    async fn post(&self, mut request: Request) -> Result<Reply, Error> {
+        let mut renamed = self.renamed_fields.load(Ordering::Relaxed);
+        loop {
+            for (bit, (_, usual, other)) in RENAMED_FIELDS.into_iter().enumerate() {
+                if renamed & (1 << bit) != 0
+                    && let Some(value) = request.body.as_object_mut().and_then(|body| body.remove(usual))
+                {
+                    request.body[other] = value;
+                }
+            }
+            let result = self.connection.post(&request).await;
+            let Err(Error::Rejected(message)) = &result else {
+                // A rejection alone proves nothing, because it can quote the text of a caller.
+                self.renamed_fields.fetch_or(if result.is_ok() { renamed } else { 0 }, Ordering::Relaxed);
+                return result;
+            };
+            let rejected = RENAMED_FIELDS
+                .iter()
+                .position(|(words, usual, _)| message.contains(words) && request.body.get(usual).is_some());
+            let Some(bit) = rejected else { return result };
+            renamed |= 1 << bit;
+        }
+    }
+
     async fn run<T>(&self, operation: Operation, mut texts: Vec<String>) -> Result<Vec<Output<T>>, Error>
     where
         T: DeserializeOwned + Send + 'static,
@@ -125,16 +194,17 @@ impl Endpoint {
         let config = &self.connection.config;
         let truncations: Vec<bool> = texts.iter_mut().map(|text| truncate(text, config.max_chars)).collect();
         let count = texts.len();
-        let Operation { path, texts_field, other_fields: mut request, priority, keeps_order } = operation;
-        let query_bytes = request["query"].as_str().map_or(0, str::len);
+        let Operation { path, texts_field, other_fields: mut body, priority, keeps_order } = operation;
+        let query_bytes = body["query"].as_str().map_or(0, str::len);
         let tokens = texts.iter().map(|text| estimate_tokens(query_bytes + text.len())).sum();
-        request[texts_field] = texts.into();
-        let (body, _memory) = self.connection.post(path, &request, tokens, priority).await?;
-        let (values, reported_tokens) = if body.len() <= INLINE_BYTES_MAX {
-            schedule::process(body.len(), || parse(&body, count, keeps_order)).await?
+        body[texts_field] = texts.into();
+        let reply = self.post(Request { path, body, texts: count, tokens, priority }).await?;
+        let bytes = reply.body.len();
+        let read = move || parse::<T>(&reply.body, count, keeps_order).map_err(|reason| reply.fault(&reason));
+        let (values, reported_tokens) = if bytes <= INLINE_BYTES_MAX {
+            schedule::process(bytes, read).await?
         } else {
-            let parsed = schedule::compute(move || parse(&body, count, keeps_order)).await;
-            parsed.map_err(|error| Error::Overloaded(error.to_string()))??
+            schedule::compute(read).await.map_err(|error| Error::Overloaded(error.to_string()))??
         };
         TokenCount::correct(tokens, reported_tokens.map_or(tokens, u64::from));
         let outputs = values.into_iter().zip(truncations);
@@ -169,8 +239,13 @@ impl Model for Endpoint {
         self.connection.config.max_chars as usize / 4
     }
 
-    fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
-        batches(texts, &self.connection.config)
+    fn batches(&self, texts: Vec<String>, priority: Priority) -> Vec<Vec<String>> {
+        let tokens_max = self.connection.quota(priority).map_or(u64::MAX, Quota::batch_tokens_max);
+        self.divide(texts, BATCH_SIZE_DEFAULT, tokens_max.min(BATCH_TOKENS_MAX))
+    }
+
+    fn rerank_batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
+        self.divide(texts, RERANK_BATCH_SIZE_DEFAULT, u64::MAX)
     }
 
     fn concurrency(&self, priority: Priority) -> usize {
@@ -231,46 +306,34 @@ fn truncate(text: &mut String, chars_max: u32) -> bool {
     text.len() < former_len
 }
 
-fn batches(texts: Vec<String>, config: &EndpointConfig) -> Vec<Vec<String>> {
-    let mut batches: Vec<Vec<String>> = Vec::new();
-    let mut bytes = 0;
-    for text in texts {
-        let text_bytes = truncated_len(&text, config.max_chars);
-        bytes += text_bytes;
-        match batches.last_mut() {
-            Some(batch) if batch.len() < config.batch_size as usize && bytes <= BATCH_BYTES_MAX => {
-                batch.push(text)
-            }
-            _ => {
-                bytes = text_bytes;
-                batches.push(vec![text]);
-            }
-        }
-    }
-    batches
-}
-
-/// Returns the values in the order of the texts, and the tokens that the provider reports.
+/// Returns the values in the order of the texts, and the tokens that the provider reports. An error is the
+/// reason for [`Reply::fault`].
 fn parse<T: DeserializeOwned>(
     body: &[u8],
     count: usize,
     keeps_order: bool,
-) -> Result<(Vec<T>, Option<u32>), Error> {
+) -> Result<(Vec<T>, Option<u32>), String> {
     meter::charge(BYTE_WORK * body.len());
+    let response = if !keeps_order && body.trim_ascii_start().starts_with(b"[") {
+        serde_json::from_slice::<Vec<Rank<T>>>(body).map(|ranks| {
+            let data = ranks.into_iter().map(|rank| Entry { index: Some(rank.index), value: rank.score });
+            Response { data: data.collect(), usage: Json::Null }
+        })
+    } else {
+        serde_json::from_slice(body)
+    };
     // The message of the parser can quote the response, and the response can contain the key.
-    let Response { mut data, usage } = serde_json::from_slice::<Response<T>>(body).map_err(|error| {
-        Error::Faulty(format!(
-            "status 200, but the response has another format or contains NaN (line {}, column {})",
-            error.line(),
-            error.column()
-        ))
+    let Response { mut data, usage } = response.map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        format!("the response has another format or contains NaN (line {line}, column {column})")
     })?;
-    check_count(count, data.len())?;
+    if data.len() != count {
+        return Err(format!("the response has {} results for {count} texts", data.len()));
+    }
     let has_indexes = !keeps_order || data.iter().any(|entry| entry.index.is_some_and(|index| index > 0));
     data.sort_by_key(|entry| entry.index.unwrap_or(0));
     if has_indexes && !data.iter().map(|entry| entry.index.unwrap_or(0)).eq(0..count) {
-        let reason = format!("status 200, but the results do not have the indexes 0 to {}", count - 1);
-        return Err(Error::Faulty(reason));
+        return Err(format!("the results do not have the indexes 0 to {}", count - 1));
     }
     // Some servers always report 0.
     let tokens = ["total_tokens", "prompt_tokens"]

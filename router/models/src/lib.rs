@@ -7,6 +7,7 @@ mod endpoint;
 mod error;
 mod model;
 mod models;
+mod paid_vectors;
 mod splitting;
 mod tokens;
 

@@ -3,8 +3,14 @@
 use std::fmt::Debug;
 
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 use crate::{Error, estimate_tokens};
+
+tokio::task_local! {
+    /// The time at which [`Models`](crate::Models) drops the running request.
+    pub(crate) static DEADLINE: Instant;
+}
 
 /// A model that embeds texts or reranks them. A model that cannot do one of the two returns
 /// [`Error::Rejected`].
@@ -39,8 +45,13 @@ pub trait Model: Debug + Send + Sync {
         quarters.sum::<usize>().div_ceil(4)
     }
 
-    /// Divides the texts of a call into the batches for `embed` and `rerank`, in the same order.
-    fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
+    /// Divides the texts of a call into the batches for `embed`, in the same order.
+    fn batches(&self, texts: Vec<String>, _priority: Priority) -> Vec<Vec<String>> {
+        vec![texts]
+    }
+
+    /// The same for `rerank`.
+    fn rerank_batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
         vec![texts]
     }
 

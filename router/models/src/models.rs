@@ -1,6 +1,7 @@
 //! The models that an operator has allowed, and the checks of their results.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use futures::{StreamExt as _, stream};
 use prometheus::{IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
 
-use crate::model::check_count;
+use crate::model::{DEADLINE, check_count};
+use crate::paid_vectors::PaidVectors;
 use crate::splitting::{AfterRejection, BatchLimit, send_in_parts, text_bytes};
 use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
 
@@ -26,6 +28,7 @@ const WORD_WORK: usize = 2_000;
 pub struct Models {
     by_name: Arc<BTreeMap<String, AllowedModel>>,
     texts: Arc<OnceLock<IntCounterVec>>,
+    paid: Arc<PaidVectors>,
 }
 
 #[derive(Debug)]
@@ -40,7 +43,7 @@ impl Models {
         let by_name = by_name
             .into_iter()
             .map(|(name, model)| (name, AllowedModel { model, limit: BatchLimit::default() }));
-        Models { by_name: Arc::new(by_name.collect()), texts: Arc::default() }
+        Models { by_name: Arc::new(by_name.collect()), ..Models::default() }
     }
 
     /// Starts to count texts.
@@ -125,9 +128,13 @@ impl Models {
     ///
     /// With [`Priority::Background`], each request to the provider has as much time as remains until
     /// `deadline` now.
+    ///
+    /// An endpoint receives no text of a record that a recent call with the same `scope` has paid for. The
+    /// cost reveals that, so callers with access to different texts need different scopes.
     pub async fn embed(
         &self,
         name: &str,
+        scope: &str,
         texts: Vec<String>,
         priority: Priority,
         deadline: Instant,
@@ -139,17 +146,30 @@ impl Models {
         }
         let after_rejection =
             if priority == Priority::Write { AfterRejection::Stop } else { AfterRejection::Continue };
+        let is_kept = is_paid_once(model.as_ref(), priority);
+        let key = |text: &String| is_kept.then(|| self.paid.key(name, scope, text));
         let send = |texts: Vec<String>| {
+            let keys: Vec<_> = texts.iter().filter_map(key).collect();
             time_limit.enforce(name, async move {
                 let dims = model.describe().await?.dims;
                 let count = texts.len();
                 let outputs = model.embed(texts, priority).await?;
                 check_count(count, outputs.len())?;
                 outputs.iter().try_for_each(|output| check_vector(dims, &output.value))?;
+                keys.into_iter()
+                    .zip(&outputs)
+                    .for_each(|(key, output)| self.paid.insert(key, output.clone()));
                 Ok(outputs)
             })
         };
-        self.run(name, texts, priority, after_rejection, send).await
+        schedule::prepare(3 * text_bytes(&texts)).await;
+        let kept: Vec<_> = texts.iter().map(|text| self.paid.get(&key(text)?)).collect();
+        let missing = texts.into_iter().zip(&kept).filter(|(_, kept)| kept.is_none()).map(|(text, _)| text);
+        let batches = model.batches(missing.collect(), priority);
+        let Outcome { results, outage } = self.run(name, batches, priority, after_rejection, send).await?;
+        let mut results = results.into_iter();
+        let results = kept.into_iter().map_while(|kept| kept.map(Ok).or_else(|| results.next())).collect();
+        Ok(Outcome { results, outage })
     }
 
     /// Returns the finite scores of the texts.
@@ -173,14 +193,15 @@ impl Models {
                 }
             })
         };
-        self.run(name, texts, Priority::Search, AfterRejection::Stop, send).await
+        schedule::prepare(text_bytes(&texts)).await;
+        self.run(name, model.rerank_batches(texts), Priority::Search, AfterRejection::Stop, send).await
     }
 
     /// All texts reach their providers through this function.
     async fn run<T, F>(
         &self,
         name: &str,
-        texts: Vec<String>,
+        batches: Vec<Vec<String>>,
         priority: Priority,
         after_rejection: AfterRejection,
         send: impl Fn(Vec<String>) -> F,
@@ -190,12 +211,14 @@ impl Models {
     {
         let AllowedModel { model, limit } = self.find(name)?;
         let mut outcome = Outcome::default();
-        let count = texts.len();
+        let count = batches.iter().map(Vec::len).sum();
         if count == 0 {
             return Ok(outcome);
         }
-        schedule::prepare(text_bytes(&texts)).await;
-        let mut batches = stream::iter(model.batches(texts))
+        let has_failed = AtomicBool::new(false);
+        let batches =
+            batches.into_iter().map_while(|batch| (!has_failed.load(Ordering::Relaxed)).then_some(batch));
+        let mut batches = stream::iter(batches)
             .map(|batch| send_in_parts(batch, limit, after_rejection, &send))
             .buffered(model.concurrency(priority));
         while let Some(Outcome { results, outage }) = batches.next().await {
@@ -205,6 +228,11 @@ impl Models {
             if outcome.outage.is_some() || has_rejection && after_rejection == AfterRejection::Stop {
                 break;
             }
+        }
+        if is_paid_once(model.as_ref(), priority) {
+            // The provider bills the open requests anyway, and a retry needs their results.
+            has_failed.store(true, Ordering::Relaxed);
+            while batches.next().await.is_some() {}
         }
         self.count(name, count, &outcome.results);
         Ok(outcome)
@@ -257,7 +285,7 @@ impl TimeLimit {
         let result = tokio::select! {
             biased;
             () = tokio::time::sleep_until(deadline) => None,
-            result = request => Some(result),
+            result = DEADLINE.scope(deadline, request) => Some(result),
         };
         let result = result.unwrap_or_else(|| {
             let message = format!("no result within {} ms", self.timeout.as_millis());
@@ -266,6 +294,11 @@ impl TimeLimit {
         });
         result.map_err(|error| error.of_model(name))
     }
+}
+
+/// Whether the results of a call belong in [`PaidVectors`].
+fn is_paid_once(model: &dyn Model, priority: Priority) -> bool {
+    model.provider() == "endpoint" && priority != Priority::Search
 }
 
 fn check_vector(dims: u32, vector: &[f32]) -> Result<(), Error> {

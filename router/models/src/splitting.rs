@@ -90,7 +90,9 @@ where
             Err(error) => error,
         };
         let is_outage = match error {
-            Error::Overloaded(_) | Error::Unavailable(_) => true,
+            Error::Overloaded(_) | Error::Paused(..) | Error::Unavailable(_) => true,
+            // Azure asks for a pause of a day if a batch exceeds the tokens of a minute.
+            Error::OverQuota(_) => part.len() == 1,
             _ if is_confirmed => false,
             // A rejection is quick and free, so the halves cost no more than a probe.
             Error::Rejected(_) if part.len() > 1 => false,
@@ -201,7 +203,8 @@ mod tests {
         for (error, expected) in [
             (Error::Rejected("400".into()), &[3, 1, 1][..]),
             (Error::Failed("500".into()), &[3, 1]),
-            (Error::Overloaded("429".into()), &[3]),
+            (Error::Paused("429".into(), Duration::from_secs(9)), &[3]),
+            (Error::OverQuota("429".into()), &[3, 1]),
             (Error::Unavailable("503".into()), &[3]),
         ] {
             let limit = BatchLimit::default();

@@ -56,8 +56,7 @@ impl QueryVectors {
                 2 * (text_bytes + all.len() * placement.spec.vectors[name].query_bytes_max()),
             )?;
             let copies = embedding::copy_texts(all.iter().copied());
-            let outcome =
-                embedding::embed(router, &placement.spec, name, copies, Priority::Search, deadline).await;
+            let outcome = embedding::embed(context, name, copies, Priority::Search).await;
             let results = outcome.and_then(|outcome| {
                 outcome.outage.map_or(Ok(outcome.results), |error| Err(embedding::model_status(error)))
             });

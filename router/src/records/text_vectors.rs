@@ -6,15 +6,13 @@ use std::ops::Range;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::passages;
 use flotilla_model::record::{PassageVector, Vector};
-use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::schema::check_max;
 use flotilla_models::{Outcome, Output, Priority};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use tonic::Status;
 
-use crate::Router;
-use crate::nodes::deadline::Deadline;
 use crate::request::embedding::{self, charge_pass, model_status};
 use crate::request::read_context::ReadContext;
 
@@ -30,11 +28,9 @@ const SHORT_TEXT_BYTES: usize = 256;
 
 /// The call of the model of the derived vector `name`.
 pub(super) struct VectorRequest<'a> {
-    pub router: &'a Router,
-    pub spec: &'a CollectionSpec,
+    pub context: ReadContext<'a>,
     pub name: &'a str,
     pub priority: Priority,
-    pub deadline: Deadline,
 }
 
 /// The results of one model by the text of the passage, so that it reads each one once.
@@ -67,7 +63,8 @@ impl PassageCache {
         texts: &[&str],
         memory: &mut Reservation,
     ) -> Result<Outcome<Vector>, Status> {
-        let VectorRequest { router, spec, name, priority, deadline } = request;
+        let VectorRequest { context, name, priority } = request;
+        let spec = &context.placement.spec;
         let mut split = split(&request, texts).await?;
         let mut bytes = 0;
         split.retain(|spans| {
@@ -88,8 +85,7 @@ impl PassageCache {
             missing.extend(new.map(str::to_owned));
         }
         let copies = embedding::copy_texts(&missing);
-        let Outcome { results, outage } =
-            embedding::embed(router, spec, name, copies, priority, deadline).await?;
+        let Outcome { results, outage } = embedding::embed(context, name, copies, priority).await?;
         for (passage, result) in missing.into_iter().zip(results) {
             charge_pass(passage.len()).await;
             self.0.insert(passage, result);
@@ -132,13 +128,12 @@ impl PassageCache {
 
 impl<'a> VectorRequest<'a> {
     pub fn of_write(context: ReadContext<'a>, name: &'a str) -> VectorRequest<'a> {
-        let ReadContext { router, placement, deadline, .. } = context;
-        VectorRequest { router, spec: &placement.spec, name, priority: Priority::Write, deadline }
+        VectorRequest { context, name, priority: Priority::Write }
     }
 
     /// Whether the text has several passages. False if the model is not available.
     pub async fn splits(&self, text: &str) -> bool {
-        self.spec.vectors[self.name].form.has_passages()
+        self.context.placement.spec.vectors[self.name].form.has_passages()
             && text.len() > SHORT_TEXT_BYTES
             && split(self, &[text]).await.is_ok_and(|split| split[0].value.len() > 1)
     }
@@ -148,7 +143,8 @@ impl<'a> VectorRequest<'a> {
 type TextSpans = Output<Vec<Range<usize>>>;
 
 async fn split(request: &VectorRequest<'_>, texts: &[&str]) -> Result<Vec<TextSpans>, Status> {
-    let VectorRequest { router, spec, name, deadline, .. } = *request;
+    let VectorRequest { context: ReadContext { router, placement, deadline, .. }, name, .. } = *request;
+    let spec = &placement.spec;
     let vector = &spec.vectors[name];
     if !vector.form.has_passages() || texts.is_empty() {
         let whole = texts.iter().map(|text| std::iter::once(0..text.len()).collect());

@@ -16,12 +16,16 @@ use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
+use tonic_types::StatusExt as _;
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::request::model_budget::TokenReservation;
+use crate::request::read_context::ReadContext;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The reason of a status that passes on the pause of a provider.
+const MODEL_PAUSE: &str = "MODEL_PAUSE";
 /// The work to decode, copy or compare one byte of a record.
 const BYTE_WORK: usize = 3;
 
@@ -83,15 +87,22 @@ pub(crate) async fn rerank(
     .await
 }
 
-/// Embeds texts within the budgets for model tokens. A fill can receive results for only the first texts.
+/// Embeds texts for the vector `name`, within the budgets for model tokens. A fill can receive results for
+/// only the first texts.
 pub(crate) async fn embed_with_prefix(
-    router: &Router,
+    context: ReadContext<'_>,
+    name: &str,
     model: &str,
     prefix: &str,
     mut texts: Vec<String>,
     priority: Priority,
-    deadline: Deadline,
 ) -> Result<Outcome<Vec<f32>>, Status> {
+    let ReadContext { router, placement, options, deadline } = context;
+    // A caller with a row filter must not learn from its cost that a hidden record has the same text.
+    let scope = match priority {
+        Priority::Search => String::new(),
+        _ => format!("{:?}", (placement.id, placement.spec.column_name(name), &options.restriction)),
+    };
     let mut memory = Reservation::empty();
     memory.grow(texts.len() * prefix.len())?;
     for text in &mut texts {
@@ -101,7 +112,7 @@ pub(crate) async fn embed_with_prefix(
     let tokens = Box::pin(reserve_tokens(router, model, None, &texts, deadline)).await?;
     texts.truncate(tokens.texts);
     call_model(router, deadline, |deadline| {
-        tokens.used.scope(router.models.embed(model, texts, priority, deadline))
+        tokens.used.scope(router.models.embed(model, &scope, texts, priority, deadline))
     })
     .await
 }
@@ -110,21 +121,34 @@ pub(crate) fn model_status(error: Error) -> Status {
     match error {
         Error::Rejected(message) => Status::invalid_argument(message),
         Error::Overloaded(what) => ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into(),
+        Error::Paused(what, retry_after) => {
+            let status = Status::from(ApiError::Exhausted { what, retry_after });
+            let mut details = status.get_error_details();
+            if let Some(info) = details.error_info().cloned() {
+                details.set_error_info(MODEL_PAUSE, info.domain, info.metadata);
+            }
+            Status::with_error_details(status.code(), status.message(), details)
+        }
         Error::Unavailable(message) | Error::Failed(message) => ApiError::Unavailable(message).into(),
-        Error::Faulty(message) => Status::failed_precondition(message),
+        Error::Faulty(message) | Error::OverQuota(message) => Status::failed_precondition(message),
     }
+}
+
+/// Returns the length of the pause, if the status is that of an [`Error::Paused`].
+pub(crate) fn model_pause(status: &Status) -> Option<Duration> {
+    status.get_details_error_info().filter(|info| info.reason == MODEL_PAUSE)?;
+    status.get_details_retry_info()?.retry_delay
 }
 
 /// Returns valid vectors for the texts, by the model of the derived vector `name`. [`Priority::Search`]
 /// selects the query prefix.
 pub(crate) async fn embed(
-    router: &Router,
-    spec: &CollectionSpec,
+    context: ReadContext<'_>,
     name: &str,
     texts: Vec<String>,
     priority: Priority,
-    deadline: Deadline,
 ) -> Result<Outcome<Vec<f32>>, Status> {
+    let spec = &context.placement.spec;
     let Some((embedding, vector)) = spec.embeddings.get(name).zip(spec.vectors.get(name)) else {
         return Err(ApiError::NotFound("derived vector", name.to_owned()).into());
     };
@@ -132,11 +156,11 @@ pub(crate) async fn embed(
         return Ok(Outcome::default());
     }
     let model = &embedding.model;
-    check_model(router, spec, name, deadline).await?;
+    check_model(context.router, spec, name, context.deadline).await?;
     let prefix =
         if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
     let prefix = prefix.as_deref().unwrap_or_default();
-    let outcome = Box::pin(embed_with_prefix(router, model, prefix, texts, priority, deadline)).await?;
+    let outcome = Box::pin(embed_with_prefix(context, name, model, prefix, texts, priority)).await?;
     for output in outcome.results.iter().flatten() {
         charge_pass(output.value.len()).await;
         let checked = vector.check_vector("returned an invalid vector", &output.value.clone().into());

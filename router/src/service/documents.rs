@@ -79,14 +79,19 @@ pub struct DerivedRecords {
 impl ScopedResponse for DerivedRecords {}
 
 impl PublicApi {
+    fn caller_options<T>(&self, request: &Request<T>) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        // `run` rejects a caller without a scope.
+        options.restriction = self.0.scope(request).ok().and_then(|scope| scope.restriction().cloned());
+        options
+    }
+
     /// Adds the derived vectors to the checked records of an upsert, and writes nothing.
     ///
     /// # Errors
     /// Those of the upsert.
     pub fn derive(&self, request: Request<DeriveRequest>) -> BoxFuture<'_, Reply<DerivedRecords>> {
-        let mut options = ReadOptions::default();
-        // `run` rejects a caller without a scope.
-        options.restriction = self.0.scope(&request).ok().and_then(|scope| scope.restriction().cloned());
+        let options = self.caller_options(&request);
         let response =
             self.0.run(Operation::read("embed"), request, |router, message, deadline| async move {
                 let placement = router.placement.pinned(&message.collection, deadline).await?;
@@ -106,11 +111,13 @@ impl PublicApi {
     /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the
     /// model.
     pub fn embed(&self, request: Request<EmbedRequest>) -> BoxFuture<'_, Result<EmbedResponse, Status>> {
+        let options = self.caller_options(&request);
         let response =
             self.0.run(Operation::read("embed"), request, |router, message, deadline| async move {
                 let model = configured_name(router, &message.model);
                 let outputs =
-                    embed(router, EmbedRequest { model: model.clone(), ..message }, deadline).await?;
+                    embed(router, EmbedRequest { model: model.clone(), ..message }, &options, deadline)
+                        .await?;
                 let truncated = outputs.iter().filter(|output| output.is_truncated).count();
                 let warning = (truncated > 0).then(|| {
                     format!(
@@ -135,10 +142,12 @@ fn configured_name(router: &Router, requested: &str) -> String {
 async fn embed(
     router: &Router,
     request: EmbedRequest,
+    options: &ReadOptions,
     deadline: Deadline,
 ) -> Result<Vec<Output<Vec<f32>>>, Status> {
     let EmbedRequest { collection, vector_name, model, texts, is_query } = request;
     let placement = router.placement.pinned(&collection, deadline).await?;
+    let context = ReadContext { router, placement: &placement, options, deadline };
     let (name, vector) = placement.spec.vector(&vector_name).map_err(invalid)?;
     if !matches!(vector.form.of_query(), VectorForm::Dense(Datatype::F32 | Datatype::F16)) {
         return Err(wrong_model(format!("vector `{name}` is not a dense vector of floats")));
@@ -158,7 +167,7 @@ async fn embed(
                 derived.model
             )));
         }
-        let outcome = embedding::embed(router, &placement.spec, name, texts, priority, deadline).await?;
+        let outcome = embedding::embed(context, name, texts, priority).await?;
         return outcome.into_outputs(source).map_err(model_status);
     }
     let description =
@@ -169,7 +178,7 @@ async fn embed(
         return Err(wrong_model(reason));
     }
     let prefix = if is_query { description.query_prefix } else { description.passage_prefix };
-    let outcome = embedding::embed_with_prefix(router, &model, &prefix, texts, priority, deadline).await?;
+    let outcome = embedding::embed_with_prefix(context, name, &model, &prefix, texts, priority).await?;
     outcome.into_outputs(source).map_err(model_status)
 }
 

@@ -23,9 +23,8 @@ pub struct EndpointConfig {
     pub api_key_env: Option<String>,
     /// The value of `dimensions` in requests. `None` selects the full size.
     pub dims: Option<u32>,
-    /// Maximum number of texts in a request.
-    #[default(32)]
-    pub batch_size: u32,
+    /// Maximum number of texts in a request. The default differs between embeddings and reranking.
+    pub batch_size: Option<u32>,
     /// Maximum number of open requests for records. Searches may open as many in addition.
     #[default(8)]
     pub concurrency: u32,
@@ -70,7 +69,7 @@ impl EndpointConfig {
         }
         for (name, value, range) in [
             ("dims", self.dims.unwrap_or(1), 1..=65_536),
-            ("batch_size", self.batch_size, 1..=512),
+            ("batch_size", self.batch_size.unwrap_or(1), 1..=512),
             ("concurrency", self.concurrency, 1..=256),
             ("max_chars", self.max_chars, 1..=1_000_000),
             ("timeout_ms", self.timeout_ms, 1..=600_000),

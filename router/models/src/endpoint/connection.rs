@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule::{self, FairQueue};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Client, ClientBuilder, StatusCode, redirect};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, ClientBuilder, redirect};
 use serde_json::Value as Json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::config::EndpointConfig;
+use super::quota::{Quota, Refusal};
+use super::reply::Reply;
+use crate::model::DEADLINE;
 use crate::{Error, Priority, TokenCount};
 
 /// The work to encode the text of one token as JSON.
@@ -21,12 +24,8 @@ const TOKEN_WORK: usize = 10;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The pause before the first retry. It doubles for each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// If the endpoint requests a longer pause, the call fails at once.
+/// The caller receives a longer pause as an error, so that it can show it, and waits itself.
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
-const MESSAGE_CHARS_MAX: usize = 300;
-/// Providers repeat the ends of a key in their errors. A word with this many consecutive bytes of the key is
-/// hidden.
-const KEY_PART_BYTES: usize = 6;
 
 /// Returns the builder of an HTTP client that trusts the root certificates of the system.
 pub fn client_builder() -> ClientBuilder {
@@ -49,6 +48,16 @@ pub(super) struct Connection {
     starts: FairQueue,
     /// The earliest time of the next request within the rate limit.
     next_start: Mutex<Instant>,
+    quota: Quota,
+}
+
+pub(super) struct Request {
+    pub path: &'static str,
+    pub body: Json,
+    pub texts: usize,
+    /// An estimate.
+    pub tokens: u64,
+    pub priority: Priority,
 }
 
 /// Returns a queue with `concurrency` turns for one caller, and 1.5 times as many for all.
@@ -88,31 +97,29 @@ impl Connection {
             records: lane(concurrency),
             starts: FairQueue::new(1),
             next_start: Mutex::new(Instant::now()),
+            quota: Quota::default(),
             config,
         })
     }
 
-    /// Returns the body of the first successful response, and its memory. Counts the estimated `tokens` for
-    /// each attempt that the provider may have processed.
-    pub(super) async fn post(
-        &self,
-        path: &str,
-        request: &Json,
-        tokens: u64,
-        priority: Priority,
-    ) -> Result<(Vec<u8>, Reservation), Error> {
-        let lane = if priority == Priority::Search { &self.searches } else { &self.records };
+    /// Returns the first successful response. Counts the estimated tokens for each attempt that the provider
+    /// may have processed.
+    pub(super) async fn post(&self, request: &Request) -> Result<Reply, Error> {
+        let lane = if request.priority == Priority::Search { &self.searches } else { &self.records };
         // Only this turn covers the pauses. So a failing caller sends fewer requests, and the others
         // continue.
         let _turn = lane.acquire().await;
         let mut retries = 0;
         loop {
-            let Failure { error, details, retry_after } = match self.attempt(path, request, tokens).await {
-                Ok(body) => return Ok(body),
+            let Failure { error, details, retry_after } = match self.attempt(request).await {
+                Ok(reply) => return Ok(reply),
                 Err(Failure { error: error @ Error::Rejected(_), .. }) => return Err(error),
                 Err(failure) => failure,
             };
-            let is_final = matches!(error, Error::Faulty(_)) || retry_after > BACKOFF_MAX;
+            // A deadline would hide the pause from the caller, or cut off a request that is already paid.
+            let time_left = DEADLINE.try_with(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let wait_max = BACKOFF_MAX.min(time_left.unwrap_or(Duration::MAX) / 2);
+            let is_final = matches!(error, Error::Faulty(_) | Error::OverQuota(_)) || retry_after > wait_max;
             if is_final || retries == self.config.retries {
                 tracing::warn!(model = self.name, %error, details, retries, "a request to a model failed");
                 return Err(error);
@@ -120,6 +127,16 @@ impl Connection {
             tokio::time::sleep((BACKOFF_MIN * (1 << retries)).clamp(retry_after, BACKOFF_MAX)).await;
             retries += 1;
         }
+    }
+
+    /// Returns the quota that applies to requests with this priority.
+    pub(super) fn quota(&self, priority: Priority) -> Option<&Quota> {
+        (priority != Priority::Search).then_some(&self.quota)
+    }
+
+    fn check_pause(&self, priority: Priority) -> Result<(), Failure> {
+        let Some(pause) = self.quota(priority).and_then(Quota::running_pause) else { return Ok(()) };
+        Err(Failure { retry_after: pause.delay.unwrap_or_default(), ..pause.error().into() })
     }
 
     async fn wait_for_rate_limit(&self) {
@@ -132,20 +149,18 @@ impl Connection {
         }
     }
 
-    async fn attempt(
-        &self,
-        path: &str,
-        request: &Json,
-        tokens: u64,
-    ) -> Result<(Vec<u8>, Reservation), Failure> {
+    async fn attempt(&self, request: &Request) -> Result<Reply, Failure> {
+        let Request { path, ref body, texts, tokens, priority } = *request;
+        self.check_pause(priority)?;
         let _turn = self.open.acquire().await;
         self.wait_for_rate_limit().await;
+        self.check_pause(priority)?;
         schedule::prepare(TOKEN_WORK * tokens as usize).await;
         flotilla_meter::charge(TOKEN_WORK * tokens as usize);
         let key = self.config.read_key().map_err(Error::Faulty)?;
         let url = format!("{}/{path}", self.config.url.trim_end_matches('/'));
         let mut builder =
-            self.client.post(url).header(CONTENT_TYPE, "application/json").body(request.to_string());
+            self.client.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string());
         if let Some(key) = &key {
             builder = builder.bearer_auth(key);
         }
@@ -158,31 +173,40 @@ impl Connection {
             TokenCount::correct(tokens, 0);
         }
         let mut response = response.map_err(|error| self.network_failure(&error))?;
-        let mut memory = Reservation::empty();
-        let mut body = Vec::new();
+        let mut reply = Reply {
+            status: response.status(),
+            body: Vec::new(),
+            key: key.unwrap_or_default(),
+            memory: Reservation::empty(),
+        };
         while let Some(chunk) = response.chunk().await.map_err(|error| self.network_failure(&error))? {
-            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
-                return Err(Error::Faulty(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")).into());
+            if reply.body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                return Err(reply.fault(&format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")).into());
             }
             // The buffer doubles when it grows. A retry would pay for the same texts again.
-            memory.grow(2 * chunk.len()).map_err(|error| Failure {
+            reply.memory.grow(2 * chunk.len()).map_err(|error| Failure {
                 retry_after: Duration::MAX,
                 ..Error::Overloaded(error.to_string()).into()
             })?;
-            body.extend_from_slice(&chunk);
+            reply.body.extend_from_slice(&chunk);
         }
-        if response.status().is_success() {
-            return Ok((body, memory));
+        let quota = self.quota(priority);
+        if reply.status.is_success() {
+            if let Some(quota) = quota {
+                quota.accept(tokens);
+            }
+            return Ok(reply);
         }
-        let details = message_without_key(&body, key.as_deref().unwrap_or_default());
-        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        let retry_after = Duration::from_secs(seconds.unwrap_or(0));
-        let error = if is_quota_used_up(&body) {
-            Error::Faulty(format!("status {}: the account has used up its quota", response.status()))
-        } else {
-            status_error(response.status(), &details)
+        let delay = reply.retry_delay(response.headers());
+        let error = match (reply.error(), delay) {
+            (Error::Overloaded(_), _) | (Error::Unavailable(_) | Error::Failed(_), Some(_)) => {
+                let divisible_tokens = if texts > 1 { tokens } else { 0 };
+                let refusal = Refusal { status: reply.status, delay, divisible_tokens };
+                quota.map_or_else(|| refusal.error(), |quota| quota.refuse(refusal))
+            }
+            (error, _) => error,
         };
-        Err(Failure { error, details, retry_after })
+        Err(Failure { error, details: reply.message(), retry_after: delay.unwrap_or_default() })
     }
 
     fn network_failure(&self, error: &reqwest::Error) -> Failure {
@@ -199,43 +223,6 @@ impl Connection {
         };
         Failure { details, ..cause.into() }
     }
-}
-
-fn status_error(status: StatusCode, details: &str) -> Error {
-    let message = format!("status {status}");
-    match status.as_u16() {
-        400 | 413 | 422 => Error::Rejected(format!("{message}: {details}")),
-        // A retry cannot succeed: the text is too long for llama.cpp, or the batch exceeds a limit of tokens
-        // per minute.
-        429 | 500 if details.contains("too large") => Error::Rejected(format!("{message}: {details}")),
-        429 => Error::Overloaded(message),
-        408 | 500 | 502 | 504 => Error::Failed(message),
-        503.. => Error::Unavailable(message),
-        _ => Error::Faulty(message),
-    }
-}
-
-/// OpenAI's API uses the status of its rate limit also for an account without credit.
-fn is_quota_used_up(body: &[u8]) -> bool {
-    let json: Json = serde_json::from_slice(&body[..body.len().min(64 << 10)]).unwrap_or_default();
-    json["error"]["code"] == "insufficient_quota"
-}
-
-/// Returns the beginning of the message in an error response, on one line.
-fn message_without_key(body: &[u8], key: &str) -> String {
-    let json: Json = serde_json::from_slice(&body[..body.len().min(64 << 10)]).unwrap_or_default();
-    let message = ["/error/message", "/error", "/message", "/detail"]
-        .iter()
-        .find_map(|path| json.pointer(path)?.as_str());
-    let message = message.map_or_else(|| String::from_utf8_lossy(body), Into::into);
-    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
-    let part_bytes = key.len().clamp(1, KEY_PART_BYTES);
-    let words = message.split_whitespace().map(|word| {
-        let mut parts = word.as_bytes().windows(part_bytes);
-        let is_secret = parts.any(|part| key.as_bytes().windows(part_bytes).any(|secret| secret == part));
-        if is_secret || word.contains("://") { "***" } else { word }
-    });
-    words.collect::<Vec<_>>().join(" ")
 }
 
 fn root_cause(error: &dyn std::error::Error) -> String {

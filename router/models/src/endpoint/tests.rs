@@ -1,3 +1,5 @@
+mod providers;
+
 use std::sync::{Arc, Mutex};
 
 use axum::http::{HeaderMap, StatusCode};
@@ -56,23 +58,27 @@ async fn send(endpoint: &Endpoint) -> Result<Vec<Output<Vec<f32>>>, Error> {
 }
 
 async fn embed(models: &Models, texts: &[&str]) -> Result<Vec<(f32, bool)>, Error> {
-    let outcome =
-        models.embed("m", texts.iter().map(|text| (*text).to_owned()).collect(), Priority::Write, deadline());
+    let outcome = models.embed(
+        "m",
+        "",
+        texts.iter().map(|text| (*text).to_owned()).collect(),
+        Priority::Write,
+        deadline(),
+    );
     let outputs = outcome.await?.into_outputs(|position| format!("text {position}"))?;
     Ok(outputs.iter().map(|output| (output.value[0], output.is_truncated)).collect())
 }
 
 #[tokio::test]
 async fn batches_keep_the_order_and_report_truncation() {
-    let (models, requests) = serve(EndpointConfig { batch_size: 2, max_chars: 3, ..config() }, &[]).await;
+    let (models, requests) =
+        serve(EndpointConfig { batch_size: Some(2), max_chars: 3, ..config() }, &[]).await;
     let outputs = embed(&models, &["a", "ääää", "ccc"]).await.unwrap();
     assert_eq!(outputs, [(1.0, false), (6.0, true), (3.0, false)]);
     assert_eq!(requests.lock().unwrap().len(), 2);
     assert_eq!(requests.lock().unwrap()[0]["dimensions"], 1);
-    let long = batches(
-        vec!["x".repeat(BATCH_BYTES_MAX / 2); 5],
-        &EndpointConfig { max_chars: 1_000_000, ..config() },
-    );
+    let (endpoint, _) = serve_endpoint(EndpointConfig { max_chars: 1_000_000, ..config() }, &[]).await;
+    let long = endpoint.batches(vec!["x".repeat(128 << 10); 5], Priority::Write);
     assert_eq!(long.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
 }
 
@@ -81,24 +87,25 @@ async fn only_a_probe_that_no_caller_accepts_expires() {
     let (models, requests) =
         serve(EndpointConfig::default(), &[(200, r#"{"data": [{"embedding": [1, 2]}]}"#)]).await;
     assert_eq!(models.describe("m", deadline()).await.unwrap().dims, 2);
-    for count in [3, 4] {
+    for (text, count) in [("a", 3), ("b", 4)] {
         tokio::time::pause();
         tokio::time::advance(PROBE_LIFETIME).await;
         tokio::time::resume();
-        embed(&models, &["a"]).await.unwrap();
+        embed(&models, &[text]).await.unwrap();
         assert_eq!(requests.lock().unwrap().len(), count);
     }
 }
 
 #[tokio::test]
 async fn only_temporary_failures_are_retried() {
-    let script = &[(429, ""), (503, ""), (500, "input is too large"), (401, ""), (307, ""), (500, "")];
+    let script =
+        &[(429, ""), (503, "down"), (500, "input is too large"), (401, "account 7"), (307, ""), (500, "")];
     let (endpoint, _) = serve_endpoint(EndpointConfig { retries: 1, ..config() }, script).await;
     for expected in [
-        Error::Unavailable("status 503 Service Unavailable".into()),
+        Error::Unavailable("status 503 Service Unavailable: down".into()),
         Error::Rejected("status 500 Internal Server Error: input is too large".into()),
         Error::Faulty("status 401 Unauthorized".into()),
-        Error::Faulty("status 307 Temporary Redirect".into()),
+        Error::Faulty("status 307 Temporary Redirect: (no text)".into()),
     ] {
         assert_eq!(send(&endpoint).await, Err(expected));
     }
@@ -160,7 +167,7 @@ async fn search_does_not_wait_for_a_stalled_write() {
     tokio::select! {
         biased;
         _ = embed(&models, &["stall"]) => panic!("the write has ended first"),
-        result = models.embed("m", vec!["a".into()], Priority::Search, deadline()) => {
+        result = models.embed("m", "", vec!["a".into()], Priority::Search, deadline()) => {
             assert!(result.unwrap().results[0].is_ok());
         }
     }
@@ -169,9 +176,9 @@ async fn search_does_not_wait_for_a_stalled_write() {
 #[tokio::test]
 async fn rate_limit_holds_back_requests_until_the_deadline() {
     let (models, requests) = serve(EndpointConfig { requests_per_minute: 1, ..config() }, &[]).await;
-    embed(&models, &["a"]).await.unwrap();
+    embed(&models, &["b"]).await.unwrap();
     let soon = Instant::now() + Duration::from_millis(100);
-    let error = models.embed("m", vec!["a".into()], Priority::Write, soon).await.unwrap().outage.unwrap();
+    let error = models.embed("m", "", vec!["a".into()], Priority::Write, soon).await.unwrap().outage.unwrap();
     assert!(error.to_string().starts_with("model `m`: no result within"), "{error}");
     assert_eq!(requests.lock().unwrap().len(), 1);
 }
@@ -191,7 +198,8 @@ async fn scores_have_the_order_of_the_texts() {
 
 #[tokio::test]
 async fn flood_delays_no_other_caller_and_ends_with_its_own() {
-    let (models, requests) = serve(EndpointConfig { concurrency: 2, batch_size: 1, ..config() }, &[]).await;
+    let (models, requests) =
+        serve(EndpointConfig { concurrency: 2, batch_size: Some(1), ..config() }, &[]).await;
     let neighbour = RequestAccount::new(Arc::default(), Duration::MAX).scope(async {
         RequestAccount::open(Owner::Anonymous).unwrap();
         while requests.lock().unwrap().len() < 2 {
@@ -211,9 +219,11 @@ async fn flood_delays_no_other_caller_and_ends_with_its_own() {
 async fn tokens_are_reported_or_estimated_and_refusals_are_free() {
     let script = &[(200, r#"{"data": [{"embedding": [1]}], "usage": {"total_tokens": 7}}"#), (429, "")];
     let (models, _) = serve(EndpointConfig { retries: 0, max_chars: 12, ..config() }, script).await;
-    for expected in [7, 0, 3] {
+    for (text, expected) in
+        [("a", 7), ("a", 0), ("a text beyond the limit", 0), ("a text beyond the limit", 3)]
+    {
         let count = TokenCount::default();
-        let _ = count.scope(embed(&models, &["a text beyond the limit"])).await;
+        let _ = count.scope(embed(&models, &[text])).await;
         assert_eq!(count.get(), expected);
     }
 }

@@ -31,6 +31,7 @@ use crate::records::write::check::CheckedWrite;
 use crate::records::write::{Write, apply};
 use crate::request::embedding;
 use crate::request::model_budget::{Payer, paid_by};
+use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
 use crate::request::tenant::TenantIdentity;
 
@@ -112,13 +113,9 @@ impl FillTarget {
         let payer = placement.tenancy.clone().map(|Tenancy { tenant, class, isolation, .. }| {
             Payer::Fill(TenantIdentity { tenant, class, isolation })
         });
-        let request = VectorRequest {
-            router,
-            spec: &placement.spec,
-            name: &self.vector,
-            priority: Priority::Background,
-            deadline,
-        };
+        let context =
+            ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
+        let request = VectorRequest { context, name: &self.vector, priority: Priority::Background };
         let outcome = paid_by(payer, cache.embed(request, &texts, &mut Reservation::empty())).await?;
         let outage = outcome.outage.map(embedding::model_status);
         let mut batch = EmbeddedBatch { embedded: Vec::new(), rejected: Vec::new(), outage };

@@ -18,6 +18,7 @@ use super::throttle::FillThrottle;
 use crate::nodes::backoff::Backoff;
 use crate::nodes::random::RandomSource;
 use crate::records::text_vectors::PassageCache;
+use crate::request::embedding::model_pause;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Longest pause after a failure of the model or of a write.
@@ -181,6 +182,10 @@ impl<'a> VectorFill<'a> {
             Err(status) if tenant_limit(&status).as_deref() == Some(TenantLimit::ModelTokens.name()) => {
                 fill.after_failure.schedule(&self.random);
                 fill.rejection.clone()
+            }
+            Err(status) if let Some(pause) = model_pause(&status) => {
+                fill.after_failure.at = Some(Instant::now() + pause);
+                status.message().to_owned()
             }
             Err(status) => {
                 tracing::warn!(
