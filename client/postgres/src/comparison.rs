@@ -9,7 +9,6 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use flotilla_client::{Client, Get, Key, ReadOptions, Record, RecordParts, Scan};
 use flotilla_model::limits::BATCH_MAX;
 use tokio::time::Instant;
@@ -30,9 +29,6 @@ const POSITION_TIMEOUT: Duration = Duration::from_secs(600);
 const YIELD_INTERVAL: Duration = Duration::from_millis(200);
 /// In the first reading, the record can also be newer than the row.
 const CONFIRMATIONS: usize = 2;
-/// Flushes the WAL, also that of asynchronous commits, and returns a position within it.
-pub(crate) const FLUSH_SQL: &str =
-    "set local synchronous_commit = local; select pg_logical_emit_message(true, 'flotilla', '')";
 
 /// A key without an equal row and record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -316,7 +312,7 @@ impl<'a> Comparison<'a> {
         client: &Client,
         collection: &str,
     ) -> anyhow::Result<String> {
-        let position = connection.query_text(FLUSH_SQL).await?.context("the position is missing")?;
+        let position = connection.flushed_position().await?;
         let get = Get::new([0]).with(RecordParts::KEY).read(ReadOptions::new().postgres_lsn(&position));
         client.clone().with_long_timeout(POSITION_TIMEOUT).get(collection, get).await?;
         Ok(position)

@@ -1,30 +1,24 @@
 //! A connection for simple queries, or for replication. The crate `postgres-protocol` encodes the messages
 //! and authenticates; `tokio-postgres`, which builds on it, cannot start replication.
 
+mod startup;
+
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
 use fallible_iterator::FallibleIterator as _;
-use flotilla_platform::socket::connect_unix;
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::{DataRowBody, ErrorResponseBody, Header, Message};
 use postgres_protocol::message::frontend;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
-
-use crate::address::Address;
 
 /// Maximum size of a message, and of the result of a query. Its records must fit into one request.
 pub(crate) const RESULT_BYTES_MAX: usize = 12 << 20;
 /// The part of a larger message that identifies its table.
 const HEAD_BYTES: usize = 64;
 const READ_BYTES: usize = 64 << 10;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const SELECT_TREE_START: &[u8] = b"{QUERY :commandType 1 ";
 const COPY_BOTH_TAG: u8 = b'W';
 /// The class of the SQLSTATEs of invalid values.
@@ -36,31 +30,9 @@ pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// PostgreSQL logs each failed attempt.
 pub(crate) const LOCK_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Override the defaults of the server, the database and the role.
-const SETTINGS: [(&str, &str); 16] = [
-    ("application_name", "flotilla"),
-    // A value has one text, in queries and in the stream.
-    ("client_encoding", "UTF8"),
-    ("DateStyle", "ISO"),
-    ("IntervalStyle", "postgres"),
-    ("TimeZone", "UTC"),
-    ("bytea_output", "hex"),
-    ("extra_float_digits", "3"),
-    // A policy that hides rows causes an error.
-    ("row_security", "off"),
-    ("default_transaction_isolation", "read committed"),
-    ("plan_cache_mode", "force_generic_plan"),
-    ("jit", "off"),
-    // Each cursor is read to its end.
-    ("cursor_tuple_fraction", "1"),
-    ("statement_timeout", "0"),
-    // A query can hold the lock of one partition and wait for another. It must give up before the application
-    // looks for a deadlock.
-    ("lock_timeout", "100ms"),
-    // A frozen process loses its locks and its slot.
-    ("idle_in_transaction_session_timeout", "10min"),
-    ("wal_sender_timeout", "30s"),
-];
+/// Flushes the WAL, also that of asynchronous commits.
+pub(crate) const FLUSH_SQL: &str =
+    "set local synchronous_commit = local; select pg_logical_emit_message(true, 'flotilla', '')";
 
 /// An error response.
 #[derive(Debug, Default, thiserror::Error)]
@@ -153,6 +125,8 @@ pub struct Connection {
     output: BytesMut,
     /// The rest of a message that is too large.
     skipped_bytes: usize,
+    /// The id of the process that the peer has named at the start. A proxy invents one.
+    process_id: i32,
     /// Whether an error has aborted the open transaction.
     is_aborted: bool,
     /// That of the first `SELECT`. Later ones belong to the functions that it calls.
@@ -164,92 +138,6 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to a URL such as `postgres://USER@HOST/DATABASE`.
-    pub async fn open(url: &str) -> anyhow::Result<Connection> {
-        let mut connection = Connection::start(url, &[]).await?;
-        // A key with the type of an extension, such as `citext`, needs the operators of its index.
-        let sql =
-            "select set_config('search_path', concat_ws(',', nullif(current_setting('search_path'), ''),
-            string_agg(distinct opcnamespace::regnamespace::text, ',')), false)
-            from pg_opclass where opcnamespace <> 'pg_catalog'::regnamespace";
-        connection.query(sql).await?;
-        connection.query(include_str!("table/fingerprint.sql")).await?;
-        Ok(connection)
-    }
-
-    pub(crate) async fn open_for_replication(url: &str) -> anyhow::Result<Connection> {
-        let settings =
-            [("replication", "database"), ("idle_session_timeout", "60s"), ("lock_timeout", "30s")];
-        let mut connection = Connection::start(url, &settings).await?;
-        // Such a database can contain any bytes, and their conversion would fail the stream forever.
-        let sql = "select set_config('client_encoding', 'SQL_ASCII', false) where getdatabaseencoding() = 'SQL_ASCII'";
-        connection.query(sql).await?;
-        Ok(connection)
-    }
-
-    async fn start(url: &str, settings: &[(&str, &str)]) -> anyhow::Result<Connection> {
-        let address = Address::parse(url)?;
-        let started = tokio::time::timeout(CONNECT_TIMEOUT, async {
-            let socket = open_socket(&address).await?;
-            let mut connection = Connection {
-                socket,
-                input: BytesMut::new(),
-                output: BytesMut::new(),
-                skipped_bytes: 0,
-                is_aborted: false,
-                parse_tree: None,
-                lock_wait: LOCK_WAIT_MAX,
-                is_broken: false,
-            };
-            let own = [
-                ("user", address.get("user")),
-                ("database", address.get("dbname")),
-                ("options", address.get("options")),
-            ];
-            frontend::startup_message([&own, &SETTINGS[..], settings].concat(), &mut connection.output)?;
-            connection.authenticate(&address).await?;
-            anyhow::Ok(connection)
-        });
-        started.await.context("no response").flatten().with_context(|| format!("cannot connect to {url}"))
-    }
-
-    async fn authenticate(&mut self, address: &Address) -> anyhow::Result<()> {
-        let mut scram = None;
-        loop {
-            self.flush().await?;
-            let Received::Message(message) = self.receive().await? else {
-                bail!("the server is not PostgreSQL")
-            };
-            match (message, &mut scram) {
-                (Message::AuthenticationCleartextPassword, None) => {
-                    frontend::password_message(address.password()?.as_bytes(), &mut self.output)?;
-                }
-                (Message::AuthenticationMd5Password(body), None) => {
-                    let hash =
-                        md5_hash(address.get("user").as_bytes(), address.password()?.as_bytes(), body.salt());
-                    frontend::password_message(hash.as_bytes(), &mut self.output)?;
-                }
-                (Message::AuthenticationSasl(_), None) => {
-                    let exchange =
-                        ScramSha256::new(address.password()?.as_bytes(), ChannelBinding::unsupported());
-                    frontend::sasl_initial_response(SCRAM_SHA_256, exchange.message(), &mut self.output)?;
-                    scram = Some(exchange);
-                }
-                (Message::AuthenticationSaslContinue(body), Some(exchange)) => {
-                    exchange.update(body.data())?;
-                    frontend::sasl_response(exchange.message(), &mut self.output)?;
-                }
-                (Message::AuthenticationSaslFinal(body), Some(exchange)) => {
-                    exchange.finish(body.data())?;
-                    scram = None;
-                }
-                (Message::AuthenticationOk, None) => return self.read_result().await.map(drop),
-                (Message::ErrorResponse(body), _) => bail!(ServerError::from(body)),
-                _ => bail!("the server requires another authentication than a password or a certificate"),
-            }
-        }
-    }
-
     /// Runs statements in one transaction, and returns the rows of all of them.
     pub(crate) async fn query(&mut self, sql: &str) -> anyhow::Result<Vec<TextRow>> {
         let started = Instant::now();
@@ -297,6 +185,14 @@ impl Connection {
         self.parse_tree.take().context("PostgreSQL has sent no parse tree")
     }
 
+    /// Flushes the WAL, and returns a position that covers all visible commits. A client that asks for the
+    /// position afterwards gets a later one.
+    pub(crate) async fn flushed_position(&mut self) -> anyhow::Result<String> {
+        // On Aurora, the result of this statement can be unrelated to the WAL.
+        self.query(FLUSH_SQL).await?;
+        self.query_text("select pg_current_wal_lsn() - 1").await?.context("the position is missing")
+    }
+
     /// Makes all further reads return the present state.
     pub async fn begin_snapshot(&mut self) -> anyhow::Result<()> {
         self.query("begin isolation level repeatable read read only; select; savepoint snapshot")
@@ -336,6 +232,7 @@ impl Connection {
                             .get_or_insert_with(|| String::from_utf8_lossy(tree.value_bytes()).into_owned());
                     }
                 }
+                Ok(Received::Message(Message::BackendKeyData(body))) => self.process_id = body.process_id(),
                 Ok(Received::CopyBoth) => return result,
                 Ok(Received::Message(_)) => {}
                 // After a fatal error, the server closes the connection.
@@ -402,30 +299,4 @@ impl Connection {
         self.skipped_bytes = bytes;
         Ok(Some(received))
     }
-}
-
-async fn open_socket(address: &Address) -> anyhow::Result<Box<dyn Socket>> {
-    let host = address.get("host");
-    let port: u16 = address.get("port").parse().context("the port must be 1 to 65535")?;
-    if host.starts_with('/') {
-        return Ok(Box::new(connect_unix(format!("{host}/.s.PGSQL.{port}").as_ref()).await?));
-    }
-    let mut socket = TcpStream::connect((host, port)).await?;
-    socket.set_nodelay(true)?;
-    let keepalive =
-        socket2::TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
-    socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-    let mode = address.get("sslmode");
-    if mode != "disable" {
-        let mut request = BytesMut::new();
-        frontend::ssl_request(&mut request);
-        socket.write_all(&request).await?;
-        if socket.read_u8().await? == b'S' {
-            let connector = tokio_rustls::TlsConnector::from(address.tls_config()?);
-            return Ok(Box::new(connector.connect(host.to_owned().try_into()?, socket).await?));
-        }
-        let is_optional = matches!(mode, "allow" | "prefer") && address.get("sslrootcert") != "system";
-        ensure!(is_optional, "the server offers no TLS, and the URL requires it");
-    }
-    Ok(Box::new(socket))
 }

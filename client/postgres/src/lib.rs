@@ -16,7 +16,7 @@
 //! reader        pages of rows, and rows by key
 //! table         the columns, the indexes and the joins in the catalog; `values` and `keys` convert them
 //! dependency    the keys that a change of a joined table affects
-//! connection    the wire protocol; `address` has the URL, the password and TLS
+//! connection    the wire protocol; `address` has the URL and the password, `tls` the certificates
 //! pool          the connections that the tables share
 //! ```
 
@@ -39,9 +39,11 @@ mod runner;
 mod session;
 mod stream;
 mod table;
+mod tls;
 mod values;
 mod worker;
 
+pub use address::complete_url;
 pub use collections::{
     SOURCE_ANNOTATION, create_collection, find_collection, is_copy_of, schema_change, stored_name,
 };

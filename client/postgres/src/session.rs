@@ -18,8 +18,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::changes::TableQueue;
-use crate::comparison::FLUSH_SQL;
-use crate::connection::{Connection, has_sqlstate};
+use crate::connection::{Connection, FLUSH_SQL, has_sqlstate};
 use crate::pool::{OtherServer, Pool};
 use crate::publication::Publication;
 use crate::stream::ChangeStream;

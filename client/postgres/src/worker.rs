@@ -21,9 +21,8 @@ use tokio::sync::{Mutex, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::changes::{Changes, Lookup, TableQueue};
-use crate::comparison::FLUSH_SQL;
 use crate::connection::{
-    Connection, DATA_EXCEPTION, LOCK_PAUSE_MAX, LOCK_WAIT_MAX, has_sqlstate, waits_for_lock,
+    Connection, DATA_EXCEPTION, FLUSH_SQL, LOCK_PAUSE_MAX, LOCK_WAIT_MAX, has_sqlstate, waits_for_lock,
 };
 use crate::keys::KeyFilter;
 use crate::mirror::Mirror;

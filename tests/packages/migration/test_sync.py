@@ -406,7 +406,7 @@ def test_other_records_are_overwritten_only_on_request(sync):
     assert "--overwrite" in sync.command(sync.url, "--table=t", succeeds=False)
     sync.start("--overwrite")
     sync.apply("delete from t where id = 1")
-    sync.db.undo("t")
+    sync.db.undo("t", next(event.undo for event in sync.db.history("t").events if event.is_step))
     sync.assert_equal()
     sync.db.delete_collection("t")
     sync.db.create_collection("t").upsert([{"key": "precious"}])
@@ -431,7 +431,7 @@ def test_printed_statements_suffice_with_a_password_and_tls(tmp_path):
         for wrong, message in [
             (url, "a password is required"),
             (url.replace("app@", "app:s3cret@"), "must not contain a password"),
-            (url.replace("localhost", "127.0.0.1"), "not valid for name"),
+            (url.replace("localhost", "127.0.0.1"), "NotValidForName"),
             (url.partition("&")[0], "invalid peer certificate"),
         ]:
             output = sync.command(wrong, "--table=shop.t", succeeds=False)

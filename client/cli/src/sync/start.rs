@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_client::{Client, CollectionChange, ErrorKind};
 use flotilla_postgres::{
-    Connection, Publication, Runner, SOURCE_ANNOTATION, Table, create_collection, find_schema, find_sync,
-    is_copy_of, schema_change, stored_name,
+    Connection, Publication, Runner, SOURCE_ANNOTATION, Table, complete_url, create_collection, find_schema,
+    find_sync, is_copy_of, schema_change, stored_name,
 };
 use flotilla_proto::syncs::{SYNC_NAME_BYTES_MAX, check_slot_name};
 use flotilla_proto::v1;
@@ -37,6 +37,8 @@ impl SyncStartArgs {
             "--collection requires a single --table"
         );
         let source = self.source.clone().unwrap_or_default();
+        // The server lacks the variables of this command.
+        let source = if self.store { complete_url(&source)? } else { source };
         let mut connection = Connection::open(&source).await?;
         let mut tables = Vec::new();
         let mut options = Vec::new();
@@ -56,6 +58,9 @@ impl SyncStartArgs {
         let name = sync.name.clone();
         let publication = Publication::new(&name, &spec);
         let mut warnings = publication.check_server(&mut connection).await?;
+        if publication.is_needed {
+            Connection::open_for_replication(&spec.source).await?;
+        }
         for (table, options) in tables.iter().zip(&options) {
             // A sync that exists must be able to continue. It rejects the rows with a repeated key.
             if !sync.spec.as_ref().is_some_and(|spec| spec.tables.contains(options)) {
@@ -192,12 +197,14 @@ impl SyncStartArgs {
             ..Default::default()
         });
         ensure!(self.store || !spec.stored, "the server runs sync `{name}`: pass --store to change it");
+        let is_same_source =
+            spec.source == source || complete_url(&spec.source).is_ok_and(|url| url == source);
         ensure!(
-            spec.source == source || self.name.is_some(),
+            is_same_source || self.name.is_some(),
             "sync `{name}` follows {}: pass --name {name} to change its address, or another --collection",
             spec.source
         );
-        if spec.source != source {
+        if !is_same_source {
             eprintln!(
                 "warning: if {} is another database, run there:\n  SELECT pg_drop_replication_slot('{}');",
                 spec.source, spec.slot

@@ -11,7 +11,7 @@ use itertools::Itertools as _;
 use tokio::time::{Instant, sleep};
 
 use super::{QUIET_INTERVAL, Worker};
-use crate::comparison::{Comparison, DifferenceKind, FLUSH_SQL};
+use crate::comparison::{Comparison, DifferenceKind};
 use crate::session::{LongTask, REPORT_INTERVAL};
 
 impl Worker<'_> {
@@ -188,7 +188,7 @@ impl Worker<'_> {
         let pool = &self.session.pool;
         let position =
             match pool.query_text("select pg_last_wal_replay_lsn() where pg_is_in_recovery()").await? {
-                None => pool.query_text(FLUSH_SQL).await?,
+                None => Some(pool.run(async |connection| connection.flushed_position().await).await?),
                 replayed => replayed,
             };
         Ok(position.as_deref().and_then(parse_lsn).unwrap_or(0))
