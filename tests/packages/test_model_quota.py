@@ -1,4 +1,4 @@
-"""Each kind of write finishes under the quota of a provider, shows its pauses, and pays once for each text."""
+"""Each kind of write finishes under the quota of a provider, shows its pauses, and pays once."""
 
 import json
 import runpy

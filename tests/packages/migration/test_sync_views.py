@@ -201,13 +201,13 @@ def test_view_has_the_distances_and_the_fields_of_its_tables(sync):
 
 def test_position_waits_for_a_document_that_has_left_its_lookup(embedding_sync):
     endpoint, sync = embedding_sync
-    sync.sql("delete from products where id in (8, 12)")
+    sync.sql("delete from products where id in (8, 12); insert into brands values (5, 1, 'not yet embedded')")
     sync.store("--table=t", "--embed=name", "--model=m")
     sync.assert_equal()
     endpoint.fault = "slow"
     calls = endpoint.requests
     with psycopg.connect(sync.url) as connection:
-        connection.execute("lock table products; update products set brand_id = 2 where id = 4")
+        connection.execute("lock table products; update products set brand_id = 5 where id = 4")
         sync.sql("update brands set name = 'renamed' where id = 1")
         position = present_position(sync)
         wait_until(lambda: sync.status()["lag_ms"] > 300, "the lookup for the brand waits")
