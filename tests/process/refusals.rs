@@ -231,15 +231,18 @@ async fn removed_node_stops_with_one_sentence() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn running_read_replica_stops_after_its_removal() {
-    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();
-    let removed = cluster.node(1).id().to_string();
+async fn running_node_and_read_replica_stop_after_their_removal() {
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(2, 1, 1)).await.unwrap();
     let router = cluster.router(0).url();
-    let finished = finish(&["ctl", "remove", &removed, "--to", &router]);
-    assert_eq!(finished.code, Some(0), "{finished:?}");
-    eventually("the read replica exits", NOTICE_TIMEOUT, async || cluster.has_exited(1).then_some(()))
-        .await
-        .unwrap();
-    let log = cluster.node(1).log();
-    assert!(log.contains("its next start joins as a new node"), "{log}");
+    for index in [1, 2] {
+        let finished = finish(&["ctl", "remove", &cluster.node(index).id().to_string(), "--to", &router]);
+        assert_eq!(finished.code, Some(0), "{finished:?}");
+    }
+    for index in [1, 2] {
+        let has_exited = async || cluster.has_exited(index).then_some(());
+        eventually("the removed node exits", 3 * NOTICE_TIMEOUT, has_exited).await.unwrap();
+        let log = cluster.node(index).log();
+        assert!(log.contains("its next start joins as a new node"), "{log}");
+    }
+    assert!(!cluster.has_exited(0));
 }

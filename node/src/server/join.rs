@@ -10,7 +10,7 @@ use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
 use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
-use flotilla_model::placement::{Node, NodeKind, PlacementMap};
+use flotilla_model::placement::{Node, PlacementMap};
 use flotilla_model::ring::HASH_VERSION;
 use flotilla_proto::access::{Rights, older_peer};
 use flotilla_proto::api_error::{self, ApiError};
@@ -35,8 +35,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval at which a node checks whether it was paused.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a message from the meta group after which a read replica asks whether it is still a member.
-const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Time without a leader of the meta group after which a node asks whether it is still a member.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Interval at which the only member of a cluster checks the cluster of its seeds.
 const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of different reasons that a joining node logs.
@@ -330,11 +330,10 @@ pub(super) async fn announce(
                 is_rejected = false;
                 let mut maps = meta.watch();
                 let id = member.id;
-                // Healing removes a silent read replica, which then receives no further map.
-                let is_read_replica = member.role == NodeKind::Replica;
+                // A removed node receives no further map.
                 tokio::select! {
                     _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()) => {}
-                    () = wait_for_silent_leader(&meta), if is_read_replica => continue,
+                    () = wait_for_silent_leader(&meta) => continue,
                 }
                 registry.mark_map_current();
                 tokio::select! {
@@ -343,7 +342,7 @@ pub(super) async fn announce(
                     }
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
-                    () = wait_for_silent_leader(&meta), if is_read_replica => {}
+                    () = wait_for_silent_leader(&meta) => {}
                     () = check_seeds(&meta, &seeds, &member, membership, boot, &peers, &join_rejection) => {}
                 }
             }
@@ -421,10 +420,11 @@ async fn wait_for_pause() {
 
 /// Waits until no leader of the meta group has reached this node for [`LEADER_SILENCE_MAX`].
 async fn wait_for_silent_leader(meta: &MetaGroup) {
-    loop {
+    let mut reached_at = clock::now();
+    while reached_at.elapsed() < LEADER_SILENCE_MAX {
         clock::sleep(PAUSE_CHECK_INTERVAL).await;
-        if meta.group().time_since_leader().is_none_or(|time| time >= LEADER_SILENCE_MAX) {
-            return;
+        if !meta.group().lacks_leader() {
+            reached_at = clock::now();
         }
     }
 }

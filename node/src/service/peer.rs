@@ -58,7 +58,10 @@ impl PeerService {
         node.state = NodeState::Active;
         let map = self.node.meta.map();
         check_former_process(&map, &self.node.peers, &node, request.boot).await?;
-        check_ordinal(&map, &self.node.peers, &node).await?;
+        // A removed node must learn of its removal, also if it has a successor.
+        if !self.node.meta.read_catalogue(|catalogue| catalogue.is_removed(node.id)) {
+            check_ordinal(&map, &self.node.peers, &node).await?;
+        }
         // The meta group may need this address to elect a leader, which then stores it.
         self.node.peers.use_announced_address(&self.node.meta.map(), &node);
         // Until the first node is in the map, a new node would get the first node's id.
