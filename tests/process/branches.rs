@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_tests::api;
-use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
@@ -119,7 +118,8 @@ async fn mistakes_are_undone_after_a_kill() {
             (&json!("delete_matching"), &json!(600))
         );
 
-        database.assert_fails("undo docs", "600 added, 10 changed, 10 removed");
+        database.assert_fails("undo docs --yes", "would also take back other calls (upsert)");
+        database.assert_fails(&undo, "600 added, 10 changed, 10 removed");
         database.ok(&format!("{undo} --filter n<100 --yes"));
         assert_eq!(database.count("docs").await, 510);
         let redo = database.destroy(&format!("{undo} --yes"));
@@ -179,7 +179,9 @@ async fn branch_is_independent_also_in_a_copied_folder() {
     database.ok(&format!("{undo} --yes"));
     assert_eq!(database.count("docs").await, 1_000);
     database.ok("collections rename again kept");
-    database.ok("collections delete docs --permanent --yes");
+    database.assert_fails("collections delete docs --permanent --yes", "would remain in `kept`");
+    database.ok("collections delete docs --yes");
+    database.ok("collections compact --wait");
     database.assert_fails("undo docs --yes", "does not exist");
 
     let Database { server, dir } = database;
@@ -200,16 +202,13 @@ async fn erasure_ends_the_history_and_names_the_holders() {
     database.ok("collections delete deleted --yes");
     let undo = database.destroy("delete --collection docs --filter n=8 --yes");
     database.ok(&format!("{undo} --yes"));
-    let Finished { stderr, .. } = database.ok("delete --collection docs --key 7 --permanent");
-    assert!(
-        stderr.contains("`docs@release` still") && stderr.contains("`try` still") && !stderr.contains("undo"),
-        "{stderr}"
-    );
-    database.assert_fails(&undo, "its oldest moment is");
+    database.assert_fails("delete --collection docs --key 7 --permanent", "remain in `docs@release`, `try`");
+    database.ok("delete --collection docs --key 7");
     database.assert_fails("collections compact docs --wait", "remain in `docs@release`, `try`");
     database.ok("collections delete docs@release --yes");
     database.ok("delete --collection try --key 7");
     database.ok("collections compact docs --wait");
+    database.assert_fails(&undo, "its oldest moment is");
     assert_eq!(files_containing(database.server.data(), "first-7-end"), [] as [&Path; 0]);
     assert_eq!((database.count("docs").await, database.count("try").await), (999, 999));
 }
@@ -334,26 +333,4 @@ async fn rename_leaves_a_deleted_collection_its_name() {
     database.ok("undo docs --yes");
     assert_eq!(database.count("docs").await, 1_000);
     assert_eq!(database.json("history other")["events"], json!([]));
-}
-
-/// The unavailable node is no voter of the branch, so its return restores no quorum.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[should_panic(expected = "timeout after 15s: try")]
-#[ignore = "slow"]
-async fn known_fault_branch_without_one_node_survives_the_loss_of_another() {
-    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
-    let client = cluster.client().await.unwrap();
-    let spec = Some(api::collection("docs", DIMS as u32, Vec::new()));
-    client.create(v1::CreateCollectionRequest { spec, exist_ok: false }).await.unwrap();
-    cluster.wait_until_caught_up("docs").await.unwrap();
-    cluster.kill9(2);
-    let request = v1::BranchRequest { source: "docs".into(), name: "try".into() };
-    eventually("the branch exists", TIMEOUT, async || client.branch(request.clone()).await.ok())
-        .await
-        .unwrap();
-    cluster.kill9(1);
-    cluster.restart(2).await.unwrap();
-    for (name, timeout) in [("docs", TIMEOUT), ("try", Duration::from_secs(15))] {
-        eventually(name, timeout, async || client.count_matching(name, None).await.ok()).await.unwrap();
-    }
 }

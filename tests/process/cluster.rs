@@ -8,6 +8,7 @@
 //! The clients do not retry. Tests of operations that must not interrupt the service therefore require that
 //! no call fails.
 
+mod absent_voters;
 mod backups;
 mod closed;
 mod crash;

@@ -1,14 +1,14 @@
 //! The leader's part of templates and of the deletion of tenants: it proposes the steps of a
 //! [`BulkChange`](crate::catalogue::bulk_change::BulkChange).
 
-use flotilla_model::ids::{Epoch, KeyRule, NodeId};
+use flotilla_model::ids::{Epoch, KeyRule};
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_model::template::INCOMPLETE_ANNOTATION;
 use flotilla_proto::api_error::ApiError;
 
 use crate::MetaGroup;
-use crate::catalogue::replica_placement::replica_count;
+use crate::catalogue::replica_placement::with_absent_voters;
 use crate::catalogue::{Change, Owner};
 
 impl MetaGroup {
@@ -19,26 +19,11 @@ impl MetaGroup {
         spec: CollectionSpec,
         owner: Option<Owner>,
     ) -> Result<Epoch, ApiError> {
-        let alive = self.nodes_for_first_write(spec.replication_factor)?;
+        // A write must not wait for a silent node.
+        let alive = with_absent_voters(&self.map(), &self.reachable_nodes(), spec.replication_factor)
+            .ok_or_else(|| ApiError::Unavailable("too few nodes answer for a new collection".to_owned()))?;
         let id = KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
         self.change_map(Change::CreateFromTemplate { id, name: spec.name, alive, owner }).await
-    }
-
-    /// Returns the nodes that can receive the replicas. A write must neither wait for a silent node nor get
-    /// fewer replicas, so silent nodes fill the gap as long as they are a minority.
-    fn nodes_for_first_write(&self, replication_factor: u32) -> Result<Vec<NodeId>, ApiError> {
-        let map = self.map();
-        let reachable = self.reachable_nodes();
-        let available = map.nodes.iter().filter(|node| node.accepts_replicas()).map(|node| node.id);
-        let (mut nodes, silent): (Vec<_>, Vec<_>) = available.partition(|node| reachable.contains(node));
-        let replicas = replica_count(replication_factor, nodes.len() + silent.len()) as usize;
-        if !silent.is_empty() && nodes.len() <= replicas / 2 {
-            let reason =
-                format!("a new collection has {replicas} replicas, but {} nodes answer", nodes.len());
-            return Err(ApiError::Unavailable(reason));
-        }
-        nodes.extend(silent.into_iter().take(replicas.saturating_sub(nodes.len())));
-        Ok(nodes)
     }
 
     /// Makes a change of many collections, and waits for its last step.

@@ -61,7 +61,7 @@ pub enum Change {
         id: CollectionId,
         /// Schema. With the replication factor 0, the number of replicas follows the size of the cluster.
         spec: CollectionSpec,
-        /// Reachable nodes; only these receive replicas.
+        /// Only these nodes receive replicas.
         alive: Vec<NodeId>,
         /// The tenant that owns it, if any.
         owner: Option<Owner>,
@@ -131,7 +131,7 @@ pub enum Change {
         name: String,
         /// New total number of partitions.
         partitions: u32,
-        /// Reachable nodes; only these receive replicas.
+        /// Only these nodes receive replicas.
         alive: Vec<NodeId>,
         /// With strategy `range`: keys at which to split ranges first.
         splits: Vec<flotilla_model::record::Key>,

@@ -284,6 +284,8 @@ impl MetaGroup {
     ) -> Result<CollectionPlacement, ApiError> {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
+        let alive = replica_placement::with_absent_voters(&self.map(), &alive, spec.replication_factor)
+            .unwrap_or(alive);
         let id = flotilla_model::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
         use_current_text_rules(&mut spec.fields);
         self.change_collection(Change::Create { id, spec, alive, owner }).await

@@ -10,6 +10,9 @@
 //! never takes the last node that a drained one can move to. The number decreases only for a collection with
 //! a fixed replication factor.
 //!
+//! If only a silent node can take the last replica, it gets the vote at once, and the data when it returns.
+//! Two voters would both be needed, also after its return.
+//!
 //! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_model::limits::REPLICATION_FACTOR_DEFAULT
 
 use std::collections::BTreeSet;
@@ -17,7 +20,7 @@ use std::collections::BTreeSet;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::{Node, NodeKind, Partition, PlacementMap};
 
-use super::catalogue::moves::{Move, MoveKind, MoveState, PlannedMove};
+use super::catalogue::moves::{ABSENT_VOTER_REASON, Move, MoveKind, MoveState, PlannedMove};
 use super::catalogue::replica_placement;
 use super::plan::PlanInput;
 
@@ -73,9 +76,12 @@ pub fn missing_replicas(
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
     let nodes = input.available_nodes(map);
+    let absent = map.nodes.iter().find(|node| node.accepts_replicas() && !input.alive.contains(&node.id));
     let growing = map.partitions_where(|partition, factor| {
         let wanted = replica_placement::full_replica_count(factor);
-        partition.replicas.len() < wanted && wanted <= nodes.len()
+        // The others must have a quorum without the absent voter.
+        partition.replicas.len() < wanted
+            && wanted <= nodes.len() + usize::from(absent.is_some() && wanted > 2)
     });
     let mut growing = growing.filter(|(_, partition)| can_change(partition, input, moving)).peekable();
     if growing.peek().is_none() {
@@ -86,18 +92,28 @@ pub fn missing_replicas(
     let mut loads = replica_placement::loads(map);
     for (collection, partition) in growing.take(additions_max) {
         let mut replicas = partition.replicas.clone();
-        while replicas.len() < replica_placement::full_replica_count(collection.spec.replication_factor)
+        let wanted = replica_placement::full_replica_count(collection.spec.replication_factor);
+        let addition = |node, bytes, reason: &str| PlannedMove {
+            collection: collection.id,
+            kind: MoveKind::Replica { partition: partition.id, add: Some(node), remove: None },
+            bytes,
+            reason: reason.to_owned(),
+        };
+        if let Some(absent) = absent
+            && replicas.len() + 1 == wanted
+            && replicas.iter().all(|node| input.alive.contains(node))
+            && nodes.iter().all(|node| replicas.contains(&node.id))
+            && moves.len() < additions_max
+        {
+            moves.push(addition(absent.id, 0, ABSENT_VOTER_REASON));
+        }
+        while replicas.len() < wanted
             && moves.len() < additions_max
             && let Some(node) = replica_placement::best_node(map, &nodes, &replicas, &loads)
         {
             replicas.push(node);
             loads.entry(node).or_default().replicas += 1.0;
-            moves.push(PlannedMove {
-                collection: collection.id,
-                kind: MoveKind::Replica { partition: partition.id, add: Some(node), remove: None },
-                bytes: input.bytes.get(&partition.id).copied().unwrap_or(0),
-                reason: "replicate".to_owned(),
-            });
+            moves.push(addition(node, input.bytes.get(&partition.id).copied().unwrap_or(0), "replicate"));
         }
     }
     moves
@@ -127,7 +143,7 @@ pub fn impossible_moves<'a>(
             return m.planned.reason == SURPLUS_REASON
                 && others.filter(|node| Some(**node) != remove).any(|node| is_lost(*node));
         };
-        let is_lost = is_lost(node);
+        let is_lost = is_lost(node) && m.planned.reason != ABSENT_VOTER_REASON;
         if let Some(source) = remove {
             // The cluster plans its own moves again. All others wait for the node, or for the operator.
             let is_own = [BALANCE_REASON, HEAL_REASON].contains(&m.planned.reason.as_str());
@@ -220,6 +236,28 @@ mod tests {
             partition.replicas = [1, 2, 3].map(NodeId).into();
         }
         assert_eq!(additions(&complete, &[]), []);
+    }
+
+    #[test]
+    fn silent_node_gets_the_last_vote_after_the_others_have_their_replicas() {
+        let planned = |nodes, factor, replicas: &[u64], alive: &[u64]| {
+            let mut map = map(nodes, factor);
+            let partition = Partition::new(PartitionId(1), replicas.iter().copied().map(NodeId).collect());
+            map.collections.first_mut().unwrap().partitions = vec![partition];
+            let input =
+                PlanInput { alive: alive.iter().copied().map(NodeId).collect(), ..Default::default() };
+            let added = |planned: PlannedMove| match planned.kind {
+                MoveKind::Replica { add: Some(node), .. } => (node.0, planned.reason == ABSENT_VOTER_REASON),
+                other => panic!("{other:?}"),
+            };
+            missing_replicas(&map, &input, &BTreeSet::new()).into_iter().map(added).collect::<Vec<_>>()
+        };
+        assert_eq!(planned(3, 0, &[1], &[1, 2]), [(2, false)]);
+        assert_eq!(planned(3, 0, &[1, 2], &[1, 2]), [(3, true)]);
+        assert_eq!(planned(4, 0, &[1, 2], &[1, 2, 4]), [(4, false)]);
+        assert_eq!(planned(5, 5, &[1, 2, 3, 4], &[1, 2, 3, 4]), [(5, true)]);
+        assert_eq!(planned(3, 0, &[1], &[1]), []);
+        assert_eq!(planned(2, 2, &[1], &[1]), []);
     }
 
     #[test]

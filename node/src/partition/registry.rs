@@ -195,7 +195,7 @@ impl Registry {
             collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
         let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
         let folder = self.folder_of(id);
-        let is_needed = !self.start_mode(collection, id).voters.is_empty()
+        let is_needed = self.first_voters(collection, id).is_some()
             && self.staging.is_ready(staged)?
             && !fs::exists(&folder).map_err(|error| Fault::io(&folder, &error))?;
         Ok(is_needed.then_some(staged))
@@ -377,21 +377,6 @@ impl Registry {
             specs.insert(collection.id, Arc::downgrade(&spec));
             spec
         })
-    }
-
-    /// The first replicas of a partition create its group together. Later replicas join it and receive its
-    /// data. A move can be the first use of a group. The replica that it removes may already have deleted its
-    /// log, so it creates the group only if no other can.
-    fn start_mode(&self, collection: &CollectionPlacement, id: PartitionId) -> GroupStart {
-        let is_moved = |p: &Partition| {
-            p.change.is_some_and(|change| [change.add, change.remove].contains(&Some(self.node)))
-        };
-        match collection.partition(id) {
-            Some(p) if p.replicas == [self.node] || p.replicas.contains(&self.node) && !is_moved(p) => {
-                GroupStart::create(p.replicas.clone())
-            }
-            _ => GroupStart::default(),
-        }
     }
 
     async fn open(

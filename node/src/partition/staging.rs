@@ -278,7 +278,9 @@ impl Staging {
                 None => self.started_at,
             };
             let partition = map.collection_by_id(collection).and_then(|c| c.partitions.get(ordinal as usize));
-            let is_needed = partition.is_some_and(|partition| partition.replicas.contains(&self.node));
+            // A voter that has not finished its files in time receives a Raft snapshot instead.
+            let is_needed = partition.is_some_and(|partition| partition.replicas.contains(&self.node))
+                && self.is_ready(StagedId { collection, ordinal }).unwrap_or(true);
             if used_at.elapsed() >= if is_fork { FORK_IDLE_MAX } else { IDLE_MAX }
                 && !is_needed
                 && let Err(error) = self.step(StagedId { collection, ordinal }, StagingStep::Discard).await

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_meta::catalogue::Change;
+use flotilla_meta::catalogue::moves::ABSENT_VOTER_REASON;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
@@ -169,7 +170,12 @@ impl MembershipReconciler {
             // Wakes the group and waits for its members, because the next step depends on their responses.
             let _ = group.read_index().await;
         }
-        let step = MembershipStep::decide(partition, group, &members);
+        let step = match MembershipStep::decide(partition, group, &members) {
+            MembershipStep::Wait(_) if !members.is_joint() && self.adds_absent_voter(partition) => {
+                MembershipStep::SetVoters(partition.target_replicas().into_iter().collect())
+            }
+            step => step,
+        };
         let leads_since = self.leader_since(replica.id());
         let is_up_to_date = step == MembershipStep::UpToDate && partition.change.is_none();
         let preferred = partition.replicas.first().filter(|node| **node != group.node());
@@ -195,6 +201,14 @@ impl MembershipReconciler {
             Err(error) => tracing::warn!(partition = replica.id().0, %error, "a membership change failed"),
         }
         is_up_to_date
+    }
+
+    /// Whether the new voter need not catch up first, because the present ones remain a quorum.
+    fn adds_absent_voter(&self, partition: &Partition) -> bool {
+        self.node.meta.read_catalogue(|catalogue| {
+            let running = partition.change.and_then(|change| catalogue.moves.get(change.id));
+            running.is_some_and(|running| running.planned.reason == ABSENT_VOTER_REASON)
+        })
     }
 
     fn leader_since(&self, id: PartitionId) -> clock::Instant {

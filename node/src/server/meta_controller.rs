@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_meta::autoscale::{Autoscaler, ClusterObservation, LoadReport};
-use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind};
+use flotilla_meta::catalogue::moves::{ABSENT_VOTER_REASON, Move, MoveControl, MoveKind};
 use flotilla_meta::catalogue::{Change, scaling};
 use flotilla_meta::demand::Demand;
 use flotilla_meta::plan::PlanInput;
@@ -222,6 +222,7 @@ impl MetaController {
                 } else if !has_space {
                     Some(format!("waits for {} bytes of free disk space on node {node}", m.planned.bytes))
                 } else if self.node.meta.map().node(node).is_some()
+                    && m.planned.reason != ABSENT_VOTER_REASON
                     && node != self.node.peers.node()
                     && !self.node.meta.group().is_responsive(node)
                 {

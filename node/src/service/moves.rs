@@ -9,6 +9,7 @@ mod automatic;
 use std::collections::BTreeMap;
 
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
+use flotilla_meta::catalogue::replica_placement::with_absent_voters;
 use flotilla_meta::catalogue::scaling::voting_replicas;
 use flotilla_meta::catalogue::{Change, Outcome};
 use flotilla_meta::plan;
@@ -166,7 +167,9 @@ impl MovePlanner {
             RequestedGoal::Grow(name, partitions) => {
                 let placement = find_collection(&map, &name)?;
                 check_growth(placement, partitions)?;
-                let alive = plan_input.alive.iter().copied().collect();
+                let alive: Vec<NodeId> = plan_input.alive.iter().copied().collect();
+                let alive =
+                    with_absent_voters(&map, &alive, placement.spec.replication_factor).unwrap_or(alive);
                 let splits = choose_split_keys(&self.node, placement, partitions, &plan_input).await?;
                 let grow = Change::Grow { name, partitions, alive, splits };
                 let grown = if placement.partitions.len() as u32 == partitions {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use flotilla_model::Violation;
 use flotilla_model::history::{format_time, is_hidden, is_label, removed_at_ms, split_moment};
 use flotilla_model::ids::{CollectionId, Epoch, KeyRule, LogIndex, NodeId};
-use flotilla_model::placement::PlacementMap;
+use flotilla_model::placement::{Partition, PlacementMap};
 use flotilla_model::schema::{VectorSlot, check_name};
 use flotilla_model::template::is_template;
 use flotilla_model::tenant::check_collection;
@@ -36,7 +36,7 @@ use crate::nodes::node_client::{CallContext, rpc};
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::scope::current_caller;
 
-/// A replica that needs longer to link its files is left out, and is copied later.
+/// A replica that needs longer to link its files receives a copy later.
 const FORK_TIMEOUT: Duration = Duration::from_secs(20);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of attempts while placements change, or nodes fail.
@@ -243,14 +243,20 @@ struct Fork<'a> {
 }
 
 impl Fork<'_> {
-    /// Returns each replica that the branch can have, with the ordinal of its partition.
+    /// Returns the nodes of a partition of the source that accept a further replica.
+    fn voters(&self, partition: &Partition) -> impl Iterator<Item = NodeId> {
+        let accepts =
+            |node: &NodeId| self.source.map().node(*node).is_some_and(|node| node.accepts_replicas());
+        partition.replicas.iter().copied().filter(accepts)
+    }
+
+    /// Returns each replica that can link its files, with the ordinal of its partition.
     fn candidates(&self) -> Vec<(usize, NodeId)> {
         let down = self.router.monitor.down_nodes();
         let partitions = self.source.partitions.iter().take(self.moment.partitions.len()).enumerate();
         let replicas = partitions
-            .flat_map(|(ordinal, partition)| partition.replicas.iter().map(move |node| (ordinal, *node)));
-        let accepts = |node: NodeId| self.source.map().node(node).is_some_and(|node| node.accepts_replicas());
-        replicas.filter(|(_, node)| accepts(*node) && !down.contains(node)).collect()
+            .flat_map(|(ordinal, partition)| self.voters(partition).map(move |node| (ordinal, node)));
+        replicas.filter(|(_, node)| !down.contains(node)).collect()
     }
 
     fn call(
@@ -326,11 +332,20 @@ impl Fork<'_> {
                 ),
             });
         }
+        for (start, partition) in partitions.iter_mut().zip(&self.source.partitions) {
+            // The other nodes keep their votes, so that their return protects against the loss of a further one.
+            let absent =
+                self.voters(partition).map(|node| node.0).filter(|node| !start.voters.contains(node));
+            let absent: Vec<u64> = absent.collect();
+            if absent.len() < start.voters.len() {
+                start.voters.extend(absent);
+            }
+        }
         let calls = replicas
             .into_iter()
             .map(|replica| self.call(replica, Some(partitions[replica.0].clone()), deadline));
         match run_all(calls.collect()).await.into_iter().find_map(Result::err) {
-            // The next attempt leaves this node out.
+            // In the next attempt, this node is an absent voter.
             Some(status) => Err(CallError::Failed(
                 ApiError::Aborted(format!("a replica of the branch has failed: {}", status.message())).into(),
             )),

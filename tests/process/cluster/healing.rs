@@ -155,7 +155,7 @@ async fn dead_node_is_reported_everywhere() {
     let status = test.command(&["ctl", "status"]).stdout;
     assert!(status.contains(&format!("healing: node {dead} is silent")), "{status}");
     let created = test.command(&["collections", "create", "late", "--vector", "default:4"]);
-    assert!(created.stderr.contains("warning: the collection has 2 of 3 replicas"), "{created:?}");
+    assert!(created.code == Some(0) && !created.stderr.contains("warning"), "{created:?}");
 
     test.cluster.restart(2).await.unwrap();
     test.assert_healthy("3");

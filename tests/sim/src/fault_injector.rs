@@ -167,7 +167,7 @@ impl<'a> FaultInjector<'a> {
         conditions::change(|conditions| *conditions = HostConditions::default());
     }
 
-    /// A branch omits the nodes that are unavailable at its start. With one of two voters in quarantine, it
+    /// A branch omits the nodes that are draining at its start. With one of two voters in quarantine, it
     /// has no quorum for a rebuild. Returns the files that an operator then deletes after temporary errors of
     /// the disk: see `troubleshooting.md`.
     fn markers_without_quorum(&self, index: usize) -> Vec<PathBuf> {

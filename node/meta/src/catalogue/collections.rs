@@ -125,7 +125,7 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Creates `count` partitions and places their replicas on reachable nodes.
+    /// Creates `count` partitions and places their replicas on the nodes in `alive`.
     fn new_partitions(
         &mut self,
         siblings: &[Partition],

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use flotilla_model::history::entry_name;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{NodeKind, NodeState, ReplicaChange, SlotMove};
 use flotilla_model::stored::{closed, message, oneof};
@@ -18,6 +20,15 @@ use super::{Catalogue, ChangeError, Outcome};
 const MOVES_MAX: usize = 10_000;
 /// Number of ended moves to keep.
 const ENDED_MAX: usize = 200;
+
+/// Reason of the moves that give a silent node its vote before it has the data.
+pub const ABSENT_VOTER_REASON: &str = "absent voter";
+
+/// Returns the name of the entry which states that the Raft group of a partition exists. A voter without a
+/// replica must then join the group. If it created one, its empty log could win an election.
+pub fn started_entry(collection: CollectionId, partition: PartitionId) -> String {
+    entry_name(collection, &format!("started/{partition}"))
+}
 
 /// All queued, running and recently ended moves.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -332,9 +343,20 @@ impl Catalogue {
             ended.permille = 1000;
         }
         let collection = ended.planned.collection;
+        if let MoveKind::Replica { partition, .. } = ended.planned.kind
+            && has_succeeded
+            && ended.planned.reason == ABSENT_VOTER_REASON
+        {
+            self.mark_started(collection, partition);
+        }
         self.remove_from_map(id, collection, has_succeeded);
         self.moves.drop_oldest();
         Ok(Outcome::Epoch(self.map.epoch))
+    }
+
+    /// See [`started_entry`].
+    pub(super) fn mark_started(&mut self, collection: CollectionId, partition: PartitionId) {
+        self.map.entries.insert(started_entry(collection, partition), Bytes::from_static(&[1]));
     }
 
     fn remove_from_map(&mut self, id: u64, collection: CollectionId, has_succeeded: bool) {

@@ -18,13 +18,15 @@ use super::{Catalogue, ChangeError, Outcome};
 
 /// The first command set in which a name change leaves the named moments of unrelated collections.
 const STEPS_COMMAND_SET: u32 = 14;
+/// The first command set in which a branch can have voters that lack its files.
+const ABSENT_VOTERS_COMMAND_SET: u32 = 17;
 
 /// The parts of a branch that a restored collection lacks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BranchOrigin {
     /// The collection with the linked files. Its deletion can have removed their objects.
     pub source: CollectionId,
-    /// The nodes with the data of each partition.
+    /// The voters of each partition. A majority has the data, including the first.
     pub replicas: Vec<Vec<NodeId>>,
     /// Entries of the map, by name.
     pub entries: Vec<(String, Bytes)>,
@@ -99,12 +101,15 @@ impl Catalogue {
             return Err(ChangeError::Stale(format!("node {node} does not accept replicas any more: retry")));
         }
         next.restore(restored)?;
+        let mut replicated = Vec::new();
         if let Some(mut branch) = next.map.collections.by_id_mut(id) {
-            branch
-                .partitions
-                .iter_mut()
-                .zip(origin.replicas)
-                .for_each(|(partition, nodes)| partition.replicas = nodes);
+            for (partition, nodes) in branch.partitions.iter_mut().zip(origin.replicas) {
+                replicated.extend((nodes.len() > 1).then_some(partition.id));
+                partition.replicas = nodes;
+            }
+        }
+        if self.command_set >= ABSENT_VOTERS_COMMAND_SET {
+            replicated.into_iter().for_each(|partition| next.mark_started(id, partition));
         }
         next.map.entries.extend(origin.entries);
         *self = next;

@@ -34,6 +34,20 @@ pub fn full_replica_count(replication_factor: u32) -> usize {
     if replication_factor == 0 { REPLICATION_FACTOR_DEFAULT as usize } else { replication_factor as usize }
 }
 
+/// Returns the nodes for the replicas of new partitions. If too few are `reachable`, silent nodes fill the
+/// gap, so that their return protects against the loss of another node. `None` if the reachable nodes would
+/// lack a quorum.
+pub fn with_absent_voters(map: &PlacementMap, reachable: &[NodeId], factor: u32) -> Option<Vec<NodeId>> {
+    let available = map.nodes.iter().filter(|node| node.accepts_replicas()).map(|node| node.id);
+    let (mut nodes, silent): (Vec<_>, Vec<_>) = available.partition(|node| reachable.contains(node));
+    let replicas = replica_count(factor, nodes.len() + silent.len()) as usize;
+    if !silent.is_empty() && nodes.len() <= replicas / 2 {
+        return None;
+    }
+    nodes.extend(silent.into_iter().take(replicas.saturating_sub(nodes.len())));
+    Some(nodes)
+}
+
 /// Checks the new replication factor of an existing collection.
 pub fn check_replication_factor(map: &PlacementMap, factor: u32) -> Result<(), Violation> {
     let nodes = super::scaling::active_shard_nodes(map);
@@ -212,6 +226,19 @@ mod tests {
         assert_eq!([0, 1, 2, 3, 9].map(|nodes| replica_count(0, nodes)), [1, 1, 2, 3, 3]);
         assert_eq!(replica_count(5, 1), 5);
         assert_eq!([0, 1, 5].map(full_replica_count), [3, 1, 5]);
+    }
+
+    #[test]
+    fn silent_nodes_vote_only_if_they_are_needed_and_a_minority() {
+        let chosen = |nodes: u64, reachable: u64, factor| {
+            let nodes = (1..=nodes).map(|id| node(id, "", 1.0)).collect();
+            let reachable: Vec<NodeId> = (1..=reachable).map(NodeId).collect();
+            with_absent_voters(&PlacementMap { nodes, ..Default::default() }, &reachable, factor)
+                .map(|nodes| nodes.len())
+        };
+        assert_eq!([chosen(3, 2, 0), chosen(3, 2, 3), chosen(5, 3, 5)], [3, 3, 5].map(Some));
+        assert_eq!([chosen(4, 3, 0), chosen(3, 2, 1)], [3, 2].map(Some));
+        assert_eq!([chosen(3, 1, 0), chosen(2, 1, 0), chosen(5, 2, 5)], [None; 3]);
     }
 
     #[test]

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_model::ids::PartitionId;
+use flotilla_meta::catalogue::moves::started_entry;
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::limits::SMALL_MAP_COLLECTIONS_MAX;
-use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::placement::{CollectionPlacement, Partition};
 use flotilla_model::tenant::split_qualified_name;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::GroupStart;
@@ -31,6 +32,25 @@ const CUT_PARTITIONS_MAX: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Registry {
+    /// The first replicas of a partition create its group together. Later replicas join it and receive its
+    /// data. A move can be the first use of a group. The replica that it removes may already have deleted its
+    /// log, so it creates the group only if no other can.
+    pub(super) fn first_voters(
+        &self,
+        collection: &CollectionPlacement,
+        id: PartitionId,
+    ) -> Option<Vec<NodeId>> {
+        let Partition { replicas, change, .. } = collection.partition(id)?;
+        let is_moved = change.is_some_and(|change| [change.add, change.remove].contains(&Some(self.node)));
+        (*replicas == [self.node] || replicas.contains(&self.node) && !is_moved).then(|| replicas.clone())
+    }
+
+    /// A voter that was absent at the start of a group joins it like a later replica.
+    pub(super) fn start_mode(&self, collection: &CollectionPlacement, id: PartitionId) -> GroupStart {
+        let is_started = self.applied_map.read().entries.contains_key(&started_entry(collection.id, id));
+        self.first_voters(collection, id).filter(|_| !is_started).map(GroupStart::create).unwrap_or_default()
+    }
+
     /// Applies a placement to a replica without opening it. Returns false if it is open or must open now.
     pub(super) fn keep_closed(
         &self,

@@ -25,7 +25,7 @@ use crate::partition::{ReadTerms, Replica};
 pub struct BranchStart {
     /// The first log index of all partitions.
     pub log_index: LogIndex,
-    /// The nodes that have linked their files.
+    /// The nodes that have linked their files, and then those that receive a copy later.
     pub voters: Vec<NodeId>,
     /// The objects that their files refer to.
     pub objects: BTreeSet<ObjectId>,
