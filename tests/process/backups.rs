@@ -6,6 +6,7 @@ mod crashes;
 pub(crate) mod damaged_files;
 mod pages;
 mod resumed_markers;
+mod second_server;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -174,7 +175,7 @@ async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {
     let config = parent.join(format!("{name}.yaml"));
     std::fs::write(
         &config,
-        format!("storage:\n  seal_rows: 200\nlog:\n  lanes: 1\n  segment_bytes: 1048576\n{settings}"),
+        format!("log:\n  lanes: 1\n  segment_bytes: 1048576\nstorage:\n  seal_rows: 200\n{settings}"),
     )
     .unwrap();
     let server =

@@ -11,6 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use crate::connection::{ATTEMPTS_MAX, Bases, HeldCut, is_transient};
 use crate::lock::{Lock, LockKind};
 use crate::manifest::{Chunk, name_of};
+use crate::ownership::admit;
 use crate::repository::BadObject;
 use crate::{BackupSummary, Connection, Manifest, Repository, TransferProgress};
 
@@ -24,6 +25,8 @@ pub struct CreateOptions {
     pub collections: Vec<String>,
     /// Whether to send the objects that the repository has, too. This replaces damaged ones.
     pub sends_all: bool,
+    /// See [`Manifest::is_requested`].
+    pub is_requested: bool,
 }
 
 impl CreateOptions {
@@ -45,8 +48,8 @@ impl CreateOptions {
 /// A backup of all collections also succeeds if some are not available: check [`BackupSummary::omitted`].
 ///
 /// # Errors
-/// If a collection does not exist, or the server or the store fails. The repository then has no new backup,
-/// but keeps the objects for the next attempt.
+/// If a collection does not exist, the repository belongs to another cluster, or the server or the store
+/// fails. The repository then has no new backup, but keeps the objects for the next attempt.
 pub async fn create(
     server: &Connection,
     repository: &Repository,
@@ -74,10 +77,15 @@ pub(crate) async fn write_backup(
     options: &CreateOptions,
     progress: &TransferProgress,
 ) -> anyhow::Result<BackupSummary> {
+    let predecessors = admit(&cut.server, repository, &cut.cut.cluster).await?;
     let lock = Lock::take(repository, LockKind::Shared).await?;
     lock.hold(async {
-        let mut manifest =
-            Manifest { is_partial: !options.collections.is_empty(), ..cut.describe(None).await? };
+        let mut manifest = Manifest {
+            is_partial: !options.collections.is_empty(),
+            is_requested: options.is_requested,
+            predecessors,
+            ..cut.describe(None).await?
+        };
         let mut stored = StoredObjects::list(repository, options).await?;
         stored.copy_objects(&mut manifest).await;
         manifest.sent_bytes = upload(cut, repository, stored.missing(cut, &manifest), Some(progress)).await?;

@@ -90,7 +90,7 @@ impl BackupJobs {
         let _permit = self.readers.acquire().await;
         let repository = self.open_for_call().await?;
         let server = host.connect().map_err(api_error)?;
-        work.check(&server, &repository, &self.schedule).await.map_err(api_error)?;
+        work.check(&server, &repository).await.map_err(api_error)?;
         if is_dry_run {
             let plan = work.plan(&server, &repository).await.map_err(api_error)?;
             return Ok(v1::StartBackupJobResponse { plan: Some(plan), job: None });

@@ -25,6 +25,7 @@ mod lock;
 mod manifest;
 mod marker_chain;
 mod omission;
+mod ownership;
 mod prune;
 mod redaction;
 mod repository;

@@ -80,7 +80,8 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
     let (scheme, bucket, prefix) = match parse(url)? {
         Location::Folder(path) => {
             if options.may_create {
-                std::fs::create_dir_all(path).with_context(|| format!("cannot create the folder {path}"))?;
+                flotilla_env::fs::make_dir(path.as_ref())
+                    .with_context(|| format!("cannot create the folder {path}"))?;
             }
             let exists = std::path::Path::new(path).is_dir();
             ensure!(exists, "{url} contains no backups: the folder does not exist");

@@ -1,6 +1,7 @@
 //! Manifests of backups and markers, and the objects that they need. A manifest is a protobuf message,
 //! compressed with zstd, so that later versions can add fields.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use anyhow::{Context as _, ensure};
@@ -39,6 +40,13 @@ pub struct Manifest {
     /// For a marker: the id of the cut that its changes refer to. 0 for a backup.
     #[prost(uint64, tag = "5")]
     pub parent: u64,
+    /// For a backup: the clusters whose backups this cluster continues, each with the time of its last state
+    /// before this cluster began, in milliseconds since 1970.
+    #[prost(btree_map = "string, uint64", tag = "6")]
+    pub predecessors: BTreeMap<String, u64>,
+    /// Whether a user has requested the backup. The retention of a schedule then keeps it.
+    #[prost(bool, tag = "7")]
+    pub is_requested: bool,
 }
 
 /// The main facts of a backup.
@@ -52,10 +60,14 @@ pub struct BackupSummary {
     pub time_ms: u64,
     /// Id of the cluster.
     pub cluster: String,
+    /// See [`Manifest::predecessors`].
+    pub predecessors: BTreeMap<String, u64>,
     /// Names of the collections.
     pub collections: Vec<String>,
     /// See [`Manifest::is_partial`].
     pub is_partial: bool,
+    /// See [`Manifest::is_requested`].
+    pub is_requested: bool,
     /// The collections that were not available. `collections` contains those with an earlier state.
     pub omitted: Omissions,
     /// Whether the backup contains the hashes of the API keys.
@@ -187,9 +199,11 @@ impl Manifest {
             id: format!("{}-{:04x}", id_prefix(self.cut.time_ms), self.cut.id as u16),
             cut: self.cut.id,
             cluster: self.cut.cluster.clone(),
+            predecessors: self.predecessors.clone(),
             time_ms: self.cut.time_ms,
             collections: self.cut.collections.iter().map(name_of).map(str::to_owned).collect(),
             is_partial: self.is_partial,
+            is_requested: self.is_requested,
             omitted: Omissions::of(&self.cut),
             has_api_keys: !key_files(&self.cut.server_files).is_empty(),
             records: contents.clone().map(|content| content.records).sum(),

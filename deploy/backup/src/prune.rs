@@ -19,8 +19,8 @@ const MARKER_AGE_MS_MIN: i64 = 3_600_000;
 /// Number of objects that are deleted between two checks of the lock.
 const DELETIONS_AT_ONCE: usize = 1_000;
 
-/// Selects the backups to keep. Backups of selected collections form a separate series for each selection.
-/// The newest backup of each series always stays.
+/// Selects the backups to keep. Each cluster with its predecessors has a separate series, and so does each
+/// selection of collections. The newest backup of each cluster in a series always stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// Number of the newest backups to keep.
@@ -67,13 +67,18 @@ pub struct Deleted {
 impl Retention {
     /// Returns the indexes of the backups to keep, and the cuts of the markers to keep.
     fn select(&self, timeline: &Timeline) -> (BTreeSet<usize>, BTreeSet<u64>) {
-        let mut series: BTreeMap<Option<&[String]>, Vec<usize>> = BTreeMap::new();
+        let owners = timeline.owners();
+        let owner = |n: usize| owners[timeline.backups[n].cluster.as_str()];
+        let mut series: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        let mut newest_of_clusters = BTreeMap::new();
         for (n, backup) in timeline.backups.iter().enumerate().rev() {
-            series.entry(backup.is_partial.then_some(&backup.collections)).or_default().push(n);
+            let selection = backup.is_partial.then_some(&backup.collections);
+            series.entry((owner(n), selection)).or_default().push(n);
+            newest_of_clusters.entry((&backup.cluster, selection)).or_insert(n);
         }
-        let mut backups = BTreeSet::new();
+        let mut backups: BTreeSet<usize> = newest_of_clusters.into_values().collect();
         for newest_first in series.values() {
-            backups.extend(newest_first.iter().take(self.last.max(1)));
+            backups.extend(newest_first.iter().take(self.last));
             // 1970-01-01 was a Thursday.
             for (count, days, shift) in [(self.daily, 1, 0), (self.weekly, 7, 3)] {
                 let mut last_of_periods = newest_first.clone();
@@ -83,11 +88,16 @@ impl Retention {
         }
         let usable =
             timeline.markers.values().filter_map(|marker| Some((marker, *timeline.bases.get(&marker.cut)?)));
-        let times = usable.clone().map(|(marker, _)| marker.time_ms);
-        let newest = times.chain(timeline.backups.iter().map(|backup| backup.time_ms)).max().unwrap_or(0);
-        let since = newest.saturating_sub(u64::try_from(self.markers.as_millis()).unwrap_or(u64::MAX));
+        let times = usable.clone().map(|(marker, base)| (base, marker.time_ms));
+        let mut newest = BTreeMap::<&str, u64>::new();
+        for (n, time_ms) in times.chain(timeline.backups.iter().map(|backup| backup.time_ms).enumerate()) {
+            let newest = newest.entry(owner(n)).or_default();
+            *newest = time_ms.max(*newest);
+        }
+        let span_ms = u64::try_from(self.markers.as_millis()).unwrap_or(u64::MAX);
+        let since = |base: usize| newest[owner(base)].saturating_sub(span_ms);
         let mut markers = BTreeSet::new();
-        for (marker, base) in usable.filter(|(marker, _)| marker.time_ms >= since) {
+        for (marker, base) in usable.filter(|(marker, base)| marker.time_ms >= since(*base)) {
             backups.insert(base);
             let mut cut = marker.cut;
             while cut != timeline.backups[base].cut && markers.insert(cut) {
@@ -98,7 +108,8 @@ impl Retention {
     }
 }
 
-/// Deletes the backups and markers that `retention` does not keep. A dry run only returns their ids.
+/// Deletes the backups and markers that `retention` does not keep. A schedule passes its `cluster`: the backups
+/// of unrelated clusters then stay, and so do the requested ones. A dry run only returns the ids.
 ///
 /// # Errors
 /// If a backup runs for longer than 70 s after the call, or if a manifest cannot be read. Nothing is deleted
@@ -106,14 +117,15 @@ impl Retention {
 pub async fn prune(
     repository: &Repository,
     retention: Retention,
+    cluster: Option<&str>,
     mode: DeletionMode,
 ) -> anyhow::Result<Deleted> {
     if mode == DeletionMode::DryRun {
-        return Ok(plan(repository, retention).await?.0);
+        return Ok(plan(repository, retention, cluster).await?.0);
     }
     let lock = mode.lock(repository).await?;
     lock.hold(async {
-        let (deleted, markers) = plan(repository, retention).await?;
+        let (deleted, markers) = plan(repository, retention, cluster).await?;
         lock.check()?;
         repository.objects.remove(deleted.backups.iter().map(|id| format!("backups/{id}")).collect()).await?;
         let bytes = remove_unused(repository, &lock, &read_intact(repository).await?, &markers).await?;
@@ -123,9 +135,21 @@ pub async fn prune(
 }
 
 /// Returns the backups to delete, and the cuts of the markers to keep.
-async fn plan(repository: &Repository, retention: Retention) -> anyhow::Result<(Deleted, BTreeSet<u64>)> {
+async fn plan(
+    repository: &Repository,
+    retention: Retention,
+    cluster: Option<&str>,
+) -> anyhow::Result<(Deleted, BTreeSet<u64>)> {
     let timeline = read_intact(repository).await?;
-    let (kept, markers) = retention.select(&timeline);
+    let (mut kept, mut markers) = retention.select(&timeline);
+    let owners = timeline.owners();
+    let is_foreign =
+        |n: &usize| cluster.is_some_and(|own| owners[timeline.backups[*n].cluster.as_str()] != own);
+    kept.extend(
+        (0..timeline.backups.len())
+            .filter(|n| is_foreign(n) || cluster.is_some() && timeline.backups[*n].is_requested),
+    );
+    markers.extend(timeline.bases.iter().filter(|(_, base)| is_foreign(base)).map(|(cut, _)| *cut));
     let others = timeline.backups.iter().enumerate().filter(|(n, _)| !kept.contains(n));
     let backups = others.map(|(_, backup)| backup.id.clone()).collect();
     Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
@@ -230,6 +254,16 @@ mod tests {
         assert_eq!(kept(&timeline, Retention { weekly: 3, ..Retention::default() }), [21, 35, 39]);
         timeline.backups[39].is_partial = true;
         assert_eq!(kept(&timeline, Retention::default()), [38, 39], "each selection is a series");
+    }
+
+    #[test]
+    fn backups_of_one_cluster_do_not_displace_those_of_another() {
+        let mut timeline = timeline(&[10, 20, 30, 40, 50], &[(20, 25)]);
+        timeline.backups[2..].iter_mut().for_each(|backup| backup.cluster = "second".into());
+        let retention = Retention { last: 2, ..Retention::default() };
+        assert_eq!(retention.select(&timeline), ([0, 1, 3, 4].into(), [25].into()));
+        timeline.backups[4].predecessors.insert(String::new(), 25);
+        assert_eq!(retention.select(&timeline), ([1, 3, 4].into(), [].into()), "a successor");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A repository: the objects of one cluster's backups.
+//! A repository: the objects of the backups of one cluster and its successors.
 //!
 //! ```text
 //! FORMAT                          format version, and a hash that identifies the key; the only object
@@ -64,8 +64,6 @@ pub struct Repository {
     pub(crate) envelope: Envelope,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) parallelism: usize,
-    /// `None` for a bucket.
-    pub(crate) folder: Option<std::path::PathBuf>,
 }
 
 impl Repository {
@@ -77,8 +75,7 @@ impl Repository {
     /// not match.
     pub async fn open(url: &str, options: RepositoryOptions) -> anyhow::Result<Repository> {
         let (store, prefix) = location::open(url, &options)?;
-        let repository = Repository::in_store(store, prefix, url, options).await?;
-        Ok(Repository { folder: location::folder_of(url).map(Into::into), ..repository })
+        Repository::open_at(store, prefix, url, location::folder_of(url).map(Into::into), options).await
     }
 
     /// Like [`Repository::open`], below `prefix` in any store. `url` is the name in errors.
@@ -88,13 +85,22 @@ impl Repository {
         url: &str,
         options: RepositoryOptions,
     ) -> anyhow::Result<Repository> {
+        Repository::open_at(store, prefix, url, None, options).await
+    }
+
+    async fn open_at(
+        store: Arc<dyn ObjectStore>,
+        prefix: Path,
+        url: &str,
+        folder: Option<std::path::PathBuf>,
+        options: RepositoryOptions,
+    ) -> anyhow::Result<Repository> {
         let url = url.trim_end_matches('/').into();
         let repository = Repository {
-            objects: StoreClient { store, prefix, url, retry_time: options.retry_time },
+            objects: StoreClient { store, prefix, url, folder, retry_time: options.retry_time },
             envelope: Envelope::new(options.key)?,
             throttle: Arc::default(),
             parallelism: options.parallelism.max(1),
-            folder: None,
         };
         repository.throttle.set(options.bytes_per_second);
         repository.check_format(options.may_create).await?;
@@ -150,8 +156,7 @@ impl Repository {
         let sealed = task::spawn_background(move || envelope.seal(&sealed_name, &content)).await??;
         self.objects.put(name, sealed.into()).await?;
         // On Windows, the library syncs only the file, and not its new name.
-        if let Some(mut folder) = self.folder.as_ref().map(|root| root.join(name)) {
-            folder.pop();
+        if let Some(folder) = self.objects.parent_folder(name) {
             task::spawn_cpu(move || flotilla_env::fs::sync_dir(&folder)).await??;
         }
         Ok(())

@@ -169,6 +169,20 @@ fn has_name(collection: &v1::CutCollection, name: &String) -> bool {
     name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
 }
 
+/// Returns the ids that the restores of one state under one name choose from. They also prove later that a
+/// cluster has restored this state.
+pub(crate) fn restored_ids(
+    cut: u64,
+    source: &v1::CutCollection,
+    name: &str,
+    partitions: u32,
+) -> impl Iterator<Item = uuid::Uuid> + use<> {
+    // The restored records have the keys of the source, so the collection needs its rule.
+    let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
+    let first_id = xxh3_128(format!("{cut} {} {name} {partitions}", source.id).as_bytes());
+    (0..IDS_MAX).map(move |n| key_rule.collection_id(uuid::Uuid::from_u128(first_id ^ n)))
+}
+
 /// Decides the name, the partitions and the nodes of a collection.
 fn plan(
     source: &v1::CutCollection,
@@ -208,13 +222,9 @@ fn plan(
     if partitions.is_some() {
         slots = initial_slots(&spec).to_vec();
     }
-    let identity = format!("{} {} {} {}", cut.id, source.id, spec.name, spec.partitions);
-    // The restored records have the keys of the source, so the collection needs its rule.
-    let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
-    let first_id = xxh3_128(identity.as_bytes());
     let existing = map.resolve(&spec.name).map(|collection| collection.id);
     // An earlier result of this restore can be renamed, or in the history.
-    let mut ids = (0..IDS_MAX).map(|n| key_rule.collection_id(uuid::Uuid::from_u128(first_id ^ n)));
+    let mut ids = restored_ids(cut.id, source, &spec.name, spec.partitions);
     let id =
         ids.find(|id| existing.map_or_else(|| map.collection_by_id(*id).is_none(), |other| other == *id));
     let id = id.ok_or_else(|| NameInUse(spec.name.clone()))?;

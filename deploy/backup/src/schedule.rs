@@ -25,6 +25,7 @@ pub use self::metrics::ScheduleMetrics;
 use crate::connection::{HeldCut, is_transient};
 use crate::manifest::id_prefix;
 use crate::marker_chain::whole_server;
+use crate::ownership::{cluster_of, foreign_repository};
 use crate::repository::BadObject;
 use crate::{
     BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Omissions,
@@ -189,9 +190,15 @@ impl Leader<'_> {
         }
     }
 
+    /// Only a requested backup makes a cluster the successor of another one. A restored copy for tests often
+    /// has the settings of the original.
     async fn read_own_timeline(&self) -> anyhow::Result<Timeline> {
-        let timeline = self.metrics.read_timeline(&self.repository).await?;
-        check_same_cluster(&self.server, &self.repository, &timeline).await?;
+        let mut timeline = Timeline::read(&self.repository).await?;
+        if let Some(cluster) = cluster_of(&self.server, &timeline).await? {
+            timeline = timeline.of_cluster(&cluster);
+            anyhow::ensure!(!timeline.backups.is_empty(), foreign_repository(&self.repository));
+        }
+        self.metrics.record_timeline(&timeline);
         Ok(timeline)
     }
 
@@ -247,7 +254,7 @@ impl Leader<'_> {
         let now = id_prefix(clock::unix_millis());
         for id in ids.iter().filter(|id| self.schedule.is_continuous && **id > last.id && **id < now) {
             let later = self.repository.read_manifest(&format!("backups/{id}")).await;
-            if later.is_ok_and(|later| !later.is_partial) {
+            if later.is_ok_and(|later| !later.is_partial && later.cut.cluster == last.cluster) {
                 return Ok(true);
             }
         }
@@ -276,7 +283,10 @@ impl Leader<'_> {
             self.metrics.fail(&anyhow::Error::new(omissions).context(format!("backup {id} is incomplete")));
         }
         self.metrics.update(|state| state.backup = Some(backup.clone()));
-        if let Err(error) = prune(&self.repository, self.schedule.retention, DeletionMode::Locked).await {
+        let cluster = Some(backup.cluster.as_str());
+        if let Err(error) =
+            prune(&self.repository, self.schedule.retention, cluster, DeletionMode::Locked).await
+        {
             self.metrics.fail(&error.context("cannot delete old backups"));
         }
     }
@@ -298,10 +308,13 @@ impl Leader<'_> {
         })
     }
 
-    /// Finds the backup of the chain that contains `cut`, and sets `has_backup`.
-    fn find_backup<'a>(&'a self, cut: u64, has_backup: &'a AtomicBool) -> BackupWork<'a> {
+    /// Finds the backup of the chain that contains `last`, and sets `has_backup`.
+    fn find_backup<'a>(&'a self, last: &Manifest, has_backup: &'a AtomicBool) -> BackupWork<'a> {
+        let cut = last.cut.id;
+        let cluster = last.cut.cluster.clone();
         self.metrics.count_failure(async move {
-            let timeline = self.metrics.read_timeline(&self.repository).await?;
+            let timeline = Timeline::read(&self.repository).await?.of_cluster(&cluster);
+            self.metrics.record_timeline(&timeline);
             let backup = timeline.bases.get(&cut).map(|index| timeline.backups[*index].clone());
             drop(timeline);
             has_backup.store(backup.is_some(), Ordering::Relaxed);
@@ -330,7 +343,7 @@ impl Leader<'_> {
                 Err(error) => return Err(error),
             },
         };
-        let backup = self.find_backup(last.cut.id, has_backup);
+        let backup = self.find_backup(&last, has_backup);
         Ok((MarkerChain::resume(&self.server, &self.repository, last), backup))
     }
 
@@ -382,26 +395,6 @@ impl Leader<'_> {
             }
         }
     }
-}
-
-/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster
-/// would become the newest state, and its retention would delete the backups that it needs.
-pub(crate) async fn check_same_cluster(
-    server: &Connection,
-    repository: &Repository,
-    timeline: &Timeline,
-) -> anyhow::Result<()> {
-    if let Some(newest) = newest_complete(timeline).or(timeline.backups.last()) {
-        let mut request = whole_server(&newest.omitted);
-        request.page_after = Some(String::new());
-        anyhow::ensure!(
-            HeldCut::take(server, request).await?.cut.cluster == newest.cluster,
-            "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
-             with this cluster; or set another backup.to",
-            repository.url()
-        );
-    }
-    Ok(())
 }
 
 /// The times of a chain never decrease, so one wrong clock affects all later markers.

@@ -29,9 +29,10 @@ const LISTING_BYTES: u64 = 4 << 20;
 pub fn open_segment_store(url: &str, ca: StoreCa) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let options = RepositoryOptions { ca, retry_time: RETRY_TIME, may_create: true, ..Default::default() };
     let (store, prefix) = location::open(url, &options)?;
-    let client = StoreClient { store, prefix, url: url.into(), retry_time: RETRY_TIME };
-    Ok(match location::folder_of(url) {
-        Some(root) => Arc::new(FolderStore { client, root: root.into() }),
+    let folder = location::folder_of(url).map(PathBuf::from);
+    let client = StoreClient { store, prefix, url: url.into(), folder, retry_time: RETRY_TIME };
+    Ok(match client.folder.clone() {
+        Some(root) => Arc::new(FolderStore { client, root }),
         None => Arc::new(client),
     })
 }

@@ -38,6 +38,8 @@ pub(crate) struct StoreClient {
     pub prefix: Path,
     /// Without a final slash.
     pub url: Arc<str>,
+    /// `None` for a bucket.
+    pub folder: Option<std::path::PathBuf>,
     /// Time for all attempts of a small request.
     pub retry_time: Duration,
 }
@@ -92,7 +94,17 @@ impl StoreClient {
         anyhow!("cannot {action} {}/{name}: {reason}", self.url)
     }
 
+    /// Returns the folder that contains an object, or `None` in a bucket.
+    pub fn parent_folder(&self, name: &str) -> Option<std::path::PathBuf> {
+        Some(self.folder.as_ref()?.join(name).parent()?.to_owned())
+    }
+
     pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
+        if let Some(folder) = self.parent_folder(name) {
+            // The library would create a folder that all users can read.
+            let created = tokio::task::spawn_blocking(move || flotilla_env::fs::make_dir(&folder)).await?;
+            created.map_err(|error| anyhow!("cannot write {}/{name}: {error}", self.url))?;
+        }
         let path = self.path(name);
         self.retried("write", name, || {
             self.timed(data.len() as u64, self.store.put(&path, data.clone().into()))

@@ -157,8 +157,10 @@ impl Timeline {
     /// contains `collections`, or if `collections` is empty and no other backup exists.
     ///
     /// # Errors
-    /// If there is none, or if the manifest of a later backup before `time_ms` is damaged.
+    /// If there is none, if the manifest of a later backup before `time_ms` is damaged, or if the backups
+    /// belong to several databases: see [`Timeline::of_cluster`].
     pub fn at(&self, time_ms: u64, collections: &[String]) -> anyhow::Result<RestorePoint> {
+        self.check_one_owner()?;
         let has_complete = self.backups.iter().any(|backup| !backup.is_partial);
         let suitable = self.backups.iter().filter(|backup| match collections {
             _ if !backup.is_partial => true,

@@ -99,7 +99,7 @@ of all collections contains the others and the last stored state of this one, an
         #[command(flatten)]
         source: SourceArgs,
     },
-    /// Deletes all backups that no --keep option selects. The newest backup always stays
+    /// Deletes all backups that no --keep option selects. The newest backup of each cluster always stays
     #[command(after_help = "Examples:
   flotilla backup prune --from file:///var/backups/flotilla --keep-daily 7 --keep-weekly 4 --dry-run")]
     Prune {
@@ -199,7 +199,8 @@ impl BackupAction {
                 let location = destination.location()?;
                 let server = destination.connect(args.timeout).await?;
                 let repository = args.open("--into", location, true).await?;
-                let options = CreateOptions { collections: collection.names(), sends_all: resend };
+                let options =
+                    CreateOptions { collections: collection.names(), sends_all: resend, is_requested: true };
                 let backup = with_progress("backup", async |progress| {
                     flotilla_backup::create(&server, &repository, &options, progress).await
                 })
@@ -227,7 +228,8 @@ impl BackupAction {
                 let [last, daily, weekly] =
                     [keep.keep_last, keep.keep_daily, keep.keep_weekly].map(Option::unwrap_or_default);
                 let retention = Retention { last, daily, weekly, markers };
-                let deleted = flotilla_backup::prune(&source.open().await?, retention, mode.mode()).await?;
+                let deleted =
+                    flotilla_backup::prune(&source.open().await?, retention, None, mode.mode()).await?;
                 mode.print(&source, &deleted)
             }
         }
@@ -238,6 +240,7 @@ fn backup_json(backup: &BackupSummary) -> serde_json::Value {
     json!({
         "id": backup.id,
         "time": time_text(backup.time_ms),
+        "cluster": backup.cluster,
         "collections": backup.collections,
         "is_partial": backup.is_partial,
         "omitted": backup.omitted.0.iter().map(omission_json).collect::<Vec<_>>(),
@@ -266,14 +269,18 @@ fn warn_about_omissions(omissions: &Omissions) {
 
 async fn list(source: &SourceArgs) -> anyhow::Result<()> {
     let timeline = Timeline::read(&source.open().await?).await?;
-    let mut table = Table::new(&[
+    let mut columns = vec![
         ("id", Align::Left, 40),
         ("collections", Align::Left, 24),
         ("records", Align::Right, 20),
         ("size", Align::Right, 12),
         ("sent", Align::Right, 12),
         ("markers until", Align::Left, 30),
-    ]);
+    ];
+    if timeline.backups.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) {
+        columns.push(("cluster", Align::Left, 40));
+    }
+    let mut table = Table::new(&columns);
     let mut documents = Vec::new();
     for (index, backup) in timeline.backups.iter().enumerate() {
         let until = timeline.continued_until(index).map(time_text);
@@ -286,7 +293,8 @@ async fn list(source: &SourceArgs) -> anyhow::Result<()> {
         };
         let sizes = [backup.bytes, backup.sent_bytes].map(size_text);
         let first = [backup.id.clone(), collections, backup.records.to_string()];
-        table.row(first.into_iter().chain(sizes).chain([until.clone().unwrap_or_else(|| "-".to_owned())]));
+        let last = [until.clone().unwrap_or_else(|| "-".to_owned()), backup.cluster.clone()];
+        table.row(first.into_iter().chain(sizes).chain(last));
         let mut document = backup_json(backup);
         document["markers_until"] = json!(until);
         documents.push(document);
@@ -367,8 +375,9 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
 async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyhow::Result<()> {
     let repository = source.open().await?;
     let timeline = Timeline::read(&repository).await?;
-    let newest = timeline.at(u64::MAX, &[]).ok();
-    newest.iter().for_each(|newest| warn_about_unusable_markers(timeline.unusable_markers(newest, u64::MAX)));
+    let own = timeline.of_cluster(timeline.backups.last().map_or("", |last| &last.cluster));
+    let newest = own.at(u64::MAX, &[]).ok();
+    newest.iter().for_each(|newest| warn_about_unusable_markers(own.unusable_markers(newest, u64::MAX)));
     // The newest markers can continue an earlier backup than the newest one. A restore would use them.
     let continued = newest.filter(|newest| id.is_none() && newest.marker_count() > 0);
     let id = id_or_newest(&timeline, id)?;

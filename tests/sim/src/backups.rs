@@ -226,7 +226,7 @@ impl<'a> BackupOperator<'a> {
 
     async fn create(&self) -> anyhow::Result<Arc<PendingRestore>> {
         let options =
-            CreateOptions { collections: self.sources().map(str::to_owned).collect(), sends_all: false };
+            CreateOptions { collections: self.sources().map(str::to_owned).collect(), ..Default::default() };
         let invoked = self.recorder.now();
         let progress = TransferProgress::default();
         let backup = flotilla_backup::create(&self.server, &self.repository, &options, &progress).await?;

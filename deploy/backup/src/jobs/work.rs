@@ -11,10 +11,10 @@ use flotilla_proto::v1::backup_job::Kind;
 
 use super::plan::{omission_warnings, plan_backup, plan_restore, restore_warnings};
 use super::{NAMES_MAX, WARNINGS_MAX};
-use crate::schedule::check_same_cluster;
+use crate::ownership::{admit, cluster_of};
 use crate::{
-    Connection, CreateOptions, Repository, RestoreOptions, RestorePoint, Schedule, Timeline,
-    TransferProgress, create, restore, wait_for_replicas,
+    Connection, CreateOptions, Repository, RestoreOptions, RestorePoint, Timeline, TransferProgress, create,
+    restore, wait_for_replicas,
 };
 
 /// Number of collections that a request can select by name.
@@ -31,7 +31,10 @@ impl JobWork {
         match work.ok_or_else(|| Violation::new("work", "is missing"))? {
             Work::Create(v1::CreateBackupRequest { collections, dry_run }) => {
                 check_max("collections", "names", SELECTED_MAX, collections.len())?;
-                Ok((JobWork::Backup(CreateOptions { collections, ..Default::default() }), dry_run))
+                Ok((
+                    JobWork::Backup(CreateOptions { collections, is_requested: true, ..Default::default() }),
+                    dry_run,
+                ))
             }
             Work::Restore(v1::RestoreBackupRequest { backup, collections, name, dry_run }) => {
                 check_max("collections", "names", SELECTED_MAX, collections.len())?;
@@ -49,20 +52,14 @@ impl JobWork {
     }
 
     /// Finds the errors of the request, so that they fail the call and not the job.
-    pub async fn check(
-        &self,
-        server: &Connection,
-        repository: &Repository,
-        schedule: &Schedule,
-    ) -> anyhow::Result<()> {
+    pub async fn check(&self, server: &Connection, repository: &Repository) -> anyhow::Result<()> {
         let JobWork::Backup(options) = self else { return self.plan(server, repository).await.map(drop) };
         let map = server.short.describe_only(options.collections.clone()).await?;
         if let Some(name) = options.collections.iter().find(|name| map.resolve(name).is_none()) {
             return Err(ApiError::NotFound("collection", name.clone()).into());
         }
-        // After this backup, a schedule would adopt the repository and delete the other cluster's backups.
-        if !schedule.interval.is_zero() {
-            check_same_cluster(server, repository, &Timeline::read(repository).await?).await?;
+        if let Some(cluster) = cluster_of(server, &Timeline::read(repository).await?).await? {
+            admit(server, repository, &cluster).await?;
         }
         Ok(())
     }

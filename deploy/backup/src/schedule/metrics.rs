@@ -13,7 +13,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter};
 
 use super::{RETRY_PAUSE, Schedule, age, newest_complete};
-use crate::{BackupSummary, Repository, Timeline};
+use crate::{BackupSummary, Timeline};
 
 /// The schedule retries within this time, so an older failure has ended.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(120);
@@ -87,14 +87,12 @@ impl ScheduleMetrics {
         self.state.lock().as_mut().map(change);
     }
 
-    /// Reads the timeline, and exports its newest backup and marker.
-    pub(super) async fn read_timeline(&self, repository: &Repository) -> anyhow::Result<Timeline> {
-        let timeline = Timeline::read(repository).await?;
+    /// Exports the newest backup and marker.
+    pub(super) fn record_timeline(&self, timeline: &Timeline) {
         self.update(|state| {
-            state.backup = newest_complete(&timeline).cloned();
+            state.backup = newest_complete(timeline).cloned();
             state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
         });
-        Ok(timeline)
     }
 
     /// Returns `work`, which pauses after an error.

@@ -41,6 +41,9 @@ pub struct RestoreArgs {
     /// Restore the last backup or marker at or before this time, such as 2026-12-21T10:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
+    /// Id of the cluster whose state to restore, if the repository has the backups of several
+    #[arg(long, value_name = "ID", conflicts_with = "backup")]
+    cluster: Option<String>,
     #[command(flatten)]
     collection: CollectionList,
     /// Restore a single collection under this name, without its aliases
@@ -101,7 +104,14 @@ impl RestoreArgs {
     }
 
     async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {
-        let timeline = Timeline::read(repository).await?;
+        let mut timeline = Timeline::read(repository).await?;
+        if let Some(cluster) = &self.cluster {
+            timeline = timeline.of_cluster(cluster);
+            anyhow::ensure!(
+                !timeline.backups.is_empty(),
+                "--cluster: the repository has no backup of `{cluster}`; see `flotilla backup list`"
+            );
+        }
         let at = self.at.unwrap_or(u64::MAX);
         let point = match &self.backup {
             Some(id) => timeline.backup(id)?,
