@@ -17,7 +17,7 @@ RECORDS = [{"key": key, "payload": {"text": text}} for key, text in enumerate(TE
 @pytest.fixture
 def endpoint():
     with ModelEndpoint() as endpoint:
-        endpoint.quota = sum(map(len, TEXTS)) * 0.6
+        endpoint.quota = sum(map(len, TEXTS)) * 0.25
         yield endpoint
 
 
@@ -60,6 +60,7 @@ def test_import(server, endpoint, tmp_path):
 def test_ingest(server, endpoint, tmp_path):
     # After 10 s without progress, the command ends at any other error.
     endpoint.pause_s = 12
+    endpoint.quota *= 3
     (tmp_path / "files").mkdir()
     for key, text in enumerate(TEXTS):
         (tmp_path / "files" / f"{key}.txt").write_text(text)
