@@ -23,7 +23,12 @@ macro_rules! eprintln {
 
 /// Writes an escaped text to standard error.
 pub fn print_error(text: &str) {
-    let _ = io::stderr().write_all(escape(text).as_bytes());
+    if cfg!(test) {
+        // The test harness captures only this macro.
+        std::eprint!("{text}");
+    } else {
+        let _ = io::stderr().write_all(escape(text).as_bytes());
+    }
 }
 
 /// Replaces the control characters, except for tabs and line feeds.

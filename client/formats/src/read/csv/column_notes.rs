@@ -197,9 +197,9 @@ mod tests {
             notes,
             [
                 "column `n` is text, because of `k.A.`; 2 of 3 values are numbers; if this is a missing value, set `--missing \
-                 'k.A.'`",
+                 k.A.`",
                 "column `at` is text, because of `offen`; 2 of 3 values are dates; if this is a missing value, set `--missing \
-                 'offen'`",
+                 offen`",
             ]
         );
         let (record, notes) = import(text, &["k.A.", "offen"]);
