@@ -3,6 +3,7 @@ import { test } from "node:test";
 
 import { FlotillaError } from "flotilla-db";
 
+import { escapeFormula } from "../src/pages/collections/formulas";
 import { ImportJob, type Upsert } from "../src/pages/collections/import/job";
 import { defaultKeyPath, encodeRow, planColumns, readSample } from "../src/pages/collections/import/plan";
 import { describeAmbiguousNumber, detectDialect, readRows } from "../src/pages/collections/import/rows";
@@ -21,6 +22,15 @@ async function firstRecord(content: BlobPart, name?: string): Promise<string> {
   const { plan } = await prepare(content, name);
   return encodeRow(plan.sample.rows[0]!, plan).text;
 }
+
+test("the import restores escaped formulas, and keeps other apostrophes", async () => {
+  const texts = ["=1+1", "'=1", "+49 30", "-5", "'a"];
+  assert.deepEqual(texts.map(escapeFormula), ["'=1+1", "''=1", "'+49 30", "-5", "'a"]);
+  const cells = async (content: string) =>
+    Object.values((await prepare(content)).plan.sample.rows[0]!.fields!);
+  assert.deepEqual(await cells(`key,b,c,d,e\n${texts.map(escapeFormula).join(",")}\n`), texts);
+  assert.deepEqual(await cells(`a,b\n"'=1",'=2\n`), ["=1", "'=2"]);
+});
 
 test("rows and their lines do not depend on the borders of chunks", async () => {
   const file = new File(['\ufeffa,b\r\n1,"x\r\n""😀"","\r\n\r\n2\n3,5"\r\n4,\n5,"open\n6,z'], "rows.csv");
