@@ -4,6 +4,7 @@
 
 pub mod entries;
 mod long_words;
+pub mod times;
 
 use std::collections::BTreeMap;
 

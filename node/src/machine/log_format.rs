@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::command::Command;
 pub(super) use super::legacy::entries::is_unbounded;
 use super::legacy::entries::{COMMAND_VERSION, FIRST_VERSION, decode_entry};
+use super::legacy::times;
 
 const VERSION: u8 = 9;
 
@@ -26,7 +27,9 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
             Some((&VERSION, entry)) => postcard::from_bytes(entry),
-            Some((&version @ FIRST_VERSION..VERSION, entry)) => decode_entry(version, entry),
+            Some((&version @ FIRST_VERSION..VERSION, entry)) => {
+                decode_entry(version, entry).map(times::compare_by_bytes)
+            }
             Some((version, _)) => {
                 return Err(Rejection::Unreadable(format!("unknown command version {version}")));
             }

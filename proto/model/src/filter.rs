@@ -9,7 +9,8 @@
 //! Text compares by bytes, and booleans only for equality. A `datetime` field compares by time and a `uuid`
 //! field by its canonical text, independent of the notation. For `uuid` fields, patterns are
 //! case-insensitive. A datetime without a time covers its whole day, month or year: `equal(f, 2025)` holds
-//! for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]).
+//! for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]). An undeclared field
+//! compares by time if an operand has a date and a time (`instants`).
 //!
 //! `prefix`, `glob`, `match` and `phrase` apply to text values, the last two to their words
 //! ([`crate::fulltext`]). `exists` holds for any value except null; a map counts, an empty list does not.
@@ -27,6 +28,7 @@ mod fingerprint;
 #[doc(hidden)]
 pub mod generator;
 mod glob;
+mod instants;
 mod key_slice;
 mod operand;
 mod predicate;
@@ -205,7 +207,7 @@ impl CompiledFilter {
     /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid
     /// condition.
     pub fn new(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-        compile(filter, spec, FilterPosition { depth: 1, list: None }, &mut 0)
+        compile(filter, spec, FilterPosition { depth: 1, list: None, is_exact: false }, &mut 0)
     }
 
     /// Returns whether a record without vectors matches.
@@ -259,6 +261,8 @@ struct FilterPosition<'a> {
     depth: usize,
     /// The dotted path of the innermost [`Filter::Element`] or [`Filter::ValueAt`] around the condition.
     list: Option<&'a str>,
+    /// Within [`Filter::ValueAt`], the texts of undeclared fields always compare by bytes.
+    is_exact: bool,
 }
 
 fn compile(
@@ -274,7 +278,11 @@ fn compile(
     check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
     position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
     let is_in_large_filter = *nodes > SMALL_FILTER_NODES_MAX;
-    let compiled = compile_condition(filter, spec, position, nodes)?;
+    let mut compiled = compile_condition(filter, spec, position, nodes)?;
+    let is_undeclared = filter.field().is_some_and(|field| !spec.fields.contains_key(field));
+    if is_undeclared && !position.is_exact && filter.field_compared_with_time().is_some() {
+        instants::compare_by_time(&mut compiled);
+    }
     if is_in_large_filter && filter.parts().is_empty() {
         // A condition with many words or a long path takes much more memory than its message.
         *nodes += compiled.weight().saturating_sub(1);
@@ -309,7 +317,8 @@ fn compile_condition(
             position.list.map_or(Ok(()), |list| structure::check_first_name(list, &selector.path))?;
             let field = selector.path.without_brackets();
             check_field(&field, spec)?;
-            let inner = compile(filter, spec, FilterPosition { list: Some(&field), ..deeper }, nodes)?;
+            let within = FilterPosition { list: Some(&field), is_exact: true, ..deeper };
+            let inner = compile(filter, spec, within, nodes)?;
             let condition = StructureCondition::new(&field, StructureTest::ValueAt(selector, inner));
             if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
         }

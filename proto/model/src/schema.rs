@@ -20,7 +20,9 @@ pub use annotations::{
     check_annotation_bytes,
 };
 pub use change::{CollectionChange, VectorSlot, next_name};
-pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
+pub use datetime::{
+    datetime_micros, datetime_period, datetime_text_micros, implausible_millis, sortable_datetime,
+};
 pub use embedding::{Embedding, joined_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};
 use serde::{Deserialize, Serialize};

@@ -275,7 +275,9 @@ impl LazyIndexes {
     fn is_field_indexed(&self, leaf: &FieldCondition) -> bool {
         match leaf.test {
             Predicate::Match { .. } | Predicate::Phrase(_) => self.words.has(&TextField::of(leaf)),
-            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => false,
+            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) | Predicate::ByTime(_) => {
+                false
+            }
             _ => self.values.has(&(leaf.field.clone(), leaf.kind.clone())),
         }
     }
@@ -293,7 +295,9 @@ impl FilterIndex for Chunk {
                 let words = self.lazy_indexes().words(self, &field);
                 words.map_or(Ok(None), |words| words.evaluate(&leaf.test, &field.analyzer))?
             }
-            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => None,
+            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) | Predicate::ByTime(_) => {
+                None
+            }
             _ => {
                 let field = (leaf.field.clone(), leaf.kind.clone());
                 let values =

@@ -177,7 +177,9 @@ impl KeywordTerms {
                     }
                 }
             }
-            Predicate::Exists | Predicate::NoneOf(_) | Predicate::Within(_) => return Ok(false),
+            Predicate::Exists | Predicate::NoneOf(_) | Predicate::ByTime(_) | Predicate::Within(_) => {
+                return Ok(false);
+            }
         }
         Ok(true)
     }

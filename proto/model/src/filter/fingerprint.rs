@@ -37,6 +37,7 @@ impl Predicate {
             Predicate::Prefix(prefix) => prefix.hash(hasher),
             Predicate::Match { words, any } => (words, any).hash(hasher),
             Predicate::Phrase(words) => words.hash(hasher),
+            Predicate::ByTime(test) => test.hash_into(hasher),
             // A comparison of the filters distinguishes these.
             Predicate::Glob(_)
             | Predicate::Exists

@@ -12,7 +12,7 @@ use crate::geo::{self, Region};
 use crate::limits::TEXT_WORDS_MAX;
 use crate::record::{self, PathRoot, Payload, Value};
 use crate::scalar::{GroupKey, Scalar};
-use crate::schema::{FieldType, uuid_of, uuid_text};
+use crate::schema::{FieldType, sortable_datetime, uuid_of, uuid_text};
 
 /// A test for the values of a field, with the declared type of the field.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,6 +61,8 @@ pub enum Predicate {
     Within(Region),
     /// The value passes none of these tests.
     NoneOf(Vec<Predicate>),
+    /// The value passes this test, in the notation of [`sortable_datetime`] if it is such a text.
+    ByTime(Box<Predicate>),
 }
 
 impl Predicate {
@@ -77,6 +79,10 @@ impl Predicate {
                 meter::charge(30);
                 test.matches(value, kind)
             }),
+            Predicate::ByTime(test) => {
+                let time = if let Value::Text(text) = value { sortable_datetime(text) } else { None };
+                test.matches(time.map(Value::Text).as_ref().unwrap_or(value), kind)
+            }
             Predicate::OtherGroup(groups) => {
                 GroupKey::of(value, kind).is_some_and(|key| !groups.contains(&key))
             }
@@ -123,6 +129,7 @@ impl Predicate {
             | Predicate::Range { .. }
             | Predicate::Exists
             | Predicate::NoneOf(_)
+            | Predicate::ByTime(_)
             | Predicate::OtherGroup(_)
             | Predicate::Within(_) => false,
         }

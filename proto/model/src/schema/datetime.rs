@@ -96,10 +96,36 @@ fn is_compact_time(integer: i64) -> bool {
 /// the form `2026/01/31`, or `31.01.2026`, which spreadsheets write in many European countries. Years and
 /// months are not accepted, because other text looks like them, such as postal codes.
 pub fn datetime_text_micros(text: &str) -> Option<i64> {
+    i64::try_from(datetime_text_nanos(text)?.div_euclid(1_000)).ok()
+}
+
+fn datetime_text_nanos(text: &str) -> Option<i128> {
     meter::charge(100 + text.len());
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    let datetime = parse(text).or_else(|| parse(&complete_datetime(text)?))?;
-    i64::try_from(datetime.unix_timestamp_nanos().div_euclid(1_000)).ok()
+    Some(parse(text).or_else(|| parse(&complete_datetime(text)?))?.unix_timestamp_nanos())
+}
+
+/// Returns the notation of a [datetime](datetime_text_micros) that sorts by bytes: in UTC, without the zone,
+/// and without the zeros at its end. Midnight is only a date.
+pub fn sortable_datetime(text: &str) -> Option<String> {
+    let nanos = datetime_text_nanos(text)?;
+    let formatted;
+    let mut utc = match text.as_bytes() {
+        // The clients write this notation.
+        [_, _, _, _, b'-', _, _, _, _, _, b'T', _, _, _, _, _, b':', .., b'0'..=b'9', b'Z'] => {
+            text.trim_suffix('Z')
+        }
+        _ => {
+            let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok()?;
+            let (hour, minute, second, fraction) = time.to_hms_nano();
+            formatted = format!("{}T{hour:02}:{minute:02}:{second:02}.{fraction:09}", time.date());
+            &formatted
+        }
+    };
+    if utc.contains('.') {
+        utc = utc.trim_end_matches('0').trim_suffix('.');
+    }
+    Some(utc.trim_suffix("T00:00:00").to_owned())
 }
 
 /// Parses `2026` or `2026-01` to the start of the year or month.
