@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import datetime
 import operator
 import random
 import subprocess
@@ -28,6 +29,8 @@ UUID = "550e8400-e29b-41d4-a716-446655440000"
 TEXTS = ["", "a", "A", "ab", "a*", "b c", "c b", "é", "\uffff", "😀", "7", "42"]
 INTEGERS = [-(2**63), -1, 0, 1, 2, 2**53, 2**53 + 1, 2**63 - 1]
 FLOATS = [-1.5, -0.0, 0.0, 0.1, 1, 1.0, 2, 2.0**53, 1e300]
+DAY = datetime.datetime(2025, 1, 31, tzinfo=datetime.UTC)
+TIMES = [DAY.replace(day=1), DAY, DAY.replace(microsecond=500_000), DAY.replace(year=1970)]
 # Each column of single values, with these values. They are also the constants of the queries.
 COLUMNS = {
     "n": INTEGERS,
@@ -41,7 +44,8 @@ COLUMNS = {
     "words": TEXTS,
     "flag": [False, True],
     "indexed_flag": [False, True],
-    "at": ["2025", "2025-01-31", "31.01.2025", "2025-01-31T00:00:00Z"],
+    "at": ["2025", "2025-01-31", "31.01.2025", "2025-01-31T00:00:00Z", "2025-01-31 01:00:00.5+01", 0],
+    "time_text": ["2025-01-31", "2025-01-31T00:00:00Z", "2025-01-31T00:00:00.500Z", "2025-01-31 01:00+01"],
     "id": [UUID, UUID.upper(), UUID.replace("-", "")],
     "mixed": ["1", "a", 1, True, [1]],
     "map.n": [0, 1, 2],
@@ -104,6 +108,8 @@ def scans(proxy):
 
 
 def sql_constant(value):
+    if isinstance(value, datetime.datetime):
+        return f"'{value}'::TIMESTAMPTZ"
     return f"'{value!r}'::DOUBLE" if isinstance(value, float) else repr(value).replace("\\uffff", "\uffff")
 
 
@@ -121,6 +127,7 @@ def generate_predicate(rng, keys, depth=0):
         )
     columns = COLUMNS | {
         "key": keys,
+        "at": TIMES,
         "$payload.key": [1, 2],
         "mixed": ["1", '"a"', "a"],
         "member": [0, 1],
@@ -134,7 +141,8 @@ def generate_predicate(rng, keys, depth=0):
         )
     convert = float if name in ("x", "indexed_x") else type(columns[name][0])
     unusual = [float("nan"), float("inf")] if convert is float else []
-    a, b = (convert(rng.choice(columns[name] + unusual)) for _ in range(2))
+    a, b = (rng.choice(columns[name] + unusual) for _ in range(2))
+    a, b = (a, b) if name == "at" else (convert(a), convert(b))
     dtype = pl.UInt64 if name == "large" else pl.Int64 if convert is int else None
     choices = [(f"{sql} {op} {sql_constant(a)}", test(column, a)) for op, test in OPERATORS.items()]
     choices.append((f"{sql_constant(a)} < {sql}", pl.lit(a) < column))
@@ -190,7 +198,9 @@ def test_generated_queries_equal_those_on_an_exported_file(data, proxy, keys):
         ("n IS NULL", pl.col("n").is_null(), {"not": {"exists": {"field": "n"}}}),
         ("key IN (3, 9)", pl.col("key").is_in([3, 9]), {"keys": {"keys": [3, 9]}}),
         ("map.n < 1", pl.col("map").struct["n"] < 1, {"range": {"field": "map.n", "lt": 1}}),
-        ("\"at\" = '2025'", pl.col("at") == "2025", None),
+        (f'"at" > {sql_constant(DAY)}', pl.col("at") > DAY, {"range": {"field": "at", "gt": "2025-01-31T00:00:00Z"}}),
+        ("time_text > '2025-01-31T00:00:00Z'", pl.col("time_text") > "2025-01-31T00:00:00Z", None),
+        (f"id = '{UUID}'", pl.col("id") == UUID, None),
     ],
 )
 def test_server_receives_the_filter(data, proxy, sql, test, received):
@@ -199,6 +209,26 @@ def test_server_receives_the_filter(data, proxy, sql, test, received):
     duckdb.sql(f"SELECT key FROM lazy WHERE {sql}").fetchall()
     data["numbers"].frame.filter(test).collect()
     assert [request.get("filter") for request in scans(proxy)] == [received and {"all": [received]}, received]
+
+
+def test_engines_and_filters_agree_on_datetimes(db):
+    items = db.create_collection("times", fields={"seen": "datetime"})
+    seen = ["2026-03-01T08:00:00Z", "2026-03-01T12:00:00.500Z", "2026-03-01 13:00+01:00", "2026-03-01T12:30+01"]
+    items.upsert({"key": [1, 2, 3, 4], "seen": seen, "free": seen})
+    noon = datetime.datetime(2026, 3, 1, 12, tzinfo=datetime.UTC)
+    connection = duckdb.connect().execute("SET TimeZone = 'UTC'").register("lazy", flotilla_db.duckdb.table(items))
+    query = "SELECT key FROM lazy WHERE seen >= '2026-03-01 12:00:00' ORDER BY key"
+    frame, pandas_frame = flotilla_db.polars.scan(items), items.scan().to_pandas()
+    found = [
+        [key for (key,) in connection.sql(query).fetchall()],
+        frame.filter(pl.col("seen") >= noon).collect()["key"].to_list(),
+        pandas_frame[pandas_frame["seen"] >= noon]["key"].tolist(),
+        [record.key for record in items.scan(F.seen >= noon)],
+        [record.key for record in items.scan(F.free >= noon)],
+    ]
+    assert found == [[2, 3]] * len(found)
+    items.upsert(connection.sql("FROM lazy"))
+    assert [record.payload["seen"] for record in items.scan()] == seen
 
 
 def test_negations_keep_bounds_and_nulls(data):

@@ -172,6 +172,42 @@ def test_edits_of_a_frame_win_over_the_original_values(db):
     assert [record.payload for record in items.scan(Filter.has_vector())] == [{"x": 7}] * 2
 
 
+TIMES = ["2026-03-01T12:00:00Z", "2026-03-01T12:00:00.000Z", "2026-03-01t12:00:00.123456789z", "2016-12-31T23:59:60Z"]
+TIMES += ["2026-03-01 12:00 -0130", "2026/03/01 12:00:05.5+01", "2026-03-01 12:00:00 UTC", "31.01.2026 08:00", "2026-03"]
+TIMES += ["0001-01-01", "9999-12-31T23:59:59.999999Z", "2026", 2026, 1_772_325_000_001, -1, None]
+
+
+@pytest.mark.filterwarnings("ignore:the datetime -1")
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("form", ["arrow", "polars", "pandas", "dicts", "parquet"])
+def test_timestamps_keep_their_notation(db, server, tmp_path, form, is_nested):
+    fields = ["at", "list", "map.at"] if is_nested else ["at"]
+    items = db.create_collection(next(names), fields=dict.fromkeys(fields, "datetime"))
+    payloads = [{"at": at, "list": [at, 0], "map": {"at": at}} if is_nested else {"at": at} for at in TIMES]
+    items.upsert([Record(key, payload) for key, payload in enumerate([*payloads, {}])])
+    before = contents(server, items)
+    table = items.scan().to_arrow()
+    assert table["at"].type == pyarrow.timestamp("us", "UTC")
+    if form == "parquet":
+        file = tmp_path / "f.parquet"
+        assert command(server, "export", "--collection", items.name, "--file", file).returncode == 0
+        assert polars.read_parquet(file).equals(polars.DataFrame(table))
+        items.delete(filter="true")
+        assert command(server, "import", "--collection", items.name, "--records", file).returncode == 0
+    else:
+        items.upsert(table.to_pylist()[:-1] if form == "dicts" else getattr(items.scan(), f"to_{form}")())
+    assert contents(server, items) == before
+
+
+def test_wide_table_is_readable(db):
+    items = db.create_collection(next(names))
+    table = pyarrow.table({"key": [1], **{f"c{n:05}": [n] for n in range(5_000)}})
+    items.upsert(table)
+    assert pyarrow.table(items.scan()) == table
+    items.upsert([Record(2, {f"d{n:05}": n for n in range(12_000)})])
+    assert items.scan().to_arrow().shape == (2, 17_001)
+
+
 def test_own_column_named_score_is_a_field(db):
     items = db.create_collection(next(names))
     items.upsert(pandas.DataFrame({"key": [1], "score": [87], "payload.score": [5]}))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow_array::{
     ArrayRef, BooleanArray, FixedSizeListArray, Float32Array, Float64Array, Int64Array, ListArray, NullArray,
-    StringArray, StructArray, UInt32Array, UInt64Array,
+    StringArray, StructArray, TimestampMicrosecondArray, UInt32Array, UInt64Array,
 };
 use arrow_buffer::{NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Fields};
@@ -16,8 +16,8 @@ use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::payload_reader::{self, InvalidPayload, ValueHead};
 use flotilla_model::record::{FLOAT_INTEGERS_END, PassageVector, Vector};
 
-use crate::json;
 use crate::layout::JSON_METADATA;
+use crate::{json, times};
 
 /// Each map of a list has a cell for all members of its struct, so a small record can need a large batch.
 pub(crate) const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
@@ -54,6 +54,7 @@ enum Values {
     Int(Vec<i64>),
     Unsigned(Vec<u64>),
     Float(Vec<f64>),
+    Time(Vec<i64>),
     Index(Vec<u32>),
     Component(Vec<f32>),
     Text { offsets: Vec<i32>, bytes: Vec<u8>, is_json: bool },
@@ -80,6 +81,7 @@ impl Column {
             DataType::Int64 => Values::Int(Vec::new()),
             DataType::UInt64 => Values::Unsigned(Vec::new()),
             DataType::Float64 => Values::Float(Vec::new()),
+            time @ DataType::Timestamp(..) if *time == times::data_type() => Values::Time(Vec::new()),
             DataType::UInt32 => Values::Index(Vec::new()),
             DataType::Float32 => Values::Component(Vec::new()),
             DataType::Utf8 => {
@@ -121,7 +123,7 @@ impl Column {
         match &mut self.values {
             Values::Null | Values::Struct { .. } => {}
             Values::Bool(values) => values.resize(len, false),
-            Values::Int(values) => values.resize(len, 0),
+            Values::Int(values) | Values::Time(values) => values.resize(len, 0),
             Values::Unsigned(values) => values.resize(len, 0),
             Values::Float(values) => values.resize(len, 0.0),
             Values::Index(values) => values.resize(len, 0),
@@ -198,6 +200,11 @@ impl Column {
             (Values::Float(values), ValueHead::Int(int)) if int.unsigned_abs() <= FLOAT_INTEGERS_END => {
                 progress.is_exact = false;
                 values.push(int as f64);
+            }
+            (Values::Time(values), value) => {
+                let (micros, is_exact) = times::cell(value).ok_or(PushError::OtherType)?;
+                progress.is_exact &= is_exact;
+                values.push(micros);
             }
             (Values::Text { offsets, bytes, .. }, ValueHead::Text(text)) => {
                 bytes.extend_from_slice(text.as_bytes());
@@ -292,6 +299,9 @@ impl Column {
             Values::Int(values) => Arc::new(Int64Array::try_new(values.into(), nulls)?),
             Values::Unsigned(values) => Arc::new(UInt64Array::try_new(values.into(), nulls)?),
             Values::Float(values) => Arc::new(Float64Array::try_new(values.into(), nulls)?),
+            Values::Time(values) => Arc::new(
+                TimestampMicrosecondArray::try_new(values.into(), nulls)?.with_data_type(times::data_type()),
+            ),
             Values::Index(values) => Arc::new(UInt32Array::try_new(values.into(), nulls)?),
             Values::Component(values) => Arc::new(Float32Array::try_new(values.into(), nulls)?),
             Values::Text { offsets, bytes, .. } => {

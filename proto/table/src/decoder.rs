@@ -51,7 +51,7 @@ fn schema_of(message: Message<'_>) -> Result<SchemaRef, String> {
 }
 
 /// Returns the types of the child arrays.
-fn children(data_type: &DataType) -> Vec<&DataType> {
+pub(crate) fn children(data_type: &DataType) -> Vec<&DataType> {
     use DataType::*;
     match data_type {
         List(item)

@@ -18,8 +18,8 @@ pub const PAYLOAD_PREFIX: &str = "$payload.";
 pub const ORIGINAL_PREFIX: &str = "$original.";
 /// The key of the metadata that marks a column of JSON texts.
 pub const JSON_METADATA: &str = "flotilla.json";
-/// Maximum number of columns, with the members of structs.
-pub const COLUMNS_MAX: usize = 4_096;
+/// Maximum number of fields in a table, with the members of structs. It applies to scans and to writes.
+pub const COLUMNS_MAX: usize = 16_384;
 
 const VECTOR: &str = "vector";
 const DEFAULT: &str = "default";

@@ -23,6 +23,7 @@ pub mod scalars;
 mod shape;
 #[cfg(test)]
 mod tests;
+mod times;
 mod vectors;
 mod write_columns;
 

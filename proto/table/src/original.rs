@@ -2,8 +2,9 @@
 
 use flotilla_meter as meter;
 use flotilla_model::record::Value;
+use flotilla_model::schema::datetime_micros;
 
-use crate::json;
+use crate::{json, scalars};
 
 /// Returns the value of the field, or `None` if the record has none. `text` is the original as JSON.
 pub(crate) fn restore(cell: Value, text: &str) -> Result<Option<Value>, String> {
@@ -29,12 +30,19 @@ fn merge(cell: &Value, original: Option<&Value>) -> Value {
             items.iter().zip(0..).map(|(item, position)| merge_item(item, position, originals)).collect(),
         ),
         (Value::Float(float), Some(Value::Int(int))) if *float == *int as f64 => Value::Int(*int),
+        (Value::Text(_), Some(original)) if is_timestamp_of(cell, original) => original.clone(),
         (Value::Text(text), _) => {
             meter::charge(text.len());
             cell.clone()
         }
         _ => cell.clone(),
     }
+}
+
+fn is_timestamp_of(cell: &Value, original: &Value) -> bool {
+    matches!(cell, Value::Text(text) if text.ends_with('Z'))
+        && datetime_micros(original)
+            .is_some_and(|micros| scalars::timestamp(i128::from(micros) * 1_000).as_ref() == Ok(cell))
 }
 
 fn merge_item(item: &Value, position: usize, originals: &[Value]) -> Value {

@@ -9,6 +9,7 @@ use flotilla_model::schema::{CollectionSpec, VectorSpec};
 
 use crate::batch_builder::BatchBuilder;
 use crate::shape::TableShape;
+use crate::times::TimePaths;
 use crate::{decoder, ipc};
 
 /// A page ends with the row that exceeds this size in bytes. The router keeps one page of each partition.
@@ -18,7 +19,7 @@ const PAGE_BYTES: usize = 2 << 20;
 pub struct PageBuilder(Page);
 
 enum Page {
-    Shape(TableShape),
+    Shape(TableShape, TimePaths),
     Batch(BatchBuilder),
 }
 
@@ -29,7 +30,7 @@ impl PageBuilder {
     /// No scan returns such a schema.
     pub fn new(schema: &Bytes, spec: &CollectionSpec) -> Result<PageBuilder, Violation> {
         if schema.is_empty() {
-            return Ok(PageBuilder(Page::Shape(TableShape::default())));
+            return Ok(PageBuilder(Page::Shape(TableShape::default(), TimePaths::of(spec))));
         }
         Ok(PageBuilder(Page::Batch(BatchBuilder::new(decoder::read_schema(schema)?, spec)?)))
     }
@@ -37,7 +38,7 @@ impl PageBuilder {
     /// Returns the number of finished rows.
     pub fn rows(&self) -> usize {
         match &self.0 {
-            Page::Shape(shape) => shape.rows as usize,
+            Page::Shape(shape, _) => shape.rows as usize,
             Page::Batch(batch) => batch.rows,
         }
     }
@@ -45,7 +46,7 @@ impl PageBuilder {
     /// Whether the page is large enough.
     pub fn is_full(&self) -> bool {
         match &self.0 {
-            Page::Shape(shape) => shape.bytes as usize >= 8 * PAGE_BYTES,
+            Page::Shape(shape, _) => shape.bytes as usize >= 8 * PAGE_BYTES,
             Page::Batch(batch) => batch.progress.bytes >= PAGE_BYTES,
         }
     }
@@ -54,7 +55,7 @@ impl PageBuilder {
     #[inline]
     pub fn add_field(&mut self, name: &str, input: &mut &[u8]) -> Result<(), InvalidPayload> {
         match &mut self.0 {
-            Page::Shape(shape) => shape.add_field(name, input),
+            Page::Shape(shape, times) => shape.add_field(name, input, times),
             Page::Batch(batch) => batch.add_field(name, input),
         }
     }
@@ -67,14 +68,14 @@ impl PageBuilder {
         read: impl FnOnce() -> Result<Option<Vector>, E>,
     ) -> Result<(), E> {
         match &mut self.0 {
-            Page::Shape(shape) if spec.form.has_passages() => {
+            Page::Shape(shape, _) if spec.form.has_passages() => {
                 read()?.inspect(|vector| shape.add_vector(name, spec, vector.dense().is_none()));
             }
-            Page::Shape(shape) if exists()? => shape.add_vector(name, spec, false),
+            Page::Shape(shape, _) if exists()? => shape.add_vector(name, spec, false),
             Page::Batch(batch) if batch.has_vector(name) => {
                 read()?.inspect(|vector| batch.add_vector(name, vector));
             }
-            Page::Shape(_) | Page::Batch(_) => {}
+            Page::Shape(..) | Page::Batch(_) => {}
         }
         Ok(())
     }
@@ -84,7 +85,7 @@ impl PageBuilder {
     pub fn finish_row(&mut self, key: &Key, expires_at_ms: Option<u64>) -> Result<(), Violation> {
         meter::charge(100);
         match &mut self.0 {
-            Page::Shape(shape) => shape.finish_row(key, expires_at_ms.is_some()),
+            Page::Shape(shape, _) => shape.finish_row(key, expires_at_ms.is_some()),
             Page::Batch(batch) => batch.finish_row(key, expires_at_ms)?,
         }
         Ok(())
@@ -107,7 +108,7 @@ impl PageBuilder {
     /// Returns the encoded shape, or the IPC message of the record batch.
     pub fn finish(self) -> Result<Vec<u8>, Violation> {
         match self.0 {
-            Page::Shape(shape) => postcard::to_vec(&shape).map_err(ipc::failure),
+            Page::Shape(shape, _) => postcard::to_vec(&shape).map_err(ipc::failure),
             Page::Batch(batch) => {
                 meter::charge(batch.progress.bytes);
                 ipc::encode_batch(&batch.finish().map_err(ipc::failure)?)

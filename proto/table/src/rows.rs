@@ -1,15 +1,17 @@
 //! Converts the rows of a record batch to records or patches.
 
+use std::collections::BTreeMap;
+
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use flotilla_model::Violation;
 use flotilla_model::patch::Patch;
 use flotilla_model::record::{FLOAT_INTEGERS_END, Key, Record, Value, Vector};
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::schema::{CollectionSpec, check_max};
 
 use crate::cells::{Cells, RowSize};
-use crate::layout::{self, KEY, Role};
-use crate::{original, vectors};
+use crate::layout::{self, COLUMNS_MAX, KEY, Role};
+use crate::{original, shape, vectors};
 
 struct FieldCells {
     name: String,
@@ -36,7 +38,7 @@ pub struct TableRows {
 
 impl TableRows {
     /// # Errors
-    /// The batch has no keys, or a column has a type that records cannot store.
+    /// The batch has no keys or too many columns, or a column has a type that records cannot store.
     pub fn new(batch: &RecordBatch, spec: &CollectionSpec) -> Result<TableRows, Violation> {
         let schema = batch.schema();
         let roles = layout::roles(&schema, spec)?;
@@ -46,15 +48,18 @@ impl TableRows {
         let cells = |column: usize| {
             Cells::new(batch.column(column), schema.field(column)).map_err(|reason| invalid(column, reason))
         };
+        let positions: BTreeMap<&Role, usize> = roles.iter().zip(0..).collect();
         let cells_of = |role: Role| {
-            flotilla_meter::charge(roles.len());
-            roles.iter().position(|other| *other == role).map(cells).transpose()
+            flotilla_meter::charge(500);
+            positions.get(&role).copied().map(cells).transpose()
         };
+        let mut width = 0;
         let mut fields = Vec::new();
         let mut vectors = Vec::new();
         for (column, role) in roles.iter().enumerate() {
             match role {
                 Role::Field(name) => {
+                    width += shape::column_count(name, schema.field(column).data_type());
                     let originals = cells_of(Role::Original(name.clone()))?;
                     fields.push(FieldCells { name: name.clone(), cells: cells(column)?, originals });
                 }
@@ -70,6 +75,7 @@ impl TableRows {
                 _ => {}
             }
         }
+        check_max("table", "columns of fields, with the members of structs", COLUMNS_MAX, width)?;
         // A payload is built fastest in this order.
         fields.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let key =

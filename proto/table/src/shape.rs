@@ -16,6 +16,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType, VectorForm, VectorSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{self, COLUMNS_MAX, EXPIRY, JSON_METADATA, KEY, ORIGINAL_PREFIX};
+use crate::times::{self, TimePaths};
 
 /// A field with more different members on all its levels becomes JSON. Such maps are lookup tables.
 const MEMBERS_MAX: usize = 256;
@@ -35,6 +36,21 @@ const TOO_WIDE: u16 = 1 << 7;
 const NEGATIVE: u16 = 1 << 8;
 const UNSIGNED: u16 = 1 << 9;
 const BEYOND_FLOATS: u16 = 1 << 10;
+// Properties of the texts and integers of a `datetime` field.
+const TIME: u16 = 1 << 11;
+const OTHER_NOTATION: u16 = 1 << 12;
+const NO_TIME: u16 = 1 << 13;
+/// All kinds, without the properties.
+const KINDS: u16 = NEGATIVE - 1;
+
+/// Returns the number of columns that a scan counts for a field with this type.
+pub(crate) fn column_count(name: &str, data_type: &DataType) -> usize {
+    fn members(data_type: &DataType) -> usize {
+        let children = crate::decoder::children(data_type).into_iter().map(members).sum::<usize>();
+        children + if let DataType::Struct(own) = data_type { own.len() } else { 0 }
+    }
+    1 + name.len() / NAME_BYTES + Some(members(data_type)).filter(|count| *count <= MEMBERS_MAX).unwrap_or(0)
+}
 
 /// The types of the values at one path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -69,8 +85,24 @@ impl<T: Default> Members<T> {
 
 impl ValueShape {
     /// Adds the stored value at the start of `input`, and advances `input` past it.
-    fn add(&mut self, input: &mut &[u8], levels: usize, width: &mut usize) -> Result<(), InvalidPayload> {
+    fn add(
+        &mut self,
+        input: &mut &[u8],
+        levels: usize,
+        width: &mut usize,
+        times: Option<&TimePaths>,
+    ) -> Result<(), InvalidPayload> {
         self.count += 1;
+        if times.is_some_and(|times| times.is_time)
+            && let value @ (ValueHead::Int(_) | ValueHead::Unsigned(_) | ValueHead::Text(_)) =
+                payload_reader::read_head(&mut { *input })?
+        {
+            self.kinds |= match times::cell(value) {
+                Some((_, true)) => TIME,
+                Some((_, false)) => TIME | OTHER_NOTATION,
+                None => NO_TIME,
+            };
+        }
         if let Some((_, rest)) = payload_reader::short_text(input) {
             self.kinds |= TEXT;
             *input = rest;
@@ -89,7 +121,7 @@ impl ValueShape {
             ValueHead::Text(_) => TEXT,
             ValueHead::List(count) => {
                 let items = self.items.get_or_insert_default();
-                (0..count).try_for_each(|_| items.add(input, levels, width))?;
+                (0..count).try_for_each(|_| items.add(input, levels, width, times))?;
                 LIST
             }
             ValueHead::Map(count) => {
@@ -102,7 +134,8 @@ impl ValueShape {
                         continue;
                     }
                     let position = self.members.position(name, expected, width);
-                    self.members.0[position].1.add(input, levels, width)?;
+                    let times = times.and_then(|times| times.member(name));
+                    self.members.0[position].1.add(input, levels, width, times)?;
                     expected = position + 1;
                 }
                 MAP
@@ -128,8 +161,12 @@ impl ValueShape {
     /// value.
     fn data_type(&self, is_exact: &mut bool) -> Option<DataType> {
         let has = |kinds: u16| self.kinds & kinds == kinds;
-        Some(match self.kinds & !(NULL | NEGATIVE | UNSIGNED | BEYOND_FLOATS) {
+        Some(match self.kinds & KINDS & !NULL {
             0 => DataType::Null,
+            kinds if kinds & !(TEXT | INTEGER) == 0 && has(TIME) && !has(NO_TIME) => {
+                *is_exact &= !has(OTHER_NOTATION);
+                times::data_type()
+            }
             BOOL => DataType::Boolean,
             INTEGER if has(UNSIGNED | NEGATIVE) => return None,
             INTEGER if has(UNSIGNED) => DataType::UInt64,
@@ -214,7 +251,12 @@ impl TableShape {
         postcard::from_bytes(page).map_err(|_| Violation::new("shape", "is incomplete or damaged"))
     }
 
-    pub(crate) fn add_field(&mut self, name: &str, input: &mut &[u8]) -> Result<(), InvalidPayload> {
+    pub(crate) fn add_field(
+        &mut self,
+        name: &str,
+        input: &mut &[u8],
+        times: &TimePaths,
+    ) -> Result<(), InvalidPayload> {
         if self.width > COLUMNS_MAX {
             return payload_reader::skip_value(input);
         }
@@ -222,7 +264,7 @@ impl TableShape {
         let position = self.fields.position(name, self.expected_field, &mut self.width);
         self.expected_field = position + 1;
         let field = &mut self.fields.0[position].1;
-        field.value.add(input, payload_reader::DEPTH_MAX, &mut field.width)?;
+        field.value.add(input, payload_reader::DEPTH_MAX, &mut field.width, times.member(name))?;
         field.limit_width();
         self.bytes += (before - input.len()) as u64;
         Ok(())
@@ -352,9 +394,8 @@ fn declared_type(kind: &FieldType) -> Option<DataType> {
         FieldType::Integer => Some(DataType::Int64),
         FieldType::Float => Some(DataType::Float64),
         FieldType::Bool => Some(DataType::Boolean),
-        FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid | FieldType::Datetime => {
-            Some(DataType::Utf8)
-        }
+        FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid => Some(DataType::Utf8),
+        FieldType::Datetime => Some(times::data_type()),
         FieldType::Geo => None,
     }
 }

@@ -5,14 +5,17 @@ among floats is a float, a struct has all members of its column, and a mixed col
 `$original.NAME` then contains these values as JSON. A write uses them, except for the parts that were edited.
 """
 
+import datetime
 import itertools
 import operator
+import re
 from typing import Any
 
 import msgspec
 
 from ._columns import drop_nulls, kinds_of, map_column, validity
 from ._errors import invalid
+from ._typed_columns import datetime_texts
 
 SCORE = "$score"
 HIGHLIGHTS = "$highlights"
@@ -27,6 +30,10 @@ NULL = msgspec.Raw(b"null")
 """A stored null, in a column in which `None` is a missing field."""
 
 _ENCODER = msgspec.json.Encoder(order="sorted")
+_DATETIME = re.compile(
+    r"(\d{4})(?:[-/](\d\d)(?:[-/](\d\d)(?:.(\d\d):(\d\d)(?::(\d\d)(?:\.(\d+))?)?"
+    r" ?(?:[Zz]|UTC|([+-])(\d\d):?(\d\d)?)?)?)?)?"
+)
 
 
 def is_reserved(name: object) -> bool:
@@ -82,7 +89,27 @@ def _restore_cell(cell: Any, original: Any) -> Any:
         return {name: _restore_cell(item, original.get(name)) for name, item in members}
     if kinds == (list, list):
         return [_restore_element(item, position, original) for position, item in enumerate(cell)]
+    if cell.__class__ is str and cell.endswith("Z") and cell == _timestamp_text(original):
+        return original
     return original if cell == original and cell.__class__ is not bool else cell
+
+
+def _timestamp_text(value: object) -> str | None:
+    """Returns the text that a write stores for the timestamp of this value of a `datetime` field."""
+    match = _DATETIME.fullmatch(re.sub(r"^(\d\d)\.(\d\d)\.(\d{4})", r"\3-\2-\1", str(value)))
+    try:
+        if match:
+            year, month, day, hour, minute, second, fraction, sign, hours, minutes = match.groups("0")
+            time = datetime.datetime(int(year), int(month) or 1, int(day) or 1, int(hour), int(minute))
+            # A leap second is the last microsecond of its minute.
+            micros = min(int(second + fraction[:6].ljust(6, "0")), 59_999_999)
+            offset = int(sign + hours) * 60 + int(sign + minutes)
+            return datetime_texts([time + datetime.timedelta(microseconds=micros, minutes=-offset)])[0]
+        if type(value) is int:
+            return datetime_texts([datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value)])[0]
+    except (OverflowError, ValueError):
+        pass
+    return None
 
 
 def _restore_element(cell: Any, position: int, originals: list[Any]) -> Any:

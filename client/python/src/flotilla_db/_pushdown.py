@@ -7,8 +7,11 @@ comparison with null is not true in SQL, but `not` matches a missing field.
 
 from __future__ import annotations
 
+import contextlib
+import datetime
 import itertools
 import math
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
@@ -22,15 +25,24 @@ from ._table_plan import TablePlan, caller_of
 
 _PAIRS = [("lt", "gte"), ("gt", "lte"), ("in", "except"), ("exists", "missing")]
 _OPPOSITES = dict(_PAIRS) | {second: first for first, second in _PAIRS}
-# The types of a column's constants and of its declared field. Datetimes, UUIDs and words are not compared as
-# the text in their column.
+# The types of a column's constants and of its declared field. UUIDs and words are not compared as the text in
+# their column.
 _COMPARABLE = {
     pyarrow.bool_(): (bool, "bool"),
     pyarrow.int64(): (int, "integer"),
     pyarrow.uint64(): (int, "integer"),
     pyarrow.float64(): (float, "float"),
     pyarrow.string(): (str, "keyword"),
+    pyarrow.timestamp("us", "UTC"): (datetime.datetime, "datetime"),
 }
+_TIME_TEXT = re.compile(r"[\d./-]{10}.\d\d:")
+
+
+def time_constant(microseconds: Any) -> datetime.datetime | None:
+    """Returns `None`, which has no translation, beyond the years 1 to 9999."""
+    with contextlib.suppress(OverflowError):
+        epoch = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
+        return epoch + datetime.timedelta(microseconds=microseconds)
 
 
 @dataclass(frozen=True)
@@ -73,7 +85,7 @@ class LazyTable:
     def __init__(self, collection: Collection, plan: TablePlan) -> None:
         self.plan = plan
         self._collection = collection
-        self._declared: dict[str, str] = {}
+        self._declared: dict[str, str] | None = None
 
     def _is_comparable(self, comparison: Comparison) -> bool:
         path = comparison.path
@@ -83,9 +95,12 @@ class LazyTable:
         if path[0].startswith("$") or b"flotilla.json" in (column.metadata or {}):
             return False
         constant, declared = _COMPARABLE.get(column.type, (None, None))
+        kind = declared if path[0] == "key" or self._declared is None else self._declared.get(".".join(path))
+        # An undeclared field compares with a time neither like a column of texts, nor like one of timestamps.
+        has_time = constant is datetime.datetime or any(map(_TIME_TEXT.match, map(str, comparison.values)))
         return (
             constant is not None
-            and (path[0] == "key" or self._declared.get(".".join(path), declared) == declared)
+            and (kind == declared or (kind is None and not has_time))
             and all(type(value) is constant for value in comparison.values)
             and (constant is not float or all(map(math.isfinite, comparison.values)))
             and (constant is not bool or comparison.operator in ("in", "except", "exists", "missing"))

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from . import _arrow_results
 from ._arrow import read_batches
 from ._caller import Caller, Message
-from ._errors import error_with_code, invalid
+from ._errors import InvalidArgumentError, error_with_code, invalid
 from ._models import Record
 from ._results import Records, has_pyarrow, optional_module, records_from_json, warn_of_json
 from ._runtime import blocking, iterate
@@ -102,22 +102,31 @@ class AsyncScan:
         except ValueError:
             return await self._table(is_sorted=True)
 
+    async def _table_unless_too_wide(self) -> Any:
+        try:
+            return await self._table()
+        except InvalidArgumentError as error:
+            if error.field != "fields":
+                raise
+            return None
+
     def to_batches(self) -> AsyncGenerator[pyarrow.RecordBatch, None]:
         """Yields the table of `to_arrow` in parts as they arrive: at least one, which can be empty."""
         return self._batches(is_sorted=True)
 
     async def to_arrow(self) -> pyarrow.Table:
         """Reads all records as one table. See `Records.to_arrow`."""
-        table = await self._table()
+        if (table := await self._table_unless_too_wide()) is None:
+            return (await self.to_list()).to_arrow()
         for field in filter(_arrow_results.is_json, table.schema):
             warn_of_json(field.name)
         return table
 
     async def to_pandas(self) -> pandas.DataFrame:
         """Reads all records. See `Records.to_pandas`."""
-        if not has_pyarrow():
+        if not has_pyarrow() or (table := await self._table_unless_too_wide()) is None:
             return (await self.to_list()).to_pandas()
-        return _arrow_results.to_pandas(await self._table())
+        return _arrow_results.to_pandas(table)
 
     async def to_polars(self) -> polars.DataFrame:
         """Reads all records. See `Records.to_polars`."""

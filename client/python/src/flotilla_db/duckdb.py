@@ -13,12 +13,19 @@ from duckdb._sources.to_arrow import to_arrow
 
 from ._collection import Collection
 from ._filters import FilterLike
-from ._pushdown import Comparison, Junction, LazyTable, Predicate, negate
+from ._pushdown import Comparison, Junction, LazyTable, Predicate, negate, time_constant
 from ._table_plan import plan_table
 
 __all__ = ["table"]
 
 _OPERATORS = {"=": "in", "!=": "except", "<": "lt", "<=": "lte", ">": "gt", ">=": "gte"}
+
+
+def _constant(node: object) -> object:
+    if not isinstance(node, nodes.Lit):
+        return None
+    is_time = node.type == "TIMESTAMP WITH TIME ZONE" and isinstance(node.value, int)
+    return time_constant(node.value) if is_time else node.value
 
 
 def _predicate(node: nodes.Node) -> Predicate:
@@ -29,10 +36,10 @@ def _predicate(node: nodes.Node) -> Predicate:
             return negate(_predicate(operand))
         case nodes.Postfix("IS NULL" | "IS NOT NULL" as op, nodes.Col(path)):
             return Comparison("missing" if op == "IS NULL" else "exists", path)
-        case nodes.Binary(op, nodes.Col(path), nodes.Lit(value)) if op in _OPERATORS:
-            return Comparison(_OPERATORS[op], path, [value])
+        case nodes.Binary(op, nodes.Col(path), nodes.Lit() as value) if op in _OPERATORS:
+            return Comparison(_OPERATORS[op], path, [_constant(value)])
         case nodes.In(nodes.Col(path), values):
-            return Comparison("in", path, [getattr(value, "value", None) for value in values])
+            return Comparison("in", path, list(map(_constant, values)))
         case _:
             return None
 

@@ -11,7 +11,7 @@ from polars.io.plugins import register_io_source
 
 from ._collection import Collection
 from ._filters import FilterLike
-from ._pushdown import Comparison, Junction, LazyTable, Predicate, negate
+from ._pushdown import Comparison, Junction, LazyTable, Predicate, negate, time_constant
 from ._table_plan import plan_table
 
 __all__ = ["scan"]
@@ -33,7 +33,13 @@ def _path(tree: Any) -> list[str]:
 def _comparison(operator: str, column: Any, constant: Any) -> Predicate:
     match constant:
         case {"Literal": {"Scalar": {"List": stream}}}:
-            values = polars.read_ipc_stream(bytes(stream)).to_series().to_list()
+            series = polars.read_ipc_stream(bytes(stream)).to_series()
+            if series.dtype == polars.Datetime("us", "UTC"):
+                values = list(map(time_constant, series.drop_nulls().to_physical()))
+            else:
+                values = [] if series.dtype.is_temporal() else series.to_list()
+        case {"Literal": {"Scalar": {"Datetime": [int(count), "Microseconds", {"inner": _}]}}}:
+            values = [time_constant(count)]
         case {"Literal": {"Scalar": scalar}} if scalar.keys() & {
             "Int64",
             "UInt64",
