@@ -180,6 +180,15 @@ def test_llama_index_filters_equal_its_reference(articles):
         assert [node.node_id for node in found] == list(filter(matches, IDS)), filters
 
 
+def test_llama_index_counts_an_empty_text_as_empty(db, name):
+    store = LlamaStore(db, name, fields={"year": "integer"})
+    metadata = [{"note": "", "year": 1}, {"note": "a"}, {"year": 2}]
+    store.add([TextNode(id_=str(n), text="a", metadata=each, embedding=dense("a")) for n, each in enumerate(metadata)])
+    for key, expected in [("note", ["0", "2"]), ("year", ["1"])]:
+        filters = MetadataFilters(filters=[MetadataFilter(key=key, operator="is_empty", value=None)])
+        assert [node.node_id for node in store.get_nodes(filters=filters)] == expected
+
+
 def test_llama_index_modes_and_deletes(articles):
     def query(text, limit, **options):
         return "".join(articles.query(VectorStoreQuery(dense(text), limit, query_str=text, **options)).ids)

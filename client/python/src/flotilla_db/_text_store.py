@@ -115,6 +115,14 @@ class TextStore:
         self._exists = self._exists or self.collection.name in self.client.collections()
         return not self._exists
 
+    def is_empty(self, field: str) -> Filter:
+        """The field has no value, or an empty text. Fields of other types reject a comparison with a text."""
+        kind = "text" if self._is_missing() else self.collection.info().spec.fields.get(field, "text")
+        is_missing = ~F[field].exists()
+        return (
+            is_missing | comparison(field, "eq", "") if kind.startswith(("text", "keyword")) else is_missing
+        )
+
     def upsert(self, texts: Sequence[StoredText], vectors: Sequence[Sequence[float]] | None) -> list[str]:
         if vectors is not None and len(vectors) and self._is_missing():
             self._create(dims=len(vectors[0]))

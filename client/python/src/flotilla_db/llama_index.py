@@ -31,9 +31,9 @@ _MODES = ("default", "hybrid", "text_search", "sparse", "mmr")
 _MMR_CANDIDATES_PER_HIT = 4
 
 
-def _condition(filter: MetadataFilter | MetadataFilters) -> Filter:
+def _condition(store: TextStore, filter: MetadataFilter | MetadataFilters) -> Filter:
     if isinstance(filter, MetadataFilters):
-        parts = list(map(_condition, filter.filters))
+        parts = [_condition(store, part) for part in filter.filters]
         if not parts or filter.condition in (None, FilterCondition.AND):
             return Filter({"all": parts})
         return Filter({"any": parts}) if filter.condition == FilterCondition.OR else ~Filter({"any": parts})
@@ -44,7 +44,7 @@ def _condition(filter: MetadataFilter | MetadataFilters) -> Filter:
         case FilterOperator.ALL:
             return Filter({"all": [comparison(filter.key, "eq", value) for value in values]})
         case FilterOperator.IS_EMPTY:
-            return ~F[filter.key].exists()
+            return store.is_empty(filter.key)
         case FilterOperator.TEXT_MATCH | FilterOperator.TEXT_MATCH_INSENSITIVE:
             literal = re.sub(r"[*?\\]", r"\\\g<0>", str(filter.value))
             return F[filter.key].glob(
@@ -54,8 +54,8 @@ def _condition(filter: MetadataFilter | MetadataFilters) -> Filter:
             return comparison(filter.key, filter.operator.name.lower(), filter.value)
 
 
-def _selection(node_ids: list[str] | None, filters: MetadataFilters | None) -> Filter:
-    selection = _condition(filters or MetadataFilters(filters=[]))
+def _selection(store: TextStore, node_ids: list[str] | None, filters: MetadataFilters | None) -> Filter:
+    selection = _condition(store, filters or MetadataFilters(filters=[]))
     return selection if node_ids is None else selection & Filter.keys(node_ids)
 
 
@@ -131,7 +131,7 @@ class FlotillaVectorStore(BasePydanticVectorStore):
     ) -> list[BaseNode]:
         if node_ids is not None and filters is None:
             return list(map(_node, self._store.get(node_ids)))
-        return list(map(_node, self._store.scan(_selection(node_ids, filters))))
+        return list(map(_node, self._store.scan(_selection(self._store, node_ids, filters))))
 
     def delete(self, ref_doc_id: str, **delete_kwargs: Any) -> None:
         """Deletes the nodes of a document."""
@@ -142,7 +142,7 @@ class FlotillaVectorStore(BasePydanticVectorStore):
     ) -> None:
         """Deletes the nodes that match both arguments, and none without any."""
         if filters and filters.filters:
-            self._store.delete(None, _selection(node_ids, filters))
+            self._store.delete(None, _selection(self._store, node_ids, filters))
         else:
             self._store.delete(node_ids or [], None)
 
@@ -162,7 +162,7 @@ class FlotillaVectorStore(BasePydanticVectorStore):
         if query.mode not in _MODES:
             raise invalid("mode", f"must be one of {', '.join(_MODES)}, got {query.mode!r}")
         # An index passes an empty list for all nodes.
-        filter = _selection(query.node_ids or None, query.filters)
+        filter = _selection(self._store, query.node_ids or None, query.filters)
         if query.doc_ids:
             filter &= F.ref_doc_id.is_in(query.doc_ids)
         limit = query.similarity_top_k
