@@ -19,7 +19,10 @@ from .._results import optional_module
 from .._values import SparseVector
 from .source import Cursor, Notes, Page, Source
 
-_TLS_PARAMETERS = ["sslmode", "sslrootcert", "sslcert", "sslkey"]
+_SECURITY_PARAMETERS = [
+    *["sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslcrldir", "ssl_min_protocol_version"],
+    *["channel_binding", "require_auth", "gssencmode", "requirepeer"],
+]
 _SESSION = "select current_setting('search_path'), current_setting('role'), txid_current_if_assigned()"
 
 
@@ -27,9 +30,11 @@ class PgvectorSource(Source):
     has_own_keys = False
 
     def describe(self) -> None:
+        # The caller's connection has already applied the variables of libpq.
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         self._process = subprocess.Popen(
             [find_program(), "sync", "pages", "--", self._url(), self.name, *filter(None, [self.key])],
-            env={**os.environ, "PGPASSWORD": self.client.info.password},
+            env={**variables, "PGPASSWORD": self.client.info.password},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -55,7 +60,7 @@ class PgvectorSource(Source):
             raise invalid("source_client", "has uncommitted changes, which the copy would lack: commit them")
         info = self.client.info
         settings = [f"-csearch_path={search_path}", f"-crole={role}"]
-        parameters = {name: info.get_parameters().get(name, "") for name in _TLS_PARAMETERS}
+        parameters = {name: info.get_parameters().get(name, "") for name in _SECURITY_PARAMETERS}
         parameters.update(host=info.host, port=info.port, user=info.user, dbname=info.dbname)
         escaped = [re.sub(r"[\\\s]", r"\\\g<0>", setting) for setting in settings]
         parameters["options"] = " ".join([info.options, *escaped])
