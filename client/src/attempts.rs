@@ -1,12 +1,15 @@
-//! Selects the host and the timeout of each attempt of a call.
+//! Selects the host of each attempt of a call. An attempt gets all the remaining time, because a retry would
+//! start its work again. It ends earlier only if its server is silent, and the client has another address.
 //!
 //! These decisions do not depend on the type of the call, so they are not compiled again for each RPC.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_proto::api_error::is_not_sent;
-use tokio::time::{Instant, sleep, timeout_at};
+use flotilla_proto::api_error::{ApiError, is_not_sent};
+use futures::future::select;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
 use crate::error::is_unknown;
@@ -14,6 +17,10 @@ use crate::hosts::HostChannels;
 use crate::{ReadPreference, Result};
 
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// With a smaller fraction (1/n) of the timeout, a retry would only replace the error by a misleading one.
+const RETRY_DIVISOR: u32 = 50;
+/// A silent server gets at most this fraction (1/n) of the timeout.
+const SILENCE_DIVISOR: u32 = 3;
 
 /// Tries all hosts in the order of a preference, with backoff between rounds, until one responds or the
 /// timeout expires.
@@ -21,7 +28,9 @@ pub(crate) struct CallAttempts<'a> {
     channels: &'a HostChannels,
     preference: ReadPreference,
     deadline: Instant,
-    try_timeout: Duration,
+    /// No retry starts later.
+    last_start: Instant,
+    silence_max: Duration,
     backoff: Duration,
     /// The remaining hosts of this round, starting with the current one. Never empty.
     hosts: Vec<usize>,
@@ -40,23 +49,47 @@ impl<'a> CallAttempts<'a> {
         let deadline = started + timeout;
         let hosts = channels.order(preference);
         channels.running.fetch_add(1, Ordering::Relaxed);
-        CallAttempts { channels, preference, deadline, try_timeout, backoff: RETRY_BACKOFF.0, hosts, started }
+        let last_start = deadline - timeout / RETRY_DIVISOR;
+        let silence_max = try_timeout.min(timeout / SILENCE_DIVISOR);
+        let backoff = RETRY_BACKOFF.0;
+        CallAttempts { channels, preference, deadline, last_start, silence_max, backoff, hosts, started }
+    }
+
+    /// Starts with this host. A router keeps the vectors that it has computed for a refused write.
+    pub fn prefer(&mut self, host: Option<usize>) {
+        self.hosts.sort_by_key(|other| Some(*other) != host);
     }
 
     pub fn host(&self) -> usize {
         self.hosts[0]
     }
 
-    /// Returns the timeout of the current attempt, which leaves time for another host unless the timeout of
-    /// attempts is [`Duration::MAX`].
+    /// Returns the timeout of the current attempt.
     pub fn timeout(&self) -> Duration {
-        let remaining = self.deadline.saturating_duration_since(self.started);
-        let is_shared = self.channels.len() > 1 && self.try_timeout < Duration::MAX;
-        self.try_timeout.min(if is_shared { remaining / 2 } else { remaining })
+        self.deadline.saturating_duration_since(self.started)
+    }
+
+    /// Runs the current attempt while its server is alive.
+    pub async fn watch<T>(&self, attempt: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+        select(pin!(attempt), pin!(async { Err(self.silence().await) })).await.factor_first().0
+    }
+
+    /// Ends when the server has failed a check.
+    async fn silence(&self) -> Status {
+        if self.channels.len() == 1 {
+            return std::future::pending().await;
+        }
+        let interval = self.silence_max / 2;
+        loop {
+            sleep(interval).await;
+            if timeout(interval, self.channels.is_alive(self.host())).await != Ok(true) {
+                return ApiError::Unavailable("the server has stopped answering".to_owned()).into();
+            }
+        }
     }
 
     /// Records the latency of the current host, and returns its response.
-    pub fn succeed<T>(self, response: T) -> T {
+    pub fn succeed<T>(&self, response: T) -> T {
         self.channels.record_success(self.host(), self.started.elapsed());
         response
     }
@@ -76,12 +109,12 @@ impl<'a> CallAttempts<'a> {
             return Err(status.into());
         }
         self.channels.record_failure(self.hosts.remove(0));
-        if self.hosts.is_empty() || Instant::now() >= self.deadline {
+        if self.hosts.is_empty() || Instant::now() >= self.last_start {
             if let Ok(Some(error)) = timeout_at(self.deadline, self.channels.rejection(&status)).await {
                 return Err(error);
             }
             let delay = jitter(self.backoff);
-            if self.deadline.saturating_duration_since(Instant::now()) <= delay {
+            if self.last_start.saturating_duration_since(Instant::now()) <= delay {
                 return Err(status.into());
             }
             sleep(delay).await;

@@ -39,8 +39,8 @@ const QUORUM_PAUSE: Duration = Duration::from_secs(1);
 pub struct Options {
     /// Timeout of a call including all retries. Default: 30 s.
     pub timeout: Duration,
-    /// Timeout of one attempt, after which the client retries the call. With several addresses, an attempt
-    /// also gets at most half of the remaining time. Default: 10 s. See also [`Client::with_long_timeout`].
+    /// With several addresses, a call leaves a server that shows no sign of life for this time, or for a
+    /// third of `timeout`. It waits for a server that is only slow. Default: 10 s.
     pub try_timeout: Duration,
     /// Default read options, used where a read does not set its own. Default: balanced, linearizable, no
     /// partial answers.
@@ -201,11 +201,9 @@ impl Client {
         self
     }
 
-    /// Sets the timeout of each call, and lets one attempt use all of it. For calls that a retry would start
-    /// again, such as those that wait for a model.
+    /// Raises the timeout of each call to at least this time, for example for calls that wait for a model.
     pub fn with_long_timeout(mut self, timeout: Duration) -> Client {
-        self.options.timeout = timeout;
-        self.options.try_timeout = timeout;
+        self.options.timeout = self.options.timeout.max(timeout);
         self
     }
 
@@ -333,7 +331,7 @@ impl Client {
         preference: ReadPreference,
         send: Rpc<M, T>,
     ) -> Result<T> {
-        self.send_until_answered(message, self.attempts(preference), send).await
+        self.send_until_answered(message, &mut self.attempts(preference), send).await
     }
 
     /// Like `call_preferred`, but holds the call back while similar ones overload the server.
@@ -353,11 +351,12 @@ impl Client {
     async fn send_until_answered<M: Clone, T>(
         &self,
         message: &M,
-        mut attempts: CallAttempts<'_>,
+        attempts: &mut CallAttempts<'_>,
         send: Rpc<M, T>,
     ) -> Result<T> {
         loop {
-            match self.send_to(attempts.host(), message.clone(), Some(attempts.timeout()), send).await {
+            let attempt = self.send_to(attempts.host(), message.clone(), Some(attempts.timeout()), send);
+            match attempts.watch(attempt).await {
                 Ok(response) => return Ok(attempts.succeed(response)),
                 Err(status) => attempts.retry(status).await?,
             }
@@ -376,19 +375,22 @@ impl Client {
         let timeout = self.options.timeout;
         let began = Instant::now();
         let mut batch_timeout = timeout;
+        let mut refused_by = None;
         loop {
             let result = match &self.bulk {
                 None => self.call_in_window(collection, &message, ReadPreference::Master, send).await,
                 Some(window) => {
                     let call = window.enter().await;
-                    // A second attempt would only queue behind the first one.
-                    let attempts = CallAttempts::new(
+                    let mut attempts = CallAttempts::new(
                         &self.channels,
                         ReadPreference::Master,
                         batch_timeout,
-                        Duration::MAX,
+                        self.options.try_timeout,
                     );
-                    let result = self.send_until_answered(&message, attempts, send).await;
+                    attempts.prefer(refused_by);
+                    let result = self.send_until_answered(&message, &mut attempts, send).await;
+                    let is_refused = matches!(result.as_ref().map_err(Error::kind), Err(ErrorKind::Wait(_)));
+                    refused_by = is_refused.then(|| attempts.host());
                     call.finish_batch(result.as_ref().err(), timeout);
                     result
                 }
@@ -426,7 +428,7 @@ impl Client {
         loop {
             let host = attempts.host();
             let channel = self.channels.channel(host);
-            match pipelines.send_read(host, channel, read.clone(), attempts.timeout()).await {
+            match attempts.watch(pipelines.send_read(host, channel, read.clone(), attempts.timeout())).await {
                 Ok(response) => return Ok(attempts.succeed(response)),
                 Err(status) => attempts.retry(status).await?,
             }

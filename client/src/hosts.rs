@@ -7,6 +7,7 @@
 //! A load balancer such as a Kubernetes Service assigns whole connections. So a client with many concurrent
 //! calls opens several connections to each address.
 
+use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -66,6 +67,8 @@ struct Host {
     health: Mutex<HostHealth>,
     /// `None` for a channel that the caller has opened.
     probe: Option<ConnectionProbe>,
+    /// The end of the last successful check. The running check holds the lock.
+    alive_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,7 +79,8 @@ struct HostHealth {
 
 impl Host {
     fn new(channels: Vec<AuthenticatedChannel>, is_master: bool) -> Host {
-        Host { channels, is_master, calls: AtomicUsize::new(0), health: Mutex::default(), probe: None }
+        let (calls, health, alive_at) = Default::default();
+        Host { channels, is_master, calls, health, probe: None, alive_at }
     }
 
     fn health(&self) -> std::sync::MutexGuard<'_, HostHealth> {
@@ -174,6 +178,25 @@ impl HostChannels {
                 rejection = Some(rejected_connection(probe.url(), &probe.rejection().await?));
             }
             rejection
+        })
+    }
+
+    /// Checks a host with a separate connection, because a check could wait behind the calls. Never ends for
+    /// a frozen server. Concurrent callers share the check.
+    pub(crate) fn is_alive(&self, host: usize) -> BoxFuture<'_, bool> {
+        let Host { probe, alive_at, .. } = &self.hosts[host];
+        let asked_at = Instant::now();
+        Box::pin(async move {
+            let mut alive_at = alive_at.lock().await;
+            if let Some(probe) = probe.as_ref().filter(|_| *alive_at < Some(asked_at)) {
+                // A refusal proves nothing: a server that shuts down still finishes its calls.
+                let failure = probe.is_available().await.err().map(|error| error.kind());
+                if matches!(failure, Some(HostUnreachable | NetworkUnreachable | TimedOut)) {
+                    return false;
+                }
+                *alive_at = Some(Instant::now());
+            }
+            true
         })
     }
 

@@ -233,7 +233,7 @@ pub struct DeleteResult {
     /// Number of records deleted.
     pub deleted: u64,
     /// Warnings about fields of the filter that neither the schema nor any record has, and about the
-    /// branches that keep permanently deleted records.
+    /// histories that a permanent delete has ended.
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
@@ -316,10 +316,7 @@ impl Client {
             sync_term: self.sync_term,
             undo_step: self.undo_step,
         };
-        // A retry would start the erasure again.
-        let patient = self.deletes_permanently.then(|| self.clone().with_long_timeout(self.options.timeout));
-        let response =
-            patient.as_ref().unwrap_or(self).call(message, rpc!(services::records, delete)).await?;
+        let response = self.call(message, rpc!(services::records, delete)).await?;
         let (warnings, tokens) = self.finish_write(collection, response.coverage);
         Ok(DeleteResult { deleted: response.deleted, warnings, tokens, undo: response.undo })
     }

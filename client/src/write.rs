@@ -197,8 +197,7 @@ impl Client {
     }
 
     /// Changes all records that match `filter`. A partition changes more than 10,000 records in steps, and a
-    /// retry starts again. So an attempt can use the whole [timeout](crate::Options::timeout); raise it for a
-    /// large patch.
+    /// retry starts again. So raise the [timeout](crate::Options::timeout) for a large patch.
     pub async fn patch_filter(
         &self,
         collection: &str,
@@ -208,7 +207,7 @@ impl Client {
         let (set, unset) = edit_to_wire(edit);
         let filter = Some(filter_to_wire(filter));
         let target = Target::Matching(v1::PatchMatching { filter, set, unset });
-        self.clone().with_long_timeout(self.options.timeout).send_patch(collection, target, |_| false).await
+        self.send_patch(collection, target, |_| false).await
     }
 
     async fn send_patch(

@@ -53,8 +53,8 @@ pub use self::shard::ShardService;
 
 /// Timeout of calls without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
-/// Maximum timeout of a call.
-const DEADLINE_MAX: Duration = Duration::from_secs(600);
+/// Maximum timeout of a call. It covers the timeouts of all clients.
+const DEADLINE_MAX: Duration = Duration::from_secs(100_000);
 
 /// Returns the remaining time of a call.
 fn time_left<T>(request: &Request<T>) -> Duration {

@@ -426,12 +426,10 @@ cases:
       - {<<: *count, always: {code: unavailable}, attempts_max: 6, fails: {kind: retry}}
     call without a response ends at the timeout:
       - connect: {timeout_ms: 200}
-      - {<<: *count, always: &silence {delay_ms: 600000}, attempts_max: 2, fails: {kind: retry}}
-    attempt without a response is repeated:
-      - connect: {timeout_ms: 600000, try_timeout_ms: 300}
-      - {<<: *insert, faults: [*silence], attempts_max: 20, returns: {inserted: 1}}
-    patch by filter can use the whole timeout:
+      - {<<: *count, always: {delay_ms: 600000}, attempts_max: 1, fails: {kind: retry}}
+    slow call is not repeated:
       - connect: {try_timeout_ms: 50}
+      - {<<: *count, faults: [delay_ms: 200], returns: 3}
       - {<<: *patch_matching, faults: [delay_ms: 200], returns: {patched: 2}}
 
   hosts:
@@ -439,6 +437,12 @@ cases:
       - connect: {master: [a, b]}
       - {<<: *count, faults: [code: unavailable], attempts: [a, b]}
       - {<<: *count, attempts: [b]}
+    slow host keeps its call:
+      - connect: {master: [a, b], try_timeout_ms: 3000}
+      - {<<: *count, faults: [delay_ms: 3200], returns: 3}
+    frozen host is left long before the timeout:
+      - connect: {master: [frozen], replicas: [a], timeout_ms: 600000, try_timeout_ms: 300}
+      - {<<: *insert, attempts_max: 20, returns: {inserted: 1}}
     equal hosts take turns:
       - connect: {master: [a, b]}
       - &at_first_host {<<: *count, attempts: [a]}

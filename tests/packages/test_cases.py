@@ -1,6 +1,7 @@
 """Runs each case of `cases.yaml` with each client, through proxies in front of a real server."""
 
 import runpy
+import socket
 import subprocess
 import uuid
 from contextlib import ExitStack, closing
@@ -80,6 +81,8 @@ def test_case(group, name, client, runners, server, api_keys, variables):
     with ExitStack() as stack:
         urls = {host: stack.enter_context(closing(proxy_type(host, script, server))).url for host in "ab"}
         urls["dead"] = f"http://127.0.0.1:{free_port()}"
+        frozen = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        urls["frozen"] = f"http://127.0.0.1:{frozen.getsockname()[1]}"
         runner.connect(**resolve_options({}, urls, api_keys))
         for step in CASES[group][name]:
             if "connect" in step:

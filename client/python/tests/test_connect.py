@@ -1,8 +1,10 @@
 """Addresses, TLS and keys, with both runtimes. The shared cases in tests/packages cover the retry rules."""
 
 import asyncio
+import contextlib
 import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -73,6 +75,38 @@ def test_silent_server_times_out(write):
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(UnavailableError) as caught:
         write(hosts=f"127.0.0.1:{silent.getsockname()[1]}", timeout=0.05)
     assert caught.value.code == "deadline_exceeded"
+
+
+def test_concurrent_calls_share_few_connections() -> None:
+    connections = 0
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal connections
+        connections += 1
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+            while head := await reader.readuntil(b"\r\n\r\n"):
+                await reader.readexactly(int(head.rpartition(b"content-length: ")[2]))
+                writer.write(b'HTTP/1.1 200 OK\r\ncontent-length: 11\r\n\r\n{"hits":[]}')
+
+    async def main() -> None:
+        async with await asyncio.start_server(serve, "127.0.0.1", 0, backlog=2000) as server:
+            address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            async with flotilla_db.connect_async(address, timeout=600) as db:
+                await asyncio.gather(*(db["c"].search([1, 0]) for _ in range(1500)))
+                assert connections <= 64
+
+    asyncio.run(main())
+
+
+def test_concurrent_writes_with_several_batches_finish(folder: Path, items: flotilla_db.Collection) -> None:
+    """Each one sends further batches while it waits for its first one."""
+
+    async def main() -> list[flotilla_db.WriteResult]:
+        async with await flotilla_db.open_async(folder, timeout=600) as db:
+            parts = (range(start, start + 1001) for start in range(0, 70_070, 1001))
+            return await asyncio.gather(*(db[items.name].upsert({"key": keys}, vectors={}) for keys in parts))
+
+    assert sum(result.inserted for result in asyncio.run(main())) == 70_070
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flotilla_db import F, FlotillaError, FlotillaWarning, Record, connect_async
+from flotilla_db import F, FlotillaError, FlotillaWarning, Patch, Record, connect_async
 
 
 def fill(items, count):
@@ -50,12 +50,27 @@ def test_watch_continues_at_a_token(db, items):
 def test_erasure_names_the_holders(db, items):
     fill(items, 3)
     db.branch(items.name, f"{items.name}@kept")
-    with pytest.warns(FlotillaWarning, match="@kept"):
+    with pytest.raises(FlotillaError, match="@kept"):
         items.delete([1], permanent=True)
+    with pytest.raises(FlotillaError, match="@kept"):
+        db.delete_collection(items.name, permanent=True)
+    assert items.delete([1]).removed == 1
     with pytest.warns(FlotillaWarning, match="record `1`"), pytest.raises(FlotillaError, match="@kept"):
         items.compact()
     db.delete_collection(f"{items.name}@kept")
     items.compact()
+
+
+def test_writes_in_batches_are_one_step(db, items):
+    fill(items, 50)
+    items.delete(range(20))
+    fill(items, 2_500)
+    assert (db.undo(items.name).removed, items.count()) == (2_470, 30)
+    items.patch([Patch(n, set={"n": -1}) for n in range(2_500)])
+    assert (db.undo(items.name).changed, items.count(F.n < 0)) == (30, 0)
+    fill(items, 1)
+    with pytest.raises(FlotillaError, match="other calls"):
+        db.undo(items.name)
 
 
 def test_delete_in_batches_is_one_step(db, items):

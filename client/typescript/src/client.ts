@@ -150,12 +150,9 @@ export class Client {
    */
   async deleteCollection(name: string, options: DeleteOptions = {}): Promise<void> {
     const [fields, callOptions] = splitOptions(options);
-    const { holders, pending } = await this.call("collections/delete", { ...fields, name }, callOptions);
+    const { pending } = await this.call("collections/delete", { ...fields, name }, callOptions);
     if (pending.length > 0) {
       throw new FlotillaError("failed_precondition", `deleted, but not erased yet: ${pending.join("; ")}`);
-    }
-    if (fields.permanent && holders.length > 0) {
-      this.#dispatcher.warn(`these branches and named moments keep their records: ${holders.join(", ")}`);
     }
   }
 

@@ -197,8 +197,9 @@ export class Collection<P extends object = Payload> {
   ): Promise<UpsertResult> {
     const { onProgress, ...rest } = options;
     const counts = { upserted: 0, inserted: 0 };
+    const step = undoStepOf(records);
     const write = async ({ rows, textBytes }: Batch) => {
-      const response = await this.#call("records/upsert", rest, { records: rows }, textBytes);
+      const response = await this.#call("records/upsert", rest, { records: rows, ...step(rows) }, textBytes);
       counts.upserted += Number(response.upserted);
       counts.inserted += Number(response.inserted);
       return response;
@@ -221,8 +222,9 @@ export class Collection<P extends object = Payload> {
   ): Promise<PatchResult> {
     const [fields, callOptions] = splitOptions(options);
     let patched = 0;
+    const step = undoStepOf(patches);
     const write = async ({ rows, textBytes }: Batch) => {
-      const request = { patches: { ...fields, patches: rows } };
+      const request = { patches: { ...fields, patches: rows }, ...step(rows) };
       const response = await this.#call("records/patch", callOptions, request, textBytes);
       patched += Number(response.patched);
       return response;
@@ -319,10 +321,7 @@ export class Collection<P extends object = Payload> {
     // Unlike a stream, pages are retried, and need no connection while the caller's loop is busy.
     for await (const page of this.pages({ ...request, limit: Math.min(remaining, SCAN_PAGE_RECORDS) })) {
       if (page.state_changed) {
-        throw new FlotillaError(
-          "aborted",
-          "the state of the scan is lost, so records could be missing: scan again",
-        );
+        throw stateLost();
       }
       yield* page.records.slice(0, remaining);
       remaining -= page.records.length;
@@ -333,8 +332,8 @@ export class Collection<P extends object = Payload> {
   }
 
   /**
-   * Yields pages of `limit` records, by default 100. Each page is a request with retries. Pass the `next` of
-   * a page to continue later, and check `state_changed` if all pages must show the same state.
+   * Yields pages of `limit` records, by default 100. Each page is a request with retries. It fails like `scan`,
+   * unless it continues at the `next` of an earlier page: it then sets `state_changed`.
    */
   async *pages<F extends string = string>(
     request: Read<v1.ScanRequest, F> & CallOptions = {},
@@ -342,6 +341,9 @@ export class Collection<P extends object = Payload> {
     let next = request.next;
     do {
       const page = await this.#call("records/scan", { ...withPayload(request), next });
+      if (page.state_changed && !request.next) {
+        throw stateLost();
+      }
       next = page.next;
       yield page as Page<Selected<P, F>>;
     } while (next);
@@ -463,6 +465,13 @@ export class Collection<P extends object = Payload> {
   }
 }
 
+function stateLost(): FlotillaError {
+  return new FlotillaError(
+    "aborted",
+    "the state of the scan is lost, so records could be missing: scan again",
+  );
+}
+
 function isFilterTarget(target: unknown): target is { filter: v1.Filter } {
   // Arrays and streams inherit a method with this name.
   return Object.hasOwn(Object(target), "filter");
@@ -471,4 +480,13 @@ function isFilterTarget(target: unknown): target is { filter: v1.Filter } {
 function withPayload<R extends { fields?: readonly string[] }>(request: R): R {
   checkObject("request", request);
   return { with_payload: !request.fields, ...request };
+}
+
+/** Returns the field that joins the batches of `items` to one step of an undo. A single batch needs none. */
+function undoStepOf(items: unknown): (rows: unknown[]) => { undo_step?: bigint } {
+  let step: bigint | undefined;
+  return (rows) =>
+    Array.isArray(items) && items.length === rows.length
+      ? {}
+      : { undo_step: (step ??= crypto.getRandomValues(new BigUint64Array(1))[0]!) };
 }

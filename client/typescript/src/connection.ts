@@ -19,10 +19,12 @@ export interface Call {
   preference: ReadPreference;
   /** Infinity for no timeout. */
   timeoutMs: number;
-  /** Present if the call is idempotent. */
-  attemptTimeoutMs?: number;
+  /** Present if the call is idempotent. It leaves a host after this time without a sign of life. */
+  silenceMs?: number;
   /** Further time for one more attempt, if the server is too slow for the timeout. */
   overtimeMs?: number;
+  /** Present if the call outlasts the pauses of a model's provider. */
+  onPause?: (message: string) => void;
   isResponseStream: boolean;
   parse: (text: string) => unknown;
   vectorEncoding?: "base64";
@@ -36,6 +38,8 @@ export class Connection {
   readonly #headers: Record<string, string>;
   /** The running steps, by the signal of their caller. */
   readonly #running = new Map<AbortSignal | undefined, Set<AbortController>>();
+  /** The running checks, by their host and their timeout. */
+  readonly #checks = new Map<string, Promise<boolean>>();
   #closeReason?: string;
 
   constructor(hosts: Host[], transport: Transport, apiKey?: string) {
@@ -61,6 +65,10 @@ export class Connection {
           return;
         }
         const delayMs = retryDelayMs(call, error, backoffMs);
+        if (error.reason === "MODEL_PAUSE" && call.onPause && delayMs < Infinity) {
+          call.onPause(`the write waits: ${error.message}`);
+          deadline = performance.now() + delayMs + call.timeoutMs;
+        }
         // The first attempt has had the most time to find the cause.
         const reported = error.code === "deadline_exceeded" ? (firstTimeout ??= error) : error;
         const nextStart = performance.now() + delayMs + call.timeoutMs * RETRY_SHARE_MIN;
@@ -89,19 +97,19 @@ export class Connection {
     failures: Failures,
   ): AsyncGenerator<unknown, FlotillaError | undefined> {
     let lastError: FlotillaError | undefined;
-    for (const host of Host.order(this.#hosts, call.preference, this.#calls++)) {
+    const hosts = Host.order(this.#hosts, call.preference, this.#calls++);
+    hosts.sort((a, b) => Number(b === failures.pausedHost) - Number(a === failures.pausedHost));
+    for (const host of hosts) {
       const started = performance.now();
-      if (lastError && started >= deadline) {
+      if (lastError && deadline < Infinity && started + call.timeoutMs * RETRY_SHARE_MIN >= deadline) {
         break;
       }
-      let timeoutMs = Math.max(deadline - started, 1);
-      if (call.attemptTimeoutMs !== undefined && !call.overtimeMs) {
-        timeoutMs = Math.min(this.#hosts.length > 1 ? timeoutMs / 2 : timeoutMs, call.attemptTimeoutMs);
-      }
+      // An attempt gets all the time, because a retry would start its work again.
+      const timeoutMs = Math.max(deadline - started, 1);
       const scope = this.#enter(call.signal);
       try {
         yield* this.#attempt(host, call, Math.ceil(timeoutMs), scope.controller);
-        if (call.attemptTimeoutMs !== undefined) {
+        if (call.silenceMs !== undefined) {
           host.recordSuccess(performance.now() - started);
         }
         return undefined;
@@ -110,12 +118,13 @@ export class Connection {
           throw error;
         }
         failures.mayBeApplied ||= error.mayBeApplied;
+        failures.pausedHost = error.reason === "MODEL_PAUSE" ? host : undefined;
         const isNotSent = error.reason === NOT_SENT;
         if (!isNotSent && !isTransient(error)) {
           return error;
         }
         host.recordFailure();
-        if (!isNotSent && call.attemptTimeoutMs === undefined) {
+        if (!isNotSent && call.silenceMs === undefined) {
           return error;
         }
         // A host that rejects the certificate must not end the retries at the other hosts.
@@ -147,11 +156,14 @@ export class Connection {
     if (call.vectorEncoding) {
       url += `${url.includes("?") ? "&" : "?"}vectors=${call.vectorEncoding}`;
     }
+    const mayLeave = this.#hosts.length > 1 && call.silenceMs !== undefined;
+    const stopWatch = mayLeave ? this.#watch(host, call.silenceMs!, controller) : undefined;
     const body = typeof call.body === "string" ? call.body : abortOnError(call.body, controller);
     const contentType = typeof body === "string" ? "application/json" : "application/x-ndjson";
     const headers = { ...this.#headers, "content-type": contentType };
     try {
-      const request = { url, headers, body, signal, isRetryable: call.attemptTimeoutMs !== undefined };
+      const { silenceMs, isResponseStream } = call;
+      const request = { url, headers, body, signal, isRetryable: silenceMs !== undefined, isResponseStream };
       const response = await Promise.race([this.#transport.send(request), whenAborted(signal)]);
       for await (const message of readMessages(response, call)) {
         signal.throwIfAborted();
@@ -165,11 +177,34 @@ export class Connection {
       throw new FlotillaError("unavailable", `the connection to ${host.url} broke: ${cause}`, { cause });
     } finally {
       clearTimeout(timer);
+      stopWatch?.();
       if (call.isResponseStream || typeof body !== "string") {
         // Ends the direction of the stream that is still open.
         controller.abort();
       }
     }
+  }
+
+  /** Aborts an attempt when its server fails a check. Returns the function that ends the checks. */
+  #watch(host: Host, silenceMs: number, controller: AbortController): () => void {
+    const intervalMs = Math.ceil(silenceMs / 2);
+    const key = `${host.url} ${intervalMs}`;
+    const start = () =>
+      this.#transport
+        .isSilent(`${host.url}/livez`, AbortSignal.timeout(intervalMs))
+        .finally(() => this.#checks.delete(key));
+    let isRunning = true;
+    const timer = setInterval(async () => {
+      const check = this.#checks.get(key) ?? start();
+      this.#checks.set(key, check);
+      if ((await check) && isRunning) {
+        controller.abort(new FlotillaError("unavailable", `${host.url} has stopped answering`));
+      }
+    }, intervalMs);
+    return () => {
+      isRunning = false;
+      clearInterval(timer);
+    };
   }
 
   /** Rejects after an abort of `signal`, and after `close`. */
@@ -232,6 +267,8 @@ export class Connection {
 /** The summary of the failed attempts of a call. */
 interface Failures {
   mayBeApplied: boolean;
+  /** The host with the finished vectors of a paused write. */
+  pausedHost?: Host;
 }
 
 function closed(message: string): FlotillaError {
@@ -246,7 +283,7 @@ function isTransient({ code, reason }: FlotillaError): boolean {
 
 /** Returns Infinity if the call must not be retried. */
 function retryDelayMs(call: Call, error: FlotillaError, backoffMs: number): number {
-  if (call.attemptTimeoutMs === undefined) {
+  if (call.silenceMs === undefined) {
     return Infinity;
   }
   // The jitter keeps clients from retrying all at once.

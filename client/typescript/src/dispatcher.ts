@@ -43,10 +43,6 @@ const OVERTIMES = 3;
 interface RequestFields {
   collection?: string;
   request?: unknown;
-  matching?: unknown;
-  permanent?: boolean;
-  rerank?: unknown;
-  stage?: { rerank?: unknown };
   spec?: CollectionSpecInput;
   add_vectors?: CollectionSpecInput["vectors"];
   read?: ReadOptions;
@@ -81,15 +77,11 @@ export class Dispatcher {
     return dispatcher;
   }
 
-  /** For writes that the server embeds. A retry would start this work again. */
+  /** For writes that the server embeds. */
   withTimeToEmbed(textBytes: number): Dispatcher {
     const extended =
       (this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT) + Math.ceil(textBytes / EMBEDDED_BYTES_PER_MS);
-    const options = {
-      ...this.#options,
-      timeoutMs: Math.min(extended, TIMEOUT_MS_MAX),
-      attemptTimeoutMs: Infinity,
-    };
+    const options = { ...this.#options, timeoutMs: Math.min(extended, TIMEOUT_MS_MAX) };
     const dispatcher = new Dispatcher(this.connection, options, this.#requestIds);
     dispatcher.#session = this.#session;
     return dispatcher;
@@ -168,7 +160,7 @@ export class Dispatcher {
     request: RequestFields,
     options: CallOptions,
     isLargeWrite: boolean,
-  ): Pick<Call, "timeoutMs" | "attemptTimeoutMs" | "overtimeMs"> {
+  ): Pick<Call, "timeoutMs" | "silenceMs" | "overtimeMs" | "onPause"> {
     const timeoutMs = options.timeoutMs ?? this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT;
     if (hasEmbedding(request.spec?.vectors ?? request.add_vectors)) {
       return { timeoutMs: options.timeoutMs ?? Math.max(timeoutMs, DOWNLOAD_TIMEOUT_MS) };
@@ -180,17 +172,13 @@ export class Dispatcher {
     if (REQUEST_STREAMS.has(method) || RESPONSE_STREAMS.has(method)) {
       return { timeoutMs: options.timeoutMs ?? Infinity };
     }
-    if (isLargeWrite && this.#options.attemptTimeoutMs === undefined) {
-      // A second attempt would only queue behind the first one.
-      const overtimeMs = Math.min(OVERTIMES * timeoutMs, TIMEOUT_MS_MAX);
-      return { timeoutMs, attemptTimeoutMs: Infinity, overtimeMs };
-    }
-    // The retry of a patch by filter, an erasure or a reranking starts again, so an attempt gets all the time.
-    const attemptTimeoutMs =
-      request.matching || request.permanent || request.rerank || request.stage?.rerank
-        ? timeoutMs
-        : (this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT);
-    return { timeoutMs, attemptTimeoutMs };
+    return {
+      timeoutMs,
+      silenceMs: Math.min(this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT, timeoutMs / 3),
+      overtimeMs: isLargeWrite ? Math.min(OVERTIMES * timeoutMs, TIMEOUT_MS_MAX) : 0,
+      onPause:
+        RULES[method] === "write" && timeoutMs >= TIMEOUT_MS_DEFAULT ? (text) => this.warn(text) : undefined,
+    };
   }
 
   /** Adds the preference, the LSN and the session's tokens to each read in a request, and packs its vector. */
@@ -267,5 +255,5 @@ function warningsOf({ warnings = [], coverage, responses = [] }: ResponseFields)
 }
 
 function printWarning(warning: string): void {
-  console.warn(`flotilla-db: ${warning}`);
+  console.warn(`flotilla-db: ${warning.replace(/\p{Cc}/gu, " ")}`);
 }

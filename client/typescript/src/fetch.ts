@@ -17,6 +17,14 @@ export const fetchTransport: Transport = {
       throw new FlotillaError("unavailable", message, { cause });
     }
   },
+
+  async isSilent(url, signal) {
+    // Browsers hide the reason of a failure, and an error of CORS is a response too.
+    return fetch(url, { signal, cache: "no-store" }).then(
+      () => false,
+      () => signal.aborted,
+    );
+  },
 };
 
 /** Browsers cannot stream a request over HTTP/1.1. */

@@ -40,6 +40,7 @@ export async function open(folder: string, options: OpenOptions = {}): Promise<C
   const http = new NodeTransport({ socketPath: socket });
   const transport: Transport = {
     send: (request) => http.send(request),
+    isSilent: (url, signal) => http.isSilent(url, signal),
     close: () => http.close().then(() => server.close()),
   };
   const connection = new Connection([new Host(url, "master")], transport, api_key);

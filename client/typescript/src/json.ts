@@ -145,7 +145,7 @@ function encodeObject(value: object, path: Path): string {
     if (Number.isNaN(value.getTime())) {
       reject(path, "must be a valid date, got Invalid Date");
     }
-    // Fields without a declaration compare as text, so all clients use one notation.
+    // All clients store the same notation.
     return `"${value.toISOString().replace(".000Z", "Z")}"`;
   }
   if ("toJSON" in value && typeof value.toJSON === "function") {

@@ -35,7 +35,10 @@ export interface MessageOptions extends CallOptions {
 export interface ClientOptions {
   /** Timeout of a request including all retries, in milliseconds; not for streams. Default: 30,000. */
   timeoutMs?: number;
-  /** Timeout of one attempt of a request that the client can retry, in milliseconds. Default: 10,000. */
+  /**
+   * With several hosts, a request leaves one that shows no sign of life for these milliseconds, or for a third
+   * of its timeout. It waits for one that is only slow. Default: 10,000.
+   */
   attemptTimeoutMs?: number;
   /** Default: `balanced`, which selects the least loaded replicas. */
   readPreference?: ReadPreference;

@@ -8,6 +8,8 @@ export interface HttpRequest {
   signal: AbortSignal;
   /** If false, the request should not use an idle connection, which the server may just have closed. */
   isRetryable: boolean;
+  /** The caller can keep the response open for any time. */
+  isResponseStream: boolean;
 }
 
 export interface HttpResponse {
@@ -18,5 +20,7 @@ export interface HttpResponse {
 export interface Transport {
   /** Sends a POST request. Any other error than a `FlotillaError` is a broken connection. */
   send(request: HttpRequest): Promise<HttpResponse>;
+  /** Sends a GET request. Returns true if the machine is unreachable, or `signal` precedes any reaction. */
+  isSilent(url: string, signal: AbortSignal): Promise<boolean>;
   close?(): Promise<void>;
 }

@@ -152,7 +152,10 @@ export interface DeleteResult extends Pick<WriteResult, "tokens"> {
 }
 
 export interface DeleteOptions extends CallOptions {
-  /** Also erases the history, so that no undo can restore the records. Requires the admin role. */
+  /**
+   * Also erases the history, so that no undo can restore the records. Requires the admin role. Fails while a
+   * branch, a named moment or a snapshot has the records.
+   */
   permanent?: boolean;
 }
 

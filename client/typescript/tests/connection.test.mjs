@@ -58,6 +58,20 @@ test("concurrent writes have different client ids, and large records form smalle
   );
 });
 
+test("concurrent calls share few connections", async (t) => {
+  const sockets = new Set();
+  const url = await serve(t, (request, response) => {
+    sockets.add(request.socket);
+    request.resume().on("end", () => response.end('{"hits":[],"groups":[]}'));
+  });
+  const items = connect(url, { timeoutMs: 120_000 }).collection("items");
+  for (const call of [() => items.search([1, 0]), () => items.replace("n = 1", [{ key: 1, payload: {} }])]) {
+    sockets.clear();
+    await Promise.all(Array.from({ length: 300 }, call));
+    assert.ok(sockets.size <= 128, `${sockets.size} connections`);
+  }
+});
+
 test("a session sends its newest tokens to the replicas, also in a batch of searches", async (t) => {
   const tokens = [9, 7].map((log_index) => ({ partition: 1, log_index }));
   const master = await scripted(t, ...tokens.map((token) => ({ coverage: { indexes: [token] } })));
@@ -141,6 +155,7 @@ test("an incomplete stream or scan is an error", async (t) => {
     await assert.rejects(collect(connect(url).stream("records/scan_stream")), { code });
   }
   await assert.rejects(collect(items.scan()), { code: "aborted" });
+  await assert.rejects(collect(items.pages()), { code: "aborted" });
 });
 
 test("a page of a proxy is retried or reported", async (t) => {

@@ -28,6 +28,14 @@ test("an undo restores all batches of a delete", async () => {
   assert.equal(await items.count(), 105);
 });
 
+test("an undo takes back all batches of an upsert", async () => {
+  const items = await create("loaded", 50);
+  await items.delete(Array(20).keys());
+  await items.upsert(Array.from({ length: 2_500 }, (_, key) => ({ key })));
+  assert.equal((await items.undo()).removed, 2_470);
+  assert.equal(await items.count(), 30);
+});
+
 test("a branch is compared and promoted, and a watch follows that", async () => {
   const items = await create("parent", 3);
   const watch = items.watch();

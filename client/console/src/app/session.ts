@@ -12,8 +12,6 @@ const PROBE_INTERVAL_MS = 5_000;
 /** Includes the client's retries, so a short restart of a router causes no message. */
 const PROBE_TIMEOUT_MS = 4_000;
 const SIGN_IN_TIMEOUT_MS = 15_000;
-/** An attempt can use the whole timeout of its call, because a retry would only restart slow work. */
-const ATTEMPT_TIMEOUT_MS = 600_000;
 
 export type Caller = ResponseOf<"cluster/identify">;
 
@@ -49,7 +47,6 @@ function createClient(key: string): Client {
   // Pages show the warnings of their own responses.
   return connect(serverUrl, {
     apiKey: key || undefined,
-    attemptTimeoutMs: ATTEMPT_TIMEOUT_MS,
     onWarning() {},
   });
 }

@@ -83,9 +83,7 @@ async def read_batches(caller: Caller, request: Message) -> AsyncGenerator[pyarr
 
     call = caller.prepare("records/scan_stream", request).call
     call.reads_table = call.is_idempotent = True
-    if request.get("table", {}).get("schema"):
-        call.attempt_timeout = caller.options.attempt_timeout
-    else:
+    if not request.get("table", {}).get("schema"):
         call.extra_wait = _TYPES_WAIT_S
     await caller.transport.finish(call)
     assert call.in_flight

@@ -2,10 +2,13 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import cast
 
-from ._runtime import RECEIVE_BYTES, Address, Socket, T
+from ._runtime import RECEIVE_BYTES, Address, Socket, T, keep_alive
+
+# Each running call needs a connection.
+_CALLS_MAX = 64
 
 
 class AsyncioSocket(asyncio.Protocol):
@@ -90,18 +93,35 @@ class AsyncioSocket(asyncio.Protocol):
             self._transport.abort()
 
 
+async def _within(timeout: float, work: Awaitable[T]) -> T:
+    try:
+        return await asyncio.wait_for(work, timeout)
+    except asyncio.TimeoutError:
+        # The two classes differ in Python 3.10.
+        raise TimeoutError from None
+
+
 class AsyncioRuntime:
+    def __init__(self) -> None:
+        self._turns: tuple[object, asyncio.Semaphore] = None, asyncio.Semaphore()
+
+    async def take_turn(self, timeout: float) -> Callable[[], None]:
+        loop, turns = self._turns
+        # A semaphore belongs to one event loop.
+        if loop is not asyncio.get_running_loop():
+            _, turns = self._turns = asyncio.get_running_loop(), asyncio.Semaphore(_CALLS_MAX)
+        await (_within(timeout, turns.acquire()) if turns.locked() else turns.acquire())
+        return turns.release
+
     async def connect(self, address: Address, timeout: float) -> Socket:
         loop = asyncio.get_running_loop()
         if address.socket_path:
             connecting = loop.create_unix_connection(AsyncioSocket, address.socket_path)
         else:
             connecting = loop.create_connection(AsyncioSocket, address.host, address.port, ssl=address.tls)
-        try:
-            _, connected = await asyncio.wait_for(connecting, timeout)
-        except asyncio.TimeoutError:
-            # The two classes differ in Python 3.10.
-            raise TimeoutError from None
+        transport, connected = await _within(timeout, connecting)
+        if not address.socket_path:
+            keep_alive(transport.get_extra_info("socket"))
         return connected
 
     async def sleep(self, seconds: float) -> None:

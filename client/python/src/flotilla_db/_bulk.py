@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import re
+import secrets
 import sys
 import time
 import warnings
@@ -81,6 +82,11 @@ def locate_row(error: FlotillaError, first_row: int, batch_starts: Sequence[int]
         error.row = first_row + batch_starts[int(match[1] or 0)] + int(match[2])
 
 
+def new_undo_step() -> Message:
+    """Returns the field that joins the requests with it to one step of an undo."""
+    return {"undo_step": secrets.randbits(53)}
+
+
 def add_response(result: WriteResult, response: Message, first_row: int | None = None) -> WriteResult:
     if not result.removed:
         result.undo = response.get("undo", "")
@@ -135,7 +141,7 @@ class BulkWrite:
         message: Callable[[Batch], Message],
         is_embedded: bool = False,
     ) -> None:
-        self._caller = caller.with_long_attempts() if is_embedded else caller
+        self._caller = caller
         self._is_embedded = is_embedded
         # Concurrent batches share the model. With a slow one, all of them would reach their timeout.
         # The moment before the first batch of a delete must also precede the others.
@@ -144,17 +150,26 @@ class BulkWrite:
         self._reduced_at = 0.0
         self._method = method
         self._message = message
+        self._step: Message = {}
         self._pending: collections.deque[_Pending] = collections.deque()
         self._result = WriteResult()
         self._written: list[range] = []
         self._uncertain: list[range] = []
 
     async def run(
-        self, batches: Iterable[Batch], complete: Callable[[Batch], Awaitable[Iterable[Batch]]] | None = None
+        self,
+        batches: Iterable[Batch],
+        row_count: Callable[[], int | None] | None,
+        complete: Callable[[Batch], Awaitable[Iterable[Batch]]] | None = None,
     ) -> WriteResult:
-        """`complete` adds the stored parts to a batch with omissions."""
+        """`complete` adds the stored parts to a batch with omissions.
+
+        With `row_count`, the batches are one step of an undo, unless the first one has all rows.
+        """
         try:
             for batch in batches:
+                if row_count and not self._step and batch.rows.stop != row_count():
+                    self._step = new_undo_step()
                 parts: Iterable[Batch] = [batch]
                 if complete and batch.omissions:
                     # Its read must see the earlier rows with the same keys.
@@ -198,11 +213,9 @@ class BulkWrite:
             _may_share_key(fingerprints, pending.fingerprints) for pending in self._pending
         ):
             await self._finish_oldest()
-        request = self._caller.prepare(self._method, self._message(batch))
+        request = self._caller.prepare(self._method, {**self._step, **self._message(batch)})
         request.call.timeout = min(request.call.timeout + batch.embedding_s, TIMEOUT_S_MAX)
         if len(batch.encoded) >= _LARGE_BYTES and not self._is_embedded:
-            # A second attempt would only queue behind the first one.
-            request.call.attempt_timeout = None
             request.call.overtime = min(_OVERTIMES * request.call.timeout, TIMEOUT_S_MAX)
         self._pending.append(_Pending(batch.rows, fingerprints, request, time.monotonic()))
         await self._caller.transport.begin(request.call)

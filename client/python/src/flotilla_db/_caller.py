@@ -114,10 +114,6 @@ class Caller:
     options: Options
     session: Session | None = None
 
-    def with_long_attempts(self) -> "Caller":
-        """For requests that run a model on many texts. A retry would start this work again."""
-        return replace(self, options=replace(self.options, attempt_timeout=TIMEOUT_S_MAX))
-
     def with_long_timeout(self) -> "Caller":
         """For requests without retries that wait for the download of a model, or for a stream of texts."""
         return replace(self, options=replace(self.options, timeout=max(self.options.timeout, _MODEL_WAIT_S)))
@@ -162,14 +158,11 @@ class Caller:
             )
         else:
             body = first["table"] if table_request else self._encode(method, first)
-        # A patch by filter and a plan can take long, and a retry would start them again.
-        is_long = method == "records/plan_scan" or first.get("matching")
-        has_short_attempts = method in _IDEMPOTENT and not is_long
         call = Call(
             method,
             body,
             timeout=self.options.timeout,
-            attempt_timeout=self.options.attempt_timeout if has_short_attempts else None,
+            silence_max=min(self.options.attempt_timeout, self.options.timeout / 3),
             is_idempotent=method in _IDEMPOTENT,
             preference=self.options.read_preference if method in _READS else "master",
             has_binary_vectors=has_binary_vectors,

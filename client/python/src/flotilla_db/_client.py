@@ -9,9 +9,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
+from ._caller import Caller, Consistency, Message, Options, Session
 from ._collection import AsyncCollection, Collection
-from ._errors import FlotillaError, NotFoundError, error_with_code, invalid, warn
+from ._errors import FlotillaError, NotFoundError, error_with_code, invalid
 from ._filters import FilterLike
 from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
@@ -139,7 +139,8 @@ class AsyncClient:
     ) -> None:
         """Deletes a collection with its records and aliases. Raises `NotFoundError` unless `missing_ok`.
 
-        Unless it is `permanent`, `undo` brings the collection back until its history ends.
+        Unless it is `permanent`, `undo` brings the collection back until its history ends. A permanent
+        deletion fails while the collection has a branch, a named moment or a snapshot.
         """
         try:
             request = present(name=name, permanent=permanent or None)
@@ -150,8 +151,6 @@ class AsyncClient:
             return
         if pending := "; ".join(response.get("pending", ())):
             raise error_with_code("failed_precondition", f"deleted, but not erased yet: {pending}")
-        if permanent and (holders := response.get("holders")):
-            warn(f"these branches and named moments keep their records: {', '.join(holders)}")
 
     async def rename_collection(self, name: str, to: str) -> None:
         """Gives a collection an unused name. Its aliases and its history follow it."""
@@ -190,7 +189,7 @@ class AsyncClient:
         """Atomically returns a collection to a moment, or brings back a deleted one.
 
         Args:
-            to: The moment. Default: the one before the last destructive call.
+            to: The moment. Default: the one before the last step, unless other calls have written since.
             filter: Restores only the records that matched at the moment or match now, and keeps the schema.
             dry_run: Changes nothing, and counts the records that would change.
         """
@@ -472,8 +471,7 @@ async def _open(
 ) -> AsyncClient:
     if not folder or "://" in str(folder):
         raise invalid("folder", f"must be a path, got {folder!r}; an address needs connect()")
-    # There is no other host to try, so an attempt always gets the whole timeout.
-    options = Options(timeout, attempt_timeout=TIMEOUT_S_MAX)
+    options = Options(timeout)
     server = await runtime.run_blocking(lambda: LocalServer(folder, config, models))
     return AsyncClient(Caller(Transport(runtime, [Host(server.address)], server.api_key, server), options))
 
@@ -525,7 +523,8 @@ def connect(
         api_key: An API key or a token.
         read_preference: The replicas that reads try first. With `replica` and `nearest`, reads can lag.
         timeout: Seconds for each request, including its retries.
-        attempt_timeout: Seconds after which the client retries a request.
+        attempt_timeout: With several hosts, a request leaves one that shows no sign of life for these
+            seconds, or for a third of `timeout`. It waits for one that is only slow.
         ca_file: The certificates to trust, as PEM. Default: those of the system.
         cert_file: The certificate of this client as PEM, with its private key here or in `key_file`.
 

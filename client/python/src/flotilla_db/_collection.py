@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from typing import Any, Literal
 
 import msgspec
@@ -20,7 +19,6 @@ from ._input import (
     BATCH_ROWS_MAX,
     BATCH_TEXTS_MAX,
     ArrowStream,
-    Batch,
     Data,
     DataFrame,
     Input,
@@ -246,6 +244,11 @@ class AsyncCollection:
         source = await self._input(data, key, keys, vectors)
         return await write_input(self._caller, request, source, progress)
 
+    async def _copy(self, data: Data, step: Message) -> WriteResult:
+        """For a migration, whose pages are one step of an undo."""
+        source = await self._input(data, "key", None, {})
+        return await write_input(self._caller, self._request(**step), source, False)
+
     async def _write_once(
         self, table: Data, *, request_id: Callable[[bytes], Message], is_patch: bool, key: str
     ) -> WriteResult:
@@ -298,7 +301,8 @@ class AsyncCollection:
         message = functools.partial(patch_message, request)
         write = BulkWrite(self._caller, "records/patch", message, is_embedded)
         rows = (patch_to_json(patch, row) for row, patch in enumerate(items))
-        return await write.run(pack(rows, "patches", is_embedded, divisor=write.batch_divisor))
+        batches = pack(rows, "patches", is_embedded, divisor=write.batch_divisor)
+        return await write.run(batches, lambda: len(items) if isinstance(items, Sized) else None)
 
     async def patch_matching(
         self, filter: FilterLike, *, set: Mapping[str, Any] | None = None, unset: Sequence[str] | None = None
@@ -312,26 +316,18 @@ class AsyncCollection:
     ) -> WriteResult:
         """Deletes a list of keys, or the records that match a filter. `removed` counts those that existed.
 
-        With `permanent`, it also runs `compact` with `force`, but only warns about the remaining copies.
+        With `permanent`, it also erases them from all files, and ends the history. It then fails while a
+        related collection, a named moment or a snapshot has one of them.
         """
         request = self._request(filter=filter, permanent=permanent or None)
         if (keys is None) == (filter is None):
             raise invalid("keys", "pass either keys or filter")
-        caller = self._caller.with_long_timeout().with_long_attempts() if permanent else self._caller
+        caller = self._caller.with_long_timeout() if permanent else self._caller
         if keys is None:
             return add_response(WriteResult(), await caller.call("records/delete", request))
         batches = list(key_batches(keys_to_json(keys)))
-        if len(batches) > 1:
-            request |= {"undo_step": secrets.randbits(53)}
-
-        def message(batch: Batch) -> Message:
-            # Each erasure rewrites segments. The first one checks the rights; the last one covers the rest.
-            erases = permanent and (batch is batches[0] or batch is batches[-1])
-            return {**request, "keys": batch.encoded, "permanent": erases}
-
-        result = await BulkWrite(caller, "records/delete", message).run(batches)
-        result.undo = "" if permanent else result.undo
-        return result
+        write = BulkWrite(caller, "records/delete", lambda batch: {**request, "keys": batch.encoded})
+        return await write.run(batches, lambda: batches[-1].rows.stop)
 
     async def get(
         self, keys: Iterable[Key], *, fields: Sequence[str] | None = None, with_vectors: bool = False
@@ -482,8 +478,9 @@ class AsyncCollection:
             explain=explain,
         )
         request |= _selection(fields, with_vectors)
-        caller = self._caller.with_long_attempts() if rerank else self._caller
-        return Hits(await caller.call("search/search", request, has_binary_vectors=with_vectors), fields)
+        return Hits(
+            await self._caller.call("search/search", request, has_binary_vectors=with_vectors), fields
+        )
 
     async def search_batch(
         self,
@@ -558,8 +555,7 @@ class AsyncCollection:
             explain=explain,
             **_selection(fields, with_vectors),
         )
-        caller = self._caller.with_long_attempts() if "rerank" in stage.message else self._caller
-        return Hits(await caller.call("search/query", request, has_binary_vectors=with_vectors), fields)
+        return Hits(await self._caller.call("search/query", request, has_binary_vectors=with_vectors), fields)
 
 
 class Collection:
@@ -583,6 +579,7 @@ class Collection:
     upsert = blocking(AsyncCollection.upsert)
     replace = blocking(AsyncCollection.replace)
     patch = blocking(AsyncCollection.patch)
+    _copy = blocking(AsyncCollection._copy)  # pyright: ignore[reportPrivateUsage]
     _write_once = blocking(AsyncCollection._write_once)  # pyright: ignore[reportPrivateUsage]
     patch_matching = blocking(AsyncCollection.patch_matching)
     delete = blocking(AsyncCollection.delete)

@@ -1,6 +1,7 @@
 """Exceptions and warnings of the client."""
 
 import inspect
+import re
 import warnings
 from collections.abc import Mapping
 from typing import Any
@@ -144,4 +145,6 @@ def warn(message: str) -> None:
     while frame and frame.f_globals.get("__name__", "").startswith("flotilla_db."):
         frame = frame.f_back
         level += 1
+    # A terminal would execute the control characters in a field name.
+    message = re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", message)
     warnings.warn(message, FlotillaWarning, stacklevel=level)

@@ -68,7 +68,7 @@ class History(Struct):
 
 
 class UndoResult(Struct):
-    """The effect of `Client.undo`. The numbers of records are 0 unless it had `dry_run` or a filter."""
+    """The effect of `Client.undo`."""
 
     to: str
     """The moment."""
@@ -77,6 +77,8 @@ class UndoResult(Struct):
     removed: int
     undo: str
     """The moment before the undo."""
+    is_lower_bound: bool = False
+    """More records may have changed. Without `dry_run` and a filter, the count ends at about 10,000."""
 
 
 def _change_from_json(change: Message) -> Change:

@@ -1,5 +1,7 @@
 """The addresses of the routers, their idle connections, and the order in which the client tries them."""
 
+import contextlib
+import errno
 import os
 import ssl
 import time
@@ -7,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias
 from urllib.parse import urlsplit
 
-from ._connection import Connection, network_error
+from ._connection import Connection, network_error, seconds_until
 from ._errors import invalid
 from ._runtime import Address, Runtime
 
@@ -18,6 +20,8 @@ FilePath: TypeAlias = str | os.PathLike[str]
 _PORT_DEFAULT = 15002
 _CONNECT_TIMEOUT_S = 5
 _FAILURE_PENALTY_S = 2
+# The calls to a silent host wait for long, and meanwhile keep the turns of other calls.
+_SILENCE_PENALTY_S = 30
 _LATENCY_SMOOTHING = 0.2
 _IDLE_CONNECTIONS_MAX = 64
 
@@ -43,8 +47,23 @@ class Host:
         self._latency_s = previous + (latency_s - previous) * _LATENCY_SMOOTHING
         self._penalized_until = 0.0
 
-    def record_failure(self) -> None:
-        self._penalized_until = time.monotonic() + _FAILURE_PENALTY_S
+    def record_failure(self, penalty_s: float = _FAILURE_PENALTY_S) -> None:
+        self._penalized_until = max(self._penalized_until, time.monotonic() + penalty_s)
+
+    async def is_silent(self, runtime: Runtime, timeout: float) -> bool:
+        """Checks the server with a separate connection. Any response is a sign of life."""
+        deadline = time.monotonic() + timeout
+        request = f"GET /livez HTTP/1.1\r\nhost: {self.address.authority}\r\n\r\n"
+        try:
+            with contextlib.closing(await runtime.connect(self.address, timeout)) as socket:
+                await socket.send(request.encode(), seconds_until(deadline))
+                await socket.receive(seconds_until(deadline))
+        except OSError as error:
+            # A refusal proves nothing: a server that shuts down still finishes its calls.
+            if isinstance(error, TimeoutError) or error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH):
+                self.record_failure(_SILENCE_PENALTY_S)
+                return True
+        return False
 
     def _pop_idle(self) -> Connection | None:
         try:

@@ -115,9 +115,10 @@ async def _run_command(
         except BaseException:
             process.kill()
             raise
-    if process.returncode != 0:
+    # 3: the report names skipped or incomplete files.
+    if process.returncode not in (0, 3):
         reason = result.strip().removeprefix("flotilla: ") or f"exit status {process.returncode}"
         # Errors about an argument start with its flag, or name the folder.
         is_invalid = reason.startswith(("--", "error: ", "cannot read the folder"))
         raise (InvalidArgumentError if is_invalid else UnavailableError)(reason.removeprefix("--"))
-    return msgspec.json.decode(result, type=IngestReport)
+    return msgspec.json.decode(result.partition("\n")[0], type=IngestReport)

@@ -4,6 +4,7 @@ All logic is written once, as coroutines. With the blocking runtime they never s
 them without an event loop or a thread. This also works inside a running loop, as in notebooks.
 """
 
+import contextlib
 import functools
 import inspect
 import socket
@@ -17,6 +18,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 U = TypeVar("U")
 RECEIVE_BYTES = 64 * 1024
+# In seconds, and the number of probes. macOS has another name for the first option.
+_KEEP_ALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 5}
 
 
 @dataclass(frozen=True)
@@ -48,6 +51,19 @@ class Runtime(Protocol):
     async def sleep(self, seconds: float) -> None: ...
 
     async def run_blocking(self, function: Callable[[], T]) -> T: ...
+
+    async def take_turn(self, timeout: float) -> Callable[[], None]:
+        """Waits until a further call may run, or raises `TimeoutError`. The result ends the turn."""
+        ...
+
+
+def keep_alive(connected: Any) -> None:
+    """Breaks the connection if the machine of the server fails, also behind a load balancer."""
+    with contextlib.suppress(OSError):
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _KEEP_ALIVE.items():
+            if hasattr(socket, name):
+                connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 class BlockingSocket:
@@ -84,6 +100,7 @@ class BlockingRuntime:
                 return BlockingSocket(local.dup())
         remote = socket.create_connection((address.host, address.port), timeout)
         remote.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        keep_alive(remote)
         if address.tls:
             remote = address.tls.wrap_socket(remote, server_hostname=address.host)
         return BlockingSocket(remote)
@@ -93,6 +110,10 @@ class BlockingRuntime:
 
     async def run_blocking(self, function: Callable[[], T]) -> T:
         return function()
+
+    async def take_turn(self, timeout: float) -> Callable[[], None]:
+        # The threads of the program limit the calls.
+        return lambda: None
 
 
 def run(awaitable: Awaitable[T]) -> T:

@@ -1,19 +1,20 @@
 """Sends encoded requests: failover between hosts, retries, and the state that `fork` must not share."""
 
+import functools
 import itertools
 import os
 import random
 import time
 import weakref
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from ._connection import Connection, seconds_until
-from ._errors import FlotillaError, InvalidArgumentError, OverloadedError, invalid
+from ._errors import FlotillaError, InvalidArgumentError, OverloadedError, error_with_code, invalid, warn
 from ._hosts import FilePath, Host, ReadPreference
 from ._local_server import LocalServer
-from ._runtime import Runtime
+from ._runtime import Runtime, T
 
 _BACKOFF_S_MIN = 0.02
 _BACKOFF_S_MAX = 1.0
@@ -35,18 +36,24 @@ _GRACE_S = 0.1
 _RETRY_SHARE_MIN = 0.02
 # The number of consecutive calls to one of several equal hosts.
 _CALLS_PER_TURN = 8
+# The number of calls that `begin` can send ahead. They take no turns, because a write that holds some while
+# it waits for a further one could wait forever.
+_CALLS_AHEAD_MAX = 32
+# A write with a shorter timeout than the default does not wait beyond it for the provider of a model.
+_PAUSE_TIMEOUT_S_MIN = 30
+_SEND_BYTES = 256 * 1024
 _ARROW = "application/vnd.apache.arrow.stream"
 # Independent of `random.seed` and of `fork`.
 _random = random.SystemRandom()
 
 
-@dataclass
+@dataclass(eq=False)
 class Call:
     method: str
     body: bytes | Iterator[bytes]
     timeout: float
-    # `None`: an attempt gets the whole timeout.
-    attempt_timeout: float | None
+    # The seconds without a sign of life after which an idempotent call leaves a host for another one.
+    silence_max: float
     is_idempotent: bool
     preference: ReadPreference
     has_binary_vectors: bool = False
@@ -60,6 +67,8 @@ class Call:
     # Further seconds for one more attempt, if the server is too slow for the timeout.
     overtime: float = 0
     in_flight: tuple[Host, Connection] | None = None
+    # The host with the finished vectors of a paused write.
+    paused_host: Host | None = None
     # The number of attempts that reached a connection, and that the server has not rejected.
     possible_effects: int = 0
 
@@ -95,6 +104,7 @@ class Transport:
         self.tls_files = tls_files
         self._free_request_ids: list[dict[str, int]] = []
         self._calls = itertools.count()
+        self._calls_ahead: weakref.WeakSet[Call] = weakref.WeakSet()
         self._is_closed = False
         _transports.add(self)
 
@@ -118,13 +128,29 @@ class Transport:
         ranks = {host: host.rank(call.preference) for host in self.hosts}
         order = sorted(ranks, key=ranks.__getitem__)
         equals = sum(rank == ranks[order[0]] for rank in ranks.values())
-        first = call.in_flight[0] if call.in_flight else order[next(self._calls) // _CALLS_PER_TURN % equals]
+        first = call.in_flight[0] if call.in_flight else call.paused_host
+        first = first or order[next(self._calls) // _CALLS_PER_TURN % equals]
         return sorted(order, key=lambda host: host is not first)
 
-    def _attempt_timeout(self, call: Call, remaining: float) -> float:
-        if call.attempt_timeout is None:
-            return remaining
-        return min(call.attempt_timeout, remaining / 2 if len(self.hosts) > 1 else remaining)
+    def _may_leave(self, call: Call) -> bool:
+        return call.is_idempotent and len(self.hosts) > 1
+
+    async def _watch(
+        self, call: Call, host: Host, wait: Callable[[float], Awaitable[T]], deadline: float
+    ) -> T:
+        """Waits while the server is alive, because a retry would start its work again."""
+        interval = call.silence_max / 2
+        while self._may_leave(call) and time.monotonic() + interval < deadline:
+            try:
+                return await wait(time.monotonic() + interval)
+            except FlotillaError as error:
+                # With a number, the operating system has ended the connection.
+                if not isinstance(error.__cause__, TimeoutError) or error.__cause__.errno:
+                    raise
+            if await host.is_silent(self.runtime, min(interval, seconds_until(deadline))):
+                # The response may have arrived meanwhile.
+                deadline = 0
+        return await wait(deadline)
 
     def _head(self, call: Call, host: Host, timeout: float) -> bytes:
         parameters = ["vectors=base64"] if call.has_binary_vectors else []
@@ -150,12 +176,17 @@ class Transport:
         if self.server and not host.address.socket_path:
             # Any user can listen on the port of a server that has stopped.
             self.server.check_running()
-        connection = await host.acquire(self.runtime, timeout)
+        pause_max = min(timeout, call.silence_max) if self._may_leave(call) else timeout
+        connection = await host.acquire(self.runtime, pause_max)
         call.in_flight = host, connection
         call.possible_effects += 1
         head = self._head(call, host, timeout)
         if isinstance(call.body, bytes):
-            await connection.send(head + call.body, timeout)
+            data = head + call.body
+            step = _SEND_BYTES if self._may_leave(call) else len(data)
+            for start in range(0, len(data), step):
+                if not await connection.send(data[start : start + step], pause_max):
+                    break
         elif await connection.send(head, timeout):
             # If the iterator raises, the stream gets no end, and the server discards a replacement.
             for message in call.body:
@@ -166,9 +197,12 @@ class Transport:
 
     async def begin(self, call: Call) -> None:
         """Sends the first attempt of an idempotent call ahead of `finish`, which handles all failures."""
+        if len(self._calls_ahead) >= _CALLS_AHEAD_MAX:
+            return
+        self._calls_ahead.add(call)
         host = self._order(call)[0]
         try:
-            await self._send(call, host, self._attempt_timeout(call, call.timeout))
+            await self._send(call, host, call.timeout)
         except FlotillaError:
             host.record_failure()
             call.abandon()
@@ -177,13 +211,14 @@ class Transport:
         started = time.monotonic()
         try:
             connection = call.in_flight[1] if call.in_flight else await self._send(call, host, timeout)
-            if call.has_response_stream:
-                if call.reads_table:
-                    await connection.wait_for_body(started + timeout + call.extra_wait + _GRACE_S)
-                return {}
             if not isinstance(call.body, bytes):
                 started = time.monotonic()
-            response = await connection.read_response(started + timeout + call.extra_wait + _GRACE_S)
+            deadline = started + timeout + call.extra_wait + _GRACE_S
+            if call.has_response_stream:
+                if call.reads_table:
+                    await self._watch(call, host, connection.wait_for_body, deadline)
+                return {}
+            response = await self._watch(call, host, connection.read_response, deadline)
         except BaseException as error:
             if call.in_flight and isinstance(error, FlotillaError) and error.code in _CODES_WITHOUT_EFFECT:
                 call.possible_effects -= 1
@@ -199,21 +234,37 @@ class Transport:
         hosts = self._order(call)
         for host in hosts:
             try:
-                return await self._attempt(call, host, self._attempt_timeout(call, seconds_until(deadline)))
+                return await self._attempt(call, host, seconds_until(deadline))
             except FlotillaError as error:
+                call.paused_host = host if error.reason == "MODEL_PAUSE" else None
                 if not call.may_fail_over(error):
                     raise
                 host.record_failure()
-                if host is hosts[-1] or time.monotonic() >= deadline:
+                if host is hosts[-1] or seconds_until(deadline) <= call.timeout * _RETRY_SHARE_MIN:
                     raise
         raise AssertionError("a transport has at least one host")
 
     async def finish(self, call: Call) -> dict[str, Any]:
         """Returns the response. Retries with backoff until the timeout of the call, which starts now."""
         deadline = time.monotonic() + call.timeout
+        if call in self._calls_ahead:
+            end_turn = functools.partial(self._calls_ahead.discard, call)
+        else:
+            try:
+                end_turn = await self.runtime.take_turn(call.timeout)
+            except TimeoutError:
+                reason = "the call was not sent, because it has waited for others until its timeout"
+                raise error_with_code("deadline_exceeded", f"{reason}; start fewer at once") from None
+        try:
+            return await self._retry(call, deadline)
+        finally:
+            end_turn()
+
+    async def _retry(self, call: Call, deadline: float) -> dict[str, Any]:
         backoff = _BACKOFF_S_MIN
         first_timeout: FlotillaError | None = None
         while True:
+            is_sent_ahead = call.in_flight is not None
             try:
                 return await self._try_hosts(call, deadline)
             except FlotillaError as error:
@@ -225,6 +276,14 @@ class Transport:
                     delay = max(_random.uniform(backoff / 2, backoff), (error.retry_after_ms or 0) / 1000)
                 else:
                     raise
+                is_write = call.method in ("records/upsert", "records/patch")
+                if call.paused_host and is_write and call.timeout >= _PAUSE_TIMEOUT_S_MIN:
+                    if is_sent_ahead:
+                        # The response may be older than its delay. A retry returns the remaining time.
+                        delay = 0
+                    else:
+                        warn(f"the write waits: {error}")
+                    deadline = time.monotonic() + delay + call.timeout
                 last_start = deadline - call.timeout * _RETRY_SHARE_MIN
                 if time.monotonic() + delay >= last_start and call.overtime and error.code != "unavailable":
                     deadline += call.overtime

@@ -46,7 +46,9 @@ async def write_input(
     if not request_id:
         source.batch_divisor = write.batch_divisor
     with contextlib.closing(batches_with_progress(source, request["collection"], progress)) as batches:
-        return await write.run(batches, functools.partial(complete, caller, request["collection"]))
+        # The tasks of a distributed job cannot share a step.
+        row_count = None if request_id else lambda: source.row_count
+        return await write.run(batches, row_count, functools.partial(complete, caller, request["collection"]))
 
 
 async def replace_input(caller: Caller, fields: Message, source: Input, progress: bool | None) -> WriteResult:

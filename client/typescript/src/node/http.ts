@@ -11,21 +11,25 @@ import { checkNames, type TlsOptions } from "../options.js";
 import type { HttpRequest, HttpResponse, Transport } from "../transport.js";
 
 const CONNECT_TIMEOUT_MS = 5_000;
-/** Idle connections of a pool do not keep the process alive. */
-const POOL = { keepAlive: true, maxSockets: 64 };
+/** Per host and pool. Further requests wait. Idle connections do not keep the process alive. */
+const SOCKETS_MAX = 64;
+/** After this time without data, TCP detects a failed machine of the server, also behind a load balancer. */
+const KEEP_ALIVE_MS = 1_000;
 
 export class NodeTransport implements Transport {
-  readonly #httpAgent = new http.Agent(POOL);
-  readonly #httpsAgent = new https.Agent(POOL);
+  readonly #httpPools = pools(http.Agent);
+  readonly #httpsPools = pools(https.Agent);
   readonly #options: { socketPath?: string; secureContext?: SecureContext };
 
   constructor({ socketPath, tls }: { socketPath?: string; tls?: TlsOptions }) {
     this.#options = { socketPath, secureContext: tls && secureContext(tls) };
   }
 
-  send({ url, headers, body, signal, isRetryable }: HttpRequest): Promise<HttpResponse> {
+  send({ url, headers, body, signal, isRetryable, isResponseStream }: HttpRequest): Promise<HttpResponse> {
     const usesTls = url.startsWith("https:");
-    const agent = isRetryable && (usesTls ? this.#httpsAgent : this.#httpAgent);
+    const { lasting, fresh } = usesTls ? this.#httpsPools : this.#httpPools;
+    // In a pool, a stream could block the calls that its reader makes.
+    const agent = !isResponseStream && (isRetryable ? lasting : fresh);
     const options = { ...this.#options, method: "POST", headers, signal, agent };
     const request = (usesTls ? https : http).request(url, options);
     return new Promise((resolve, reject) => {
@@ -58,10 +62,35 @@ export class NodeTransport implements Transport {
     });
   }
 
-  async close(): Promise<void> {
-    this.#httpAgent.destroy();
-    this.#httpsAgent.destroy();
+  isSilent(url: string, signal: AbortSignal): Promise<boolean> {
+    return new Promise((resolve) => {
+      const request = (url.startsWith("https:") ? https : http).get(url, {
+        ...this.#options,
+        signal,
+        agent: false,
+      });
+      request.on("socket", (socket) => socket.unref());
+      request.on("response", (response) => {
+        response.destroy();
+        resolve(false);
+      });
+      // A refusal proves nothing: a server that shuts down still finishes its calls.
+      request.on("error", ({ code }: NodeJS.ErrnoException) => {
+        resolve(signal.aborted || ["EHOSTUNREACH", "ENETUNREACH", "ETIMEDOUT"].includes(code ?? ""));
+      });
+    });
   }
+
+  async close(): Promise<void> {
+    [this.#httpPools, this.#httpsPools].flatMap(Object.values).forEach((agent) => agent.destroy());
+  }
+}
+
+function pools(Agent: typeof http.Agent): { lasting: http.Agent; fresh: http.Agent } {
+  return {
+    lasting: new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
+    fresh: new Agent({ maxSockets: SOCKETS_MAX }),
+  };
 }
 
 function whenConnected(request: http.ClientRequest, callback: () => void): void {
@@ -70,6 +99,7 @@ function whenConnected(request: http.ClientRequest, callback: () => void): void 
     if (!socket.connecting) {
       return callback();
     }
+    socket.setKeepAlive(true, KEEP_ALIVE_MS);
     const timer = setTimeout(
       () => request.destroy(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
       CONNECT_TIMEOUT_MS,

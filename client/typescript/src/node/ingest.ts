@@ -39,7 +39,8 @@ export async function runIngest(
   const [report, [status]] = await Promise.all([text(child.stdout), once(child, "close")]).catch((cause) => {
     throw signal?.aborted ? aborted(signal) : new FlotillaError("unavailable", cause.message, { cause });
   });
-  if (status !== 0) {
+  // 3: the report names skipped or incomplete files.
+  if (status !== 0 && status !== 3) {
     // Errors about an argument start with its flag, or name the folder.
     const code = /^(--|error: |cannot read the folder)/.test(reason) ? "invalid_argument" : "unavailable";
     throw new FlotillaError(code, reason.trim().replace(/^--/, "") || "`flotilla ingest` was stopped");

@@ -54,7 +54,7 @@ impl ConnectionProbe {
     }
 
     /// Whether the server uses HTTP/2, or is a proxy that may soon reach such a server.
-    async fn is_available(&self) -> io::Result<bool> {
+    pub async fn is_available(&self) -> io::Result<bool> {
         let uri: Uri = self.url.parse().map_err(io::Error::other)?;
         let mut stream = match self.tls.clone() {
             Some(mut tls) => tls.call(uri).await?.into_inner(),

@@ -215,7 +215,13 @@ impl<'a> RetryState<'a> {
                     .iter()
                     .any(|node| self.fanout.health.has_served_since(*node, self.answers_since()));
                 // A long read would otherwise run on all replicas.
-                if is_hedge && (self.queue.running.len() > 1 || is_serving && !self.fanout.hedges.take()) {
+                let is_alive =
+                    |node: &NodeId| self.fanout.monitor.has_answered_since(*node, self.answers_since());
+                let is_denied = match &self.queue.running[..] {
+                    [] | [_] => is_hedge && is_serving && !self.fanout.hedges.take(),
+                    running => is_hedge || !self.call.needs_leader() && running.iter().all(is_alive),
+                };
+                if is_denied {
                     self.should_call = false;
                     self.timer =
                         Some((now + self.attempt_timeout().max(ROUND_PAUSE.1), RetryTimer::Unresponsive));

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from .._bulk import Progress
+from .._bulk import Progress, new_undo_step
 from .._client import Client
 from .._collection import Collection
 from .._errors import AlreadyExistsError, FlotillaError, MismatchError, invalid, warn
@@ -144,10 +144,12 @@ def _copy(plan: Plan, target: Collection, position: Checkpoint, path: Path, bar:
         return 0
     total = plan.source.count()
     written = 0
+    step = new_undo_step()
     # The comparison collects the notes, because only it reads all records in one call.
     for page in plan.pages(position.cursor, Notes(), keeps_tables=True):
         try:
-            target.upsert(page.records if page.table is None else page.table, vectors={}, progress=False)
+            data = page.records if page.table is None else page.table
+            target._copy(data, step)  # pyright: ignore[reportPrivateUsage]
         except FlotillaError as error:
             # The caller cannot find a record by its position in a page.
             if error.row is not None:
