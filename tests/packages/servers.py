@@ -1,6 +1,7 @@
 """Starts real servers and clusters in temporary folders."""
 
 import os
+import signal
 import subprocess
 import tempfile
 import time
@@ -61,8 +62,8 @@ class Server:
     def pid(self):
         return self._process.pid
 
-    def kill(self):
-        self._process.kill()
+    def kill(self, number=signal.SIGKILL):
+        self._process.send_signal(number)
         self._process.wait()
 
     def is_ready(self):

@@ -1,9 +1,9 @@
 //! Limits the size of errors on the wire.
 //!
 //! An error is sent in HTTP/2 trailers, and clients limit the size of these. gRPC clients in Python, Ruby and
-//! PHP start to reject trailers at 8 KiB, those in Rust at 16 KiB. The caller would then see a protocol error
-//! instead of the reason. Every port passes its trailers through [`limit_trailers`], so that no other code
-//! must limit the length of its texts.
+//! PHP start to reject trailers at 8 KiB, those in Rust at 16 KiB, and nginx has a buffer of 4 KiB. The
+//! caller would then see a protocol error instead of the reason. Every port passes its trailers through
+//! [`limit_trailers`], so that no other code must limit the length of its texts.
 
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
@@ -12,13 +12,15 @@ use tonic_types::{ErrorDetails, FieldViolation, QuotaViolation, StatusExt as _};
 use super::PLACEMENT_TRAILER;
 
 /// Maximum size of all trailers of a response in bytes, with 32 bytes for each entry as in RFC 9113.
-pub const TRAILERS_BYTES_MAX: usize = 8 << 10;
+pub const TRAILERS_BYTES_MAX: usize = 4 << 10;
+/// The same with a placement, which only routers receive.
+const PLACEMENT_BYTES_MAX: usize = 8 << 10;
 /// Room for the headers that the HTTP server adds.
 const RESERVED_BYTES: usize = 512;
 const ENTRY_BYTES: usize = 32;
 /// Maximum length of each text in bytes. If the trailers are still too large, the next limit applies. An
 /// error contains its text up to three times, and percent encoding can triple the length.
-const TEXT_BYTES_MAX: [usize; 4] = [1_024, 512, 256, 64];
+const TEXT_BYTES_MAX: [usize; 5] = [1_024, 768, 512, 256, 64];
 /// Maximum number of violations in a shortened error.
 const VIOLATIONS_MAX: usize = 4;
 
@@ -44,7 +46,8 @@ pub fn limit_trailers(trailers: &mut HeaderMap) {
 
 fn fits(trailers: &HeaderMap) -> bool {
     let bytes = trailers.iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES);
-    bytes.sum::<usize>() <= TRAILERS_BYTES_MAX - RESERVED_BYTES
+    let max = if trailers.contains_key(PLACEMENT_TRAILER) { PLACEMENT_BYTES_MAX } else { TRAILERS_BYTES_MAX };
+    bytes.sum::<usize>() <= max - RESERVED_BYTES
 }
 
 /// Limits each text of the status to `bytes_max` bytes.
@@ -137,7 +140,7 @@ mod tests {
 
     #[test]
     fn short_errors_are_unchanged() {
-        let sent = crate::api_error::invalid(Violation::new("limit", "é".repeat(500)));
+        let sent = crate::api_error::invalid(Violation::new("limit", "é".repeat(250)));
         let (status, _) = received(&sent);
         assert_eq!((status.message(), status.details()), (sent.message(), sent.details()));
     }
@@ -149,7 +152,7 @@ mod tests {
         let action = |slots: usize| {
             let placement = Some(Box::new(placement(slots)));
             let (status, bytes) = received(&ApiError::StaleEpoch { seen: 1, current: 2, placement }.into());
-            assert!(bytes < TRAILERS_BYTES_MAX, "{bytes} bytes");
+            assert!(bytes < PLACEMENT_BYTES_MAX, "{bytes} bytes");
             assert_eq!(status.code(), Code::FailedPrecondition);
             retry_action(&status)
         };

@@ -30,7 +30,8 @@ pub struct PortLimits {
     /// Maximum number of connections per port. Default 10,000.
     #[default(10_000)]
     pub connections_max: usize,
-    /// Timeout for the handshake, the first bytes, an HTTP/1 head, and a stalled write. Default 30 s.
+    /// Timeout for the handshake, the first bytes, and a stalled write. An HTTP/1 head has 2.5 times as
+    /// long. Default 30 s.
     #[default(Duration::from_secs(30))]
     pub connection_timeout: Duration,
     /// Interval between pings on an idle HTTP/2 connection. Default 60 s.
@@ -69,7 +70,8 @@ impl PortLimits {
             .keep_alive_timeout(keep_alive.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX));
         http.http1()
             .timer(PollTimer)
-            .header_read_timeout(self.connection_timeout)
+            // It includes the idle time, and load balancers reuse a connection for 60 s.
+            .header_read_timeout(self.connection_timeout * 5 / 2)
             .max_buf_size(HTTP1_BYTES_MAX)
             .max_headers(HTTP1_HEADERS_MAX);
         http

@@ -1,19 +1,29 @@
-//! A gRPC channel that adds a key and the current trace to each call.
+//! A gRPC channel that adds a key and the current trace to each call, and turns the pages of proxies into
+//! errors.
 
+use std::future::{Ready, poll_fn, ready};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use flotilla_trace::{Hop, InHop};
+use futures::TryFutureExt as _;
+use futures::future::{AndThen, BoxFuture, Either};
 use tonic::body::Body;
-use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::Body as _;
+use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 use tower::Service;
 
 use crate::{Reloaded, Secret};
 
 /// Header with the id of the node that a call is for, if another node must relay it.
 pub const RELAY_HEADER: &str = "flotilla-relay";
+/// How long to wait for the text of a proxy's page.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key to send.
 #[derive(Clone, Debug, Default)]
@@ -70,7 +80,8 @@ impl From<Channel> for AuthenticatedChannel {
 impl Service<Request<Body>> for AuthenticatedChannel {
     type Response = Response<Body>;
     type Error = <Channel as Service<Request<Body>>>::Error;
-    type Future = InHop<<Channel as Service<Request<Body>>>::Future>;
+    type Future =
+        AndThen<InHop<<Channel as Service<Request<Body>>>::Future>, Checked, fn(Response<Body>) -> Checked>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.channel.poll_ready(context)
@@ -89,6 +100,38 @@ impl Service<Request<Body>> for AuthenticatedChannel {
             request.headers_mut().insert(RELAY_HEADER, node.into());
         }
         let hop = Hop::outgoing(&mut request);
-        hop.instrument_response(self.channel.call(request))
+        hop.instrument_response(self.channel.call(request)).and_then(check_response)
     }
+}
+
+type Outcome = Result<Response<Body>, tonic::transport::Error>;
+type Checked = Either<Ready<Outcome>, BoxFuture<'static, Outcome>>;
+
+/// The library would decode the page of a proxy as a message.
+fn check_response(response: Response<Body>) -> Checked {
+    let headers = response.headers();
+    let is_grpc =
+        headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    if is_grpc || headers.contains_key(Status::GRPC_STATUS) {
+        return Either::Left(ready(Ok(response)));
+    }
+    Either::Right(Box::pin(async move {
+        let (head, mut body) = response.into_parts();
+        // From "HTTP to gRPC Status Code Mapping" in the documentation of gRPC, which lacks 413.
+        let code = match head.status.as_u16() {
+            400 => Code::Internal,
+            401 => Code::Unauthenticated,
+            403 => Code::PermissionDenied,
+            404 => Code::Unimplemented,
+            413 => Code::OutOfRange,
+            429 | 502..=504 => Code::Unavailable,
+            _ => Code::Unknown,
+        };
+        let frame =
+            tokio::time::timeout(PAGE_TIMEOUT, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
+        let page = frame.ok().flatten().and_then(|frame| frame.ok()?.into_data().ok()).unwrap_or_default();
+        let start = String::from_utf8_lossy(&page[..page.len().min(200)]);
+        let message = format!("a proxy or another program answered with HTTP {}: {start:?}", head.status);
+        Ok(Status::new(code, message).into_http())
+    }))
 }
