@@ -499,7 +499,13 @@ impl State {
         let presence = Arc::clone(&self.presence);
         let segments = sealed.chain(in_memory).collect();
         let shapes = Arc::clone(&self.shapes);
-        ViewState { serial: next_serial(), at, digest: self.digest, segments, presence, shapes }
+        let next_expiry = self.next_expiry();
+        ViewState { serial: next_serial(), at, digest: self.digest, segments, presence, shapes, next_expiry }
+    }
+
+    fn next_expiry(&self) -> Option<u64> {
+        let sealed = self.sealed.iter().filter_map(|sealed| sealed.next_expiry());
+        self.in_memory().filter_map(|rows| rows.next_expiry()).chain(sealed).min()
     }
 
     fn take_number(&mut self) -> u64 {

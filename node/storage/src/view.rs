@@ -52,6 +52,8 @@ pub(super) struct ViewState {
     pub presence: Arc<OwnershipDiff>,
     /// The vectors at that log index.
     pub shapes: Shapes,
+    /// See [`View::next_expiry`].
+    pub next_expiry: Option<u64>,
 }
 
 /// Returns the serial number of the next state.
@@ -123,6 +125,11 @@ impl View {
     /// Returns the rolling digest of the view's rows: see [`super::digest`].
     pub fn digest(&self) -> Digest {
         self.published.digest
+    }
+
+    /// Returns a lower bound for the expiry times of the rows; `None` if none expires, and for the past.
+    pub fn next_expiry(&self) -> Option<u64> {
+        self.published.next_expiry
     }
 
     pub(super) fn shapes(&self) -> &Shapes {

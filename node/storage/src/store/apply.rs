@@ -226,8 +226,7 @@ impl Store {
         if is_hidden(&state.spec.name) {
             return None;
         }
-        let sealed = state.sealed.iter().filter_map(|sealed| sealed.next_expiry());
-        state.in_memory().filter_map(|rows| rows.next_expiry()).chain(sealed).min()
+        state.next_expiry()
     }
 
     /// Returns the sorted keys of records that expire at or before `until` and are writable here: at most

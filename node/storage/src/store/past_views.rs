@@ -246,6 +246,7 @@ impl Store {
         }
         let digest = Digest::default();
         let view = ViewState {
+            next_expiry: None,
             serial: next_serial(),
             at: state.at,
             digest,
