@@ -292,6 +292,10 @@ pub struct PayloadRules {
     pub derived: DerivedVectors,
     /// The changes of counters and lists, by the position of their patch.
     pub updates: BTreeMap<usize, ValueUpdates>,
+    /// Whether the elements of lists are equal only in the same notation. An entry of an older layout sets
+    /// it, because other replicas may have applied the entry in this way.
+    #[serde(skip)]
+    pub compares_notations: bool,
 }
 
 /// A change of a record, in its stored form.

@@ -144,6 +144,14 @@ pub(crate) fn descend(
     }
 }
 
+/// Returns `None` unless the value is one valid point, in either notation.
+pub(crate) fn single_point(value: &Value) -> Option<Point> {
+    match value {
+        Value::List(items) => pair(items).and_then(|(lon, lat)| Point::new(lat, lon).ok()),
+        other => Point::of(other).ok(),
+    }
+}
+
 /// Returns the two numbers of a list that represents a point.
 fn pair(items: &[Value]) -> Option<(f64, f64)> {
     let [first, second] = items else { return None };

@@ -194,7 +194,7 @@ impl Derivation {
             let mut payload = record.payload.clone();
             if change.iter().any(|change| change.apply(&mut payload).is_err())
                 || patch.edit.apply(&mut payload).is_err()
-                || patch.updates.apply(&mut payload).is_err()
+                || patch.updates.apply(&mut payload, Some(&spec.fields)).is_err()
             {
                 continue;
             }

@@ -42,7 +42,7 @@ legacy_layout!(wrapped enum Operation {
     8 Objects { 0 },
     9 History { 0 },
 });
-legacy_layout!(wrapped PayloadRules { fields, lenient_fields, strict; derived, updates });
+legacy_layout!(wrapped PayloadRules { fields, lenient_fields, strict; derived, updates, compares_notations });
 
 type ConditionalRows = Vec<(WriteCondition, StoredRow)>;
 
@@ -146,6 +146,7 @@ pub fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, DecodeError> {
             postcard::from_bytes(entry)?;
         if let (Operation::Patch(_, rules), Some(parts)) = (&mut command.body, parts) {
             (rules.derived, rules.updates) = parts;
+            rules.compares_notations = true;
         }
         return Ok(Command { stamp, in_place, ..command });
     }

@@ -152,8 +152,9 @@ fn rules_for_patches_in_place_follow_the_command() {
         rows: [(vec![9], (6, StoredRow::of_key(vec![9], 0)))].into(),
     };
     let derived = DerivedVectors { slots: 3, ..DerivedVectors::default() };
-    let body = Operation::Patch(target, PayloadRules { updates, derived, ..rules() });
-    let command = Command { in_place: Some(in_place), ..command(body) };
+    let body =
+        Operation::Patch(target, PayloadRules { updates, derived, compares_notations: true, ..rules() });
+    let mut command = Command { in_place: Some(in_place), ..command(body) };
     let mut expected = entry(8, &[&[1, 0], PATCHES, &[0, 0, 0], RULES]);
     expected.insert(1, 0);
     // No limit for rejected records, the derived vectors, the updates, no stamp, and the rules.
@@ -167,7 +168,11 @@ fn rules_for_patches_in_place_follow_the_command() {
     ];
     expected.extend(parts.concat());
     assert_eq!(Command::decode(&expected).as_ref(), Ok(&command));
-    assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command));
+    let encoded = command.encode().unwrap();
+    if let Operation::Patch(_, rules) = &mut command.body {
+        rules.compares_notations = false;
+    }
+    assert_eq!(Command::decode(&encoded), Ok(command));
 }
 
 #[test]

@@ -45,17 +45,19 @@ pub(super) struct PatchSchema {
     spec: CollectionSpec,
     derived: DerivedVectors,
     updates: BTreeMap<usize, ValueUpdates>,
+    compares_notations: bool,
     /// Only the first invalid row of a command gets the expensive search for a similar field name.
     suggests_name: Cell<bool>,
 }
 
 impl PatchSchema {
     pub fn new(store: &Store, rules: PayloadRules) -> PatchSchema {
-        let PayloadRules { fields, lenient_fields, strict, derived, updates } = rules;
+        let PayloadRules { fields, lenient_fields, strict, derived, updates, compares_notations } = rules;
         PatchSchema {
             spec: CollectionSpec { fields, lenient_fields, strict, ..(*store.spec()).clone() },
             derived,
             updates,
+            compares_notations,
             suggests_name: Cell::new(true),
         }
     }
@@ -115,7 +117,7 @@ fn apply_edit(
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
     updates: Option<&ValueUpdates>,
-    PatchSchema { spec, derived, suggests_name, .. }: &PatchSchema,
+    PatchSchema { spec, derived, compares_notations, suggests_name, .. }: &PatchSchema,
 ) -> Result<Result<EditedRow, PatchError>, Fault> {
     meter::charge(row.size() + row.payload.len() * PAYLOAD_BYTE_WORK);
     let _turn = decoding_turn(&row.payload);
@@ -127,7 +129,8 @@ fn apply_edit(
     if let Err(error) = edit.apply(&mut payload) {
         return Ok(Err(truncate_reason(error)));
     }
-    if let Some(Err(violation)) = updates.map(|updates| updates.apply(&mut payload)) {
+    let fields = (!compares_notations).then_some(&spec.fields);
+    if let Some(Err(violation)) = updates.map(|updates| updates.apply(&mut payload, fields)) {
         return Ok(Err(truncate_reason(violation)));
     }
     if let Err(violation) = spec.check_payload_with("record", &payload, suggests_name.get()) {

@@ -49,7 +49,7 @@ fn payload(n: i64) -> Payload {
 fn edited(before: &Payload, edit: &PayloadEdit, updates: &ValueUpdates) -> Option<Payload> {
     let mut after = before.clone();
     edit.apply(&mut after).ok()?;
-    updates.apply(&mut after).ok()?;
+    updates.apply(&mut after, Some(&rules().fields)).ok()?;
     after.get("n").is_none_or(|n| matches!(n, Value::Int(_) | Value::Null)).then_some(after)
 }
 

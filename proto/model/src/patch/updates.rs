@@ -2,16 +2,19 @@
 //! from applying it once. Only patches by key contain them, because the request id protects those from
 //! repetition.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
 use super::{set, splits};
-use crate::Violation;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::record::{Payload, Value};
-use crate::schema::{check_max, check_path, check_values};
+use crate::scalar::{Scalar, to_integer_exact};
+use crate::schema::{FieldType, check_max, check_path, check_values};
+use crate::{Violation, geo};
+
+type FieldTypes = BTreeMap<String, FieldType>;
 
 /// Changes of counters and lists, each by its dotted path. Log entries contain them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,18 +59,22 @@ impl ValueUpdates {
         Ok(())
     }
 
-    /// Applies the changes.
+    /// Applies the changes. The elements of lists are equal if they have the same meaning in the declared
+    /// `fields`. `None` compares their notations, as the log entries of format 19 require.
     ///
     /// # Errors
     /// A stored value has another type, or a sum is out of range. The payload may be partly changed then.
-    pub fn apply(&self, payload: &mut Payload) -> Result<(), Violation> {
+    pub fn apply(&self, payload: &mut Payload, fields: Option<&FieldTypes>) -> Result<(), Violation> {
         let mut copied_bytes = 0;
         for path in self.paths() {
             let stored = find(payload, path).filter(|value| **value != Value::Null);
             let value = match self.increment.get(path) {
                 Some(amount) => sum(stored.unwrap_or(&Value::Int(0)), amount),
                 None if stored.is_none() && !self.add.contains_key(path) => continue,
-                None => changed_list(stored, elements(self.add.get(path)), elements(self.remove.get(path))),
+                None => {
+                    let [added, removed] = [&self.add, &self.remove].map(|lists| elements(lists.get(path)));
+                    changed_list(stored, added, removed, |element| identity(element, path, fields))
+                }
             };
             let value = value.map_err(|reason| Violation::new(path, reason))?;
             set(payload, path, &value, &mut copied_bytes)
@@ -109,14 +116,19 @@ fn elements(list: Option<&Value>) -> &[Value] {
     if let Some(Value::List(items)) = list { items } else { &[] }
 }
 
-fn changed_list(stored: Option<&Value>, added: &[Value], removed: &[Value]) -> Result<Value, String> {
+fn changed_list(
+    stored: Option<&Value>,
+    added: &[Value],
+    removed: &[Value],
+    identity: impl Fn(&Value) -> Vec<u8>,
+) -> Result<Value, String> {
     if let Some(other) = stored.filter(|value| !matches!(value, Value::List(_))) {
         return Err(format!(
             "add and remove require a list, but the value has the type {}",
             other.type_name()
         ));
     }
-    let removed: BTreeSet<Vec<u8>> = removed.iter().map(identity).collect();
+    let removed: BTreeSet<Vec<u8>> = removed.iter().map(&identity).collect();
     let mut present = BTreeSet::new();
     let mut list = Vec::new();
     for element in elements(stored) {
@@ -130,15 +142,45 @@ fn changed_list(stored: Option<&Value>, added: &[Value], removed: &[Value]) -> R
     Ok(Value::List(list))
 }
 
-/// Returns bytes that are equal for equal elements. As in filters, 2 equals 2.0.
-fn identity(element: &Value) -> Vec<u8> {
-    let integer = match element {
-        Value::Float(float) if float.fract() == 0.0 => Value::from_integer(*float as i128),
-        _ => None,
-    };
-    let bytes = postcard::to_vec(integer.as_ref().unwrap_or(element)).unwrap_or_default();
+/// Returns bytes that are equal for equal elements of the list at `path`.
+fn identity(element: &Value, path: &str, fields: Option<&FieldTypes>) -> Vec<u8> {
+    let canonical =
+        fields.map_or_else(|| as_integer(element), |fields| Some(canonical(element, path, fields)));
+    let bytes = postcard::to_vec(canonical.as_ref().unwrap_or(element)).unwrap_or_default();
     meter::charge(200 + bytes.len());
     bytes
+}
+
+fn as_integer(value: &Value) -> Option<Value> {
+    if let Value::Float(float) = value { Value::from_integer(to_integer_exact(*float)?) } else { None }
+}
+
+/// Returns one value for all notations that are equal in a filter on `path`.
+fn canonical(value: &Value, path: &str, fields: &FieldTypes) -> Value {
+    meter::charge(100 + path.len());
+    // Payloads contain no NaN, so no other value equals this list.
+    let marked = |parts: &[Value]| Value::List([&[Value::Float(f64::NAN)], parts].concat());
+    let kind = fields.get(path);
+    if kind == Some(&FieldType::Geo)
+        && let Some(point) = geo::single_point(value)
+    {
+        // The sum turns -0 into 0.
+        return marked(&[Value::Float(point.lat() + 0.0), Value::Float(point.lon() + 0.0)]);
+    }
+    match (value, Scalar::of(value, kind)) {
+        (_, Some(Scalar::Text(text))) => Value::Text(text),
+        (_, Some(Scalar::Time(micros))) => marked(&[Value::Int(micros)]),
+        (Value::List(items), _) => {
+            Value::List(items.iter().map(|item| canonical(item, path, fields)).collect())
+        }
+        (Value::Map(inner), _) => {
+            let each = |(name, value): (&String, _)| {
+                (name.clone(), canonical(value, &format!("{path}.{name}"), fields))
+            };
+            Value::Map(inner.iter().map(each).collect())
+        }
+        _ => as_integer(value).unwrap_or_else(|| value.clone()),
+    }
 }
 
 #[cfg(test)]
@@ -159,7 +201,7 @@ mod tests {
     fn applied(stored: Option<Value>, patch: Patch) -> Result<Option<Value>, String> {
         let mut payload: Payload = stored.map(|value| ("a".to_owned(), value)).into_iter().collect();
         patch.check("patch", &CollectionSpec::default()).map_err(|error| error.to_string())?;
-        patch.updates.apply(&mut payload).map_err(|error| error.to_string())?;
+        patch.updates.apply(&mut payload, Some(&FieldTypes::new())).map_err(|error| error.to_string())?;
         Ok(payload.remove("a"))
     }
 
@@ -187,6 +229,36 @@ mod tests {
         assert_eq!(applied(Some(stored), change), Ok(Some(list(&[y.clone(), y, z, x.clone()]))));
         assert_eq!(applied(None, patch().add("a", ["x"])), Ok(Some(list(&[x]))));
         assert_eq!(applied(None, patch().remove("a", ["x"])), Ok(None));
+    }
+
+    #[test]
+    fn notations_of_one_value_are_equal_elements() {
+        let map = |name: &str, value: Value| Value::Map(Payload::from([(name.to_owned(), value)]));
+        let upper = "0F8FAD5B-D9CB-469F-A165-70867728950E";
+        let lower = Value::from(upper.to_lowercase());
+        let place = Value::Map([("lat".to_owned(), 2.into()), ("lon".to_owned(), 0.5.into())].into());
+        for (path, kind, stored, other) in [
+            ("a", FieldType::Uuid, upper.into(), lower.clone()),
+            ("a", FieldType::Uuid, lower.clone(), "urn:uuid:0f8fad5b-d9cb-469f-a165-70867728950e".into()),
+            ("a.user", FieldType::Uuid, map("user", upper.into()), map("user", lower.clone())),
+            ("a", FieldType::Datetime, "2026-03-01T13:00:00+01:00".into(), "2026-03-01 12:00:00".into()),
+            ("a", FieldType::Datetime, "2026-03-01".into(), 1_772_323_200_000_i64.into()),
+            ("a", FieldType::Geo, place, list(&[0.5.into(), 2.0.into()])),
+            ("b", FieldType::Float, map("n", list(&[1.into()])), map("n", list(&[1.0.into()]))),
+        ] {
+            let fields = FieldTypes::from([(path.to_owned(), kind)]);
+            let before = list(std::slice::from_ref(&stored));
+            let after = |patch: Patch, fields| {
+                let mut payload = Payload::from([("a".to_owned(), before.clone())]);
+                patch.updates.apply(&mut payload, fields).unwrap();
+                payload.remove("a").unwrap()
+            };
+            assert_eq!(after(patch().add("a", [other.clone()]), Some(&fields)), before);
+            assert_eq!(after(patch().remove("a", [other.clone()]), Some(&fields)), list(&[]));
+            assert_eq!(after(patch().remove("a", [other]), None), before, "an older entry");
+        }
+        let texts = list(&[upper.into()]);
+        assert_eq!(applied(Some(texts.clone()), patch().remove("a", [lower])), Ok(Some(texts)), "undeclared");
     }
 
     #[test]
