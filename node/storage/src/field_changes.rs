@@ -122,6 +122,19 @@ impl<'a> FieldChanges<'a> {
         output
     }
 
+    /// Returns the encoded changes with a name that `other` shares, or else all the others.
+    pub fn select(self, other: FieldChanges<'_>, is_shared: bool) -> Vec<u8> {
+        let mut output = Vec::new();
+        let mut names = other.entries().map(|(name, _)| name).peekable();
+        for (name, value) in self.entries() {
+            while names.next_if(|other| *other < name).is_some() {}
+            if (names.peek() == Some(&name)) == is_shared {
+                [name, value].into_iter().for_each(|part| push_bytes(&mut output, part));
+            }
+        }
+        output
+    }
+
     /// Passes the wanted fields after the changes to `each`, by ascending name. `read` provides the fields
     /// before them, and `invalid` the error for a changed value that does not decode.
     pub fn overlay<E>(

@@ -28,7 +28,7 @@ use foldhash::fast::RandomState;
 use parking_lot::{Mutex, MutexGuard};
 use view::GrowingView;
 
-use super::patches::{Patch, PatchLog, PatchedView};
+use super::patches::{Patch, PatchLog, PatchedView, SegmentBuilders};
 use super::row::StoredRow;
 use super::shape::{Shapes, VectorShape, remove_dropped};
 use super::{Fault, SegmentView, vectors};
@@ -80,10 +80,18 @@ pub(crate) fn with_patches(
     at: LogIndex,
     shapes: &Shapes,
 ) -> Arc<dyn SegmentView> {
-    PatchedView::of(segment, log, at, shapes, |view, ordinal, rows, shapes| {
-        let layer = GrowingSegment::layer_of(view, ordinal, rows, shapes)?;
-        Ok(layer.chunks().bind(LogIndex::MAX, layer.live(), shapes.clone()))
-    })
+    let builders = SegmentBuilders {
+        layer: |view, ordinal, rows, shapes| {
+            let layer = GrowingSegment::layer_of(view, ordinal, rows, shapes)?;
+            Ok(layer.chunks().bind(LogIndex::MAX, layer.live(), shapes.clone()))
+        },
+        rows: |rows, shapes| {
+            let mut segment = GrowingSegment::default();
+            segment.append(1, rows, shapes);
+            segment.chunks().bind(LogIndex::MAX, segment.live(), shapes.clone())
+        },
+    };
+    PatchedView::of(segment, log, at, shapes, builders)
 }
 
 impl GrowingSegment {

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::file::{PatchFile, PatchFileEntry, PatchFileWriter};
 pub(crate) use self::log::PatchLog;
 pub(crate) use self::runs::INCLUDED_ROWS_FACTOR;
-pub(crate) use self::view::PatchedView;
+pub(crate) use self::view::{PatchedView, SegmentBuilders};
 use crate::field_changes::FieldChanges;
 use crate::row::split_expiry;
 use crate::{Fault, SegmentView};

@@ -440,7 +440,10 @@ impl State {
         } else {
             options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN)
         };
-        self.growing.rows() as usize + self.new_patches >= rows_min as usize || self.has_staged_changes
+        let dead_bytes = self.growing.bytes().saturating_sub(self.growing.live_bytes());
+        self.growing.rows() as usize + self.new_patches >= rows_min as usize
+            || dead_bytes + self.new_patch_bytes >= folding::LARGE_LOG_BYTES
+            || self.has_staged_changes
     }
 
     fn needs_seal(&self, options: &Options) -> bool {

@@ -87,7 +87,7 @@ impl PatchedField {
 struct Entry {
     write_index: LogIndex,
     patch: Arc<[u8]>,
-    /// The state of the row in the log before the patch.
+    /// The state of the row in the log before the patch, but only with the fields that the patch changes.
     previous: Option<Arc<[u8]>>,
 }
 
@@ -134,6 +134,7 @@ pub(crate) struct PatchLog {
     /// The expiry time and the row of each of those states that has one.
     expiring: OrdSet<(u64, u32)>,
     bytes: usize,
+    overwritten_bytes: usize,
     /// The size of the new values of all patches minus that of the former ones, in bytes.
     growth: i64,
     pub(super) cache: Arc<ReadCache>,
@@ -157,6 +158,11 @@ impl PatchLog {
     /// Approximate memory size, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The part of [`PatchLog::bytes`] with values that later patches have replaced.
+    pub fn overwritten_bytes(&self) -> usize {
+        self.overwritten_bytes
     }
 
     /// Returns the size of some records after the patches, given their size before them, in bytes.
@@ -227,9 +233,15 @@ impl PatchLog {
     pub fn push(&mut self, patch: &Patch<'_>) -> usize {
         let write_index = patch.after.write_index;
         debug_assert!(self.count_until(write_index) == self.len(), "a log has the order of the writes");
-        let previous = self.states.get(&patch.row).cloned();
+        let previous: Option<Arc<[u8]>> = self.state(patch.row).map(|state| {
+            let replaced = state.fields.select(patch.after.fields, true);
+            encode(&RowState { fields: FieldChanges(&replaced), ..state }).into()
+        });
+        let previous_bytes = previous.as_ref().map_or(0, |previous| previous.len());
+        // The patch that has set these values and the present one contain them too.
+        self.overwritten_bytes += 3 * previous_bytes;
         let encoded: Arc<[u8]> = encode(patch).into();
-        let bytes = PATCH_BYTES + encoded.len() + self.change(patch.row, patch.after);
+        let bytes = PATCH_BYTES + encoded.len() + previous_bytes + self.change(patch.row, patch.after);
         self.entries.push_back(Entry { write_index, patch: encoded, previous });
         self.bytes += bytes;
         self.growth +=
@@ -237,11 +249,11 @@ impl PatchLog {
         bytes
     }
 
-    /// Changes the state of a row. Returns the memory of the new state.
+    /// Changes the state of a row. Returns the additional memory.
     fn change(&mut self, row: u32, change: RowState<'_>) -> usize {
         let fields = self.state(row).unwrap_or_default().fields.followed_by(change.fields);
         let state = encode(&RowState { fields: FieldChanges(&fields), ..change });
-        let mut bytes = state.len();
+        let mut bytes = state.len().saturating_sub(self.states.get(&row).map_or(0, |old| old.len()));
         self.replace_state(row, Some(state.into()));
         for (name, value) in change.fields.entries() {
             if !self.fields.contains_key(name) {
@@ -275,7 +287,8 @@ impl PatchLog {
         for _ in self.count_until(at)..self.len() {
             let Some(Entry { patch, previous, .. }) = log.entries.pop_back() else { break };
             let Ok(Patch { row, after, .. }) = postcard::from_bytes(&patch) else { continue };
-            let fields = previous.as_deref().and_then(decode_state).unwrap_or_default().fields;
+            let previous = previous.as_deref().and_then(decode_state);
+            let fields = previous.unwrap_or_default().fields;
             for (name, _) in after.fields.entries() {
                 let Some(field) = log.fields.get_mut(name) else { continue };
                 field.set(row, fields.get(name));
@@ -284,7 +297,11 @@ impl PatchLog {
                     log.fields.remove(name);
                 }
             }
-            log.replace_state(row, previous);
+            let restored = previous.zip(log.state(row)).map(|(previous, present)| {
+                let fields = FieldChanges(&present.fields.select(after.fields, false)).followed_by(fields);
+                encode(&RowState { fields: FieldChanges(&fields), ..previous }).into()
+            });
+            log.replace_state(row, restored);
         }
         log
     }

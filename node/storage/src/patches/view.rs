@@ -16,7 +16,7 @@ use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector, names_on_path};
 
 use super::log::{PatchLog, PatchedField, PatchedMatches};
-use crate::field_changes::vector_name;
+use crate::field_changes::{collect_payload, vector_name};
 use crate::filter_cache::cached_bytes;
 use crate::forward::forward_row_access;
 use crate::payload_filter::{PayloadFilter, decode_into};
@@ -35,10 +35,21 @@ const FILTER_BYTES_MAX: usize = 64 << 10;
 /// Cost of testing a patched value, in index values read.
 const PATCHED_VALUE_COST: u64 = 16;
 
-/// Returns a segment in memory with one vector of some rows of a view. Growing segments contain patches, so
-/// this module cannot create one.
-pub(crate) type LayerBuilder =
-    fn(&dyn SegmentView, u16, &[u32], &Shapes) -> Result<Arc<dyn SegmentView>, Fault>;
+/// From this number of conditions and of patched rows on, an index of these rows is cheaper than their tests.
+const INDEXED_CONDITIONS_MIN: usize = 32;
+const INDEXED_ROWS_MIN: usize = 8;
+/// Such an index ends with the row that exceeds this size, in bytes.
+const INDEXED_BYTES_MAX: usize = 4 << 20;
+
+type LayerBuilder = fn(&dyn SegmentView, u16, &[u32], &Shapes) -> Result<Arc<dyn SegmentView>, Fault>;
+
+/// Create segments in memory. Growing segments contain patches, so this module cannot create one.
+pub(crate) struct SegmentBuilders {
+    /// With one vector of some rows of a view.
+    pub layer: LayerBuilder,
+    /// With these rows.
+    pub rows: fn(&[StoredRow], &Shapes) -> Arc<dyn SegmentView>,
+}
 
 /// A segment with patched rows, as a view sees it.
 pub(crate) struct PatchedView {
@@ -46,7 +57,7 @@ pub(crate) struct PatchedView {
     log: PatchLog,
     at: LogIndex,
     shapes: Shapes,
-    build_layer: LayerBuilder,
+    builders: SegmentBuilders,
 }
 
 impl PatchedView {
@@ -56,12 +67,12 @@ impl PatchedView {
         log: PatchLog,
         at: LogIndex,
         shapes: &Shapes,
-        build_layer: LayerBuilder,
+        builders: SegmentBuilders,
     ) -> Arc<dyn SegmentView> {
         if log.is_empty() {
             segment
         } else {
-            Arc::new(PatchedView { segment, log, at, shapes: shapes.clone(), build_layer })
+            Arc::new(PatchedView { segment, log, at, shapes: shapes.clone(), builders })
         }
     }
 
@@ -206,8 +217,12 @@ impl PatchedView {
             return Ok(rows);
         }
         let fields = self.patched_in(filter);
+        let has_many_rows = rows.len() >= INDEXED_ROWS_MIN;
+        let is_indexed = || has_many_rows && payload_conditions(filter) >= Some(INDEXED_CONDITIONS_MIN);
         match (filter, &fields[..]) {
-            (CompiledFilter::All(parts), [_, ..]) => {
+            (CompiledFilter::All(parts), [_, ..])
+                if parts.len() < INDEXED_CONDITIONS_MIN || !is_indexed() =>
+            {
                 parts.iter().try_fold(rows, |rows, part| self.select(part, rows))
             }
             // The payloads can be large, or in the object store.
@@ -224,8 +239,36 @@ impl PatchedView {
                 metered::sort(&mut passing);
                 Ok(passing)
             }
+            _ if is_indexed() => self.select_by_index(filter, &rows),
             _ => self.test_payloads(filter, rows),
         }
+    }
+
+    /// Copies the fields of the filter to segments in memory. Their indexes find the rows of a condition
+    /// without a test of each row.
+    fn select_by_index(&self, filter: &CompiledFilter, mut rows: &[u32]) -> Result<Vec<u32>, Fault> {
+        let wanted = PayloadFilter::of(filter);
+        let mut passing = Vec::new();
+        while !rows.is_empty() {
+            let mut copies = Vec::new();
+            let mut bytes = 0;
+            for row in rows {
+                let payload = collect_payload(None, |each| self.fields(*row, Some(wanted.fields()), each))?;
+                meter::charge(500 + payload.len());
+                bytes += 256 + payload.len();
+                copies.push(StoredRow {
+                    payload,
+                    ..StoredRow::of_key(Key::Number((*row).into()).to_bytes(), 0)
+                });
+                if bytes > INDEXED_BYTES_MAX {
+                    break;
+                }
+            }
+            let matching = (self.builders.rows)(&copies, &self.shapes).matching(filter)?;
+            passing.extend(matching.iter().map(|position| rows[position as usize]));
+            rows = &rows[copies.len()..];
+        }
+        Ok(passing)
     }
 
     fn test_payloads(&self, filter: &CompiledFilter, rows: Vec<u32>) -> Result<Vec<u32>, Fault> {
@@ -250,6 +293,19 @@ impl PatchedView {
         }
         rows_by_vector.into_inner().into_values().try_for_each(|matching| matching.map(drop))?;
         Ok(passing)
+    }
+}
+
+/// Returns the number of conditions; `None` if one of them tests the key or a vector.
+fn payload_conditions(filter: &CompiledFilter) -> Option<usize> {
+    meter::charge(5);
+    match filter {
+        CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
+            parts.iter().map(payload_conditions).sum()
+        }
+        CompiledFilter::Not(part) => payload_conditions(part),
+        CompiledFilter::Leaf(_) | CompiledFilter::Structure(_) => Some(1),
+        CompiledFilter::Keys(_) | CompiledFilter::Slice(_) | CompiledFilter::HasVector(_) => None,
     }
 }
 
@@ -388,7 +444,7 @@ impl SegmentView for PatchedView {
             self.record_query();
             let name = vector_name(ordinal);
             let changed = (&[&name[..]][..], 0..self.rows());
-            let build = |rows: &[u32]| (self.build_layer)(self, ordinal, rows, &self.shapes);
+            let build = |rows: &[u32]| (self.builders.layer)(self, ordinal, rows, &self.shapes);
             let runs = self.log.cache.vectors.runs(ordinal, &self.log, changed, build)?;
             layers.extend(runs.into_iter().map(|run| VectorLayer { segment: run.index, rows: run.rows }));
         }

@@ -31,6 +31,12 @@ const ROW_DURATION: Duration = Duration::from_micros(3);
 const PENDING_FILES_MAX: usize = 32;
 /// All logs together may have this multiple of [`Options::seal_bytes`] before the largest one is folded.
 const MEMORY_SEALS: usize = 4;
+/// They may also have this fraction of the memory limit: 1/16.
+const MEMORY_DIVISOR: u64 = 16;
+/// Few large patches are worth a manifest and a fold from this size on, in bytes.
+pub(super) const LARGE_LOG_BYTES: usize = 4 << 20;
+/// While writes continue, their overwritten values must also reach this size for each row of the segment.
+const OVERWRITTEN_ROW_BYTES: usize = 64;
 /// A new segment folds the patches that have arrived during its build in at most this number of rounds.
 const CATCH_UP_ROUNDS_MAX: usize = 4;
 /// Writers wait at this multiple, of at least [`STALL_BYTES_MIN`].
@@ -42,6 +48,11 @@ const EARLY_SEAL_DIVISOR: usize = 10;
 const SMALL_FILE_BYTES: u64 = 4 << 20;
 const INCLUDED_BYTES_FACTOR: u64 = 4;
 
+/// Whether the log of a segment with these rows contains so many overwritten values that they must leave it.
+fn is_bloated(log: &PatchLog, rows: u32) -> bool {
+    log.overwritten_bytes() >= LARGE_LOG_BYTES.max(rows as usize * OVERWRITTEN_ROW_BYTES)
+}
+
 /// Returns the time without writes after which a fold of the segment is due; `None` if it never is.
 fn pause_before_fold(segment: &SealedSegment, options: &Options) -> Option<Duration> {
     let rows = segment.rows() as usize;
@@ -50,10 +61,12 @@ fn pause_before_fold(segment: &SealedSegment, options: &Options) -> Option<Durat
     // Searches index the patched texts and vectors in memory.
     let is_large = log.is_queried()
         && saved.pending.iter().map(|file| file.entry.len).sum::<u64>() >= options.seal_bytes as u64 / 2;
-    if saved.count * divisor >= rows || is_large || saved.pending.len() >= PENDING_FILES_MAX {
+    let has_many = saved.count * divisor >= rows || saved.pending.len() >= PENDING_FILES_MAX;
+    if has_many || is_large || is_bloated(log, segment.rows()) {
         return Some(Duration::ZERO);
     }
-    (saved.count * REST_ROWS_DIVISOR >= rows).then(|| REST_PAUSE_MIN + ROW_DURATION * segment.rows())
+    let is_due_at_rest = saved.count * REST_ROWS_DIVISOR >= rows || log.bytes() >= LARGE_LOG_BYTES;
+    is_due_at_rest.then(|| REST_PAUSE_MIN + ROW_DURATION * segment.rows())
 }
 
 impl Store {
@@ -263,8 +276,15 @@ impl State {
         sealed.chain(self.in_memory().map(|rows| rows.patches().bytes())).sum()
     }
 
-    /// Whether so many new patches slow queries down that they should become durable, and then be folded.
+    /// Whether the new patches waste memory or slow queries down, so that they should become durable, and
+    /// then be folded.
     pub(super) fn needs_early_fold(&self, options: &Options) -> bool {
+        if self.new_patch_bytes >= LARGE_LOG_BYTES
+            && (is_bloated(&self.growing.patches(), self.growing.rows())
+                || self.sealed.iter().any(|segment| is_bloated(&segment.patches().log, segment.rows())))
+        {
+            return true;
+        }
         if self.new_patches <= options.seal_rows / EARLY_SEAL_DIVISOR {
             return false;
         }
@@ -280,7 +300,9 @@ impl State {
             .sealed
             .iter()
             .filter(|segment| segment.patches().saved.count > 0 && !(is_store_down && segment.has_stubs()));
-        if self.patch_bytes() / MEMORY_SEALS >= options.seal_bytes {
+        let bytes = self.patch_bytes();
+        let share = self.conditions.memory_bytes.map_or(u64::MAX, |limit| limit / MEMORY_DIVISOR);
+        if bytes / MEMORY_SEALS >= options.seal_bytes || bytes as u64 >= share.max(LARGE_LOG_BYTES as u64) {
             let largest = foldable.max_by_key(|segment| segment.patches().log.bytes());
             return largest.map(|segment| (Duration::ZERO, segment.clone()));
         }

@@ -322,3 +322,76 @@ fn damaged_history_of_patches_ends_the_history() {
     assert!(read().unwrap().is_none());
     assert_eq!(field(&store.view(), 1, "n"), Some(1.into()));
 }
+
+#[test]
+fn patches_of_a_counter_share_the_patched_text_of_their_record() {
+    let patched = Patched::new(&[]);
+    let with_text = || record(3).field("body", "x".repeat(100_000));
+    patched.write([with_text()].into_iter());
+    let before = patched.store.state.lock().patch_bytes();
+    let first = patched.store.view().at;
+    (1..=50).for_each(|n| patched.write([with_text().field("n", n)].into_iter()));
+    assert!(patched.store.state.lock().patch_bytes() - before < 50 * 400);
+    let log = patched.store.state.lock().sealed[0].patches().log.clone();
+    let mut replayed = crate::patches::PatchLog::default();
+    for (at, patch) in (first..).zip(log.patches(0..log.len())) {
+        replayed.push(&patch);
+        assert_eq!(log.until(at).state(3), replayed.state(3), "{at}");
+    }
+}
+
+#[test]
+fn few_large_patches_leave_the_memory() {
+    let patched = Patched::with_options(&[], Options { seal_rows: 10_000, ..options() });
+    patched.write((ROWS..5_000).map(record));
+    patched.settle();
+    let write = |key: u64, n: usize| {
+        let in_place = InPlace::new(true);
+        let view = patched.store.view();
+        let (segment, row) = view.locate(&Key::Number(key).to_bytes()).unwrap().unwrap();
+        let vectors = in_place.copy(&view, segment, row).unwrap().vectors;
+        let new = rows(&[record(key).field("body", "x".repeat(500_000 + n))]).remove(0);
+        patched.store.upsert_with(view.at + 1, vec![StoredRow { vectors, ..new }], Some(&in_place)).unwrap();
+        patched.store.publish(view.at + 1);
+    };
+    // Overwritten values leave while the writes continue.
+    (0..5).for_each(|n| write(100, n));
+    assert!(patched.store.needs_seal());
+    assert!(patched.store.freeze(patched.store.view().at, Vec::new()));
+    patched.store.seal().unwrap();
+    assert!(patched.store.fold_patches(Duration::ZERO, &Progress::new()).unwrap());
+    // Present values leave after a pause.
+    (101..106).for_each(|key| write(key, 0));
+    assert!(patched.store.is_worth_sealing() && !patched.store.needs_seal());
+    patched.settle();
+    assert_eq!(patched.store.state.lock().patch_bytes(), 0);
+}
+
+#[test]
+fn patches_add_little_to_the_cost_of_a_large_filter() {
+    use flotilla_model::filter::{Bounds, Filter};
+
+    let patched = Patched::with_options(&[], Options { seal_rows: 10_000, ..options() });
+    patched.write((ROWS..1_000).map(record));
+    patched.settle();
+    let range = |n: i64| {
+        let bounds =
+            Bounds { gte: Some((10 * n).into()), lt: Some((10 * n + 3).into()), ..Bounds::default() };
+        Filter::Range("n".into(), bounds)
+    };
+    let any = Filter::Any((1..=1_000).map(range).collect());
+    let none = Filter::All((1..=1_000).map(|n| Filter::Not(Box::new(range(n)))).collect());
+    let count = |filter: &Filter| {
+        let filter = CompiledFilter::new(filter, &patched.store.spec()).unwrap();
+        let before = flotilla_meter::usage().work;
+        let view = patched.store.view();
+        let count: usize = view.segments().map(|segment| segment.matching(&filter).unwrap().count()).sum();
+        (count, flotilla_meter::usage().work - before)
+    };
+    let costs = [&any, &none].map(|filter| count(filter).1);
+    patched.write((100..900).map(|key| record(key).field("n", key as i64)));
+    for ((filter, expected), cost) in [(&any, 240), (&none, 760)].into_iter().zip(costs) {
+        let (found, work) = count(filter);
+        assert!(found == expected && work < cost + 5_000_000, "{found} rows cost {work} instead of {cost}");
+    }
+}
