@@ -104,8 +104,10 @@ impl<'a> ScanShortlist<'a> {
             for rows in rows.chunk_by(|a, b| block_of(a) == block_of(b)) {
                 let number = block_of(&rows[0]);
                 let exact = VectorQuery::new(blocks[number].rows, blocks[number].distance, query.vector);
-                let own_rows = rows.iter().map(|row| row - starts[number]);
-                for found in exact.rescore(rows.len(), own_rows, &mut Stats::default()) {
+                let own_rows: Vec<u32> = rows.iter().map(|row| row - starts[number]).collect();
+                let mut measured = TopK::new(rows.len());
+                exact.rescore_into(&own_rows, 0, &mut measured, &mut Stats::default());
+                for found in measured.into_sorted() {
                     inspect(number, found);
                     top.push(Neighbor { row: starts[number] + found.row, ..found });
                     hits[number].push(found);

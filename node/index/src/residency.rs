@@ -232,7 +232,10 @@ impl<S: CodeStore> BlockCodes<S> {
         self.written[chunk].get_or_init(|| {
             let rows = chunk_rows(chunk, block.rows.len());
             block.rows.will_read(rows.start..rows.end + CHUNK_ROWS);
-            self.store.write(chunk, self.quantizer.rows(rows.clone().map(|row| block.rows.row(row as u32))));
+            // The codes of a damaged row would hide it from all later searches.
+            block.rows.verify(rows.clone());
+            let vectors = rows.clone().map(|row| block.rows.unverified(row..row + 1));
+            self.store.write(chunk, self.quantizer.rows(vectors));
             block.rows.release(rows);
         });
     }

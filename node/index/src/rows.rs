@@ -1,10 +1,16 @@
 //! A borrowed block of vectors.
+//!
+//! Rows from files have checksums. Each row is verified before its first read, so no index and no scan needs
+//! code for that. A file can also change later, so the few rows that decide a result are verified each time.
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 
 /// Maximum number of rows in a block. A graph search stores a row number and a flag in 32 bits.
 pub const MAX_ROWS: usize = (1 << 31) - 1;
@@ -36,11 +42,20 @@ pub trait PartLoader: fmt::Debug + Send + Sync {
     fn load(&self, bytes: Range<usize>);
 }
 
+/// The checksums of rows. Each one covers a **slot**: one row, or consecutive rows of one part.
+pub trait RowChecksums: fmt::Debug + Send + Sync {
+    /// Returns the slot of an existing row, and all rows of that slot.
+    fn slot_of(&self, row: usize) -> (usize, Range<usize>);
+
+    /// [Stops](meter::stop) the computation unless these are the values of the slot, which is in this part.
+    fn verify(&self, slot: usize, part: usize, values: &[f32]);
+}
+
 /// Vectors of equal length in one row-major slice, or in several ([`RowPartTable`]). Narrower values are
 /// packed into the words of a row, and `dims` then counts words.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
-    /// Empty if `parts` is set, so that the bounds check of [`Rows::row`] also selects the representation.
+    /// Empty if reads must pass `parts`, so that the bounds check of [`Rows::row`] also selects the path.
     data: &'a [f32],
     dims: usize,
     parts: Option<&'a RowPartTable>,
@@ -118,7 +133,42 @@ impl<'a> Rows<'a> {
     pub fn values(&self, rows: Range<usize>) -> &'a [f32] {
         match self.data.get(rows.start * self.dims..rows.end * self.dims) {
             Some(values) => values,
-            None => self.parts.and_then(|parts| parts.values(rows)).unwrap_or_default(),
+            None => self.parts.map_or(&[], |parts| parts.values(rows, self.file.is_none())),
+        }
+    }
+
+    /// Like [`Rows::values`], for callers that compare the checksums themselves.
+    pub fn unverified(&self, rows: Range<usize>) -> &'a [f32] {
+        match self.parts {
+            Some(parts) => parts.stored(rows).unwrap_or_default(),
+            None => self.values(rows),
+        }
+    }
+
+    /// Verifies these rows, even if they were read before. Has no checkpoint.
+    pub fn verify(&self, rows: Range<usize>) {
+        let mut row = rows.start;
+        while let Some(slot) = self.parts.filter(|_| row < rows.end).and_then(|parts| parts.verify_slot(row))
+        {
+            row = slot.end;
+        }
+    }
+
+    /// Verifies the values that were read for a row. A slot with further rows can be large, so it is only
+    /// verified once.
+    pub fn verify_read(&self, row: u32, values: &[f32]) {
+        let row = row as usize;
+        let Some((parts, part)) = self.parts.and_then(|parts| Some((parts, parts.part_of(row)?))) else {
+            return;
+        };
+        let Some(Verification { checksums, .. }) = &parts.verification else { return };
+        match checksums.slot_of(row) {
+            (slot, rows) if rows.len() == 1 => checksums.verify(slot, part, values),
+            (_, rows) if !parts.is_verified(row) => {
+                self.will_read(rows.clone());
+                parts.verify_new(rows, false);
+            }
+            _ => {}
         }
     }
 
@@ -128,7 +178,7 @@ impl<'a> Rows<'a> {
         let start = row as usize * self.dims;
         match self.data.get(start..start + self.dims) {
             Some(values) => values,
-            None => self.parts.map_or(&[], |parts| parts.row(row)),
+            None => self.parts.map_or(&[], |parts| parts.row(row, self.file.is_none())),
         }
     }
 
@@ -148,6 +198,15 @@ pub struct RowPartTable {
     block_shift: u32,
     dims: usize,
     len: usize,
+    verification: Option<Verification>,
+}
+
+#[derive(Debug)]
+struct Verification {
+    checksums: Box<dyn RowChecksums>,
+    /// One bit per row, set by its first read.
+    verified: Box<[AtomicU64]>,
+    unverified_count: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -187,7 +246,13 @@ impl RowPartTable {
         let block_starts = (0..len).step_by(1 << block_shift);
         let blocks =
             block_starts.map(|row| parts.partition_point(|part| part.rows.end <= row) as u32).collect();
-        Ok(Self { parts, blocks, block_shift, dims, len })
+        Ok(Self { parts, blocks, block_shift, dims, len, verification: None })
+    }
+
+    /// Lets each row be verified before its first read.
+    pub fn set_checksums(&mut self, checksums: Box<dyn RowChecksums>) {
+        let verified = (0..self.len.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
+        self.verification = Some(Verification { checksums, verified, unverified_count: self.len.into() });
     }
 
     /// Declares that the buffer of a part is filled on demand.
@@ -198,9 +263,13 @@ impl RowPartTable {
     /// Returns the rows of all parts.
     pub fn rows(&self) -> Rows<'_> {
         let empty = Rows { data: &[], dims: self.dims, parts: None, file: None };
+        let is_verified =
+            self.verification.as_ref().is_none_or(|all| all.unverified_count.load(Relaxed) == 0);
         match self.parts.as_slice() {
             _ if self.len == 0 => empty,
-            [part] if part.loader.is_none() => Rows { data: part.values(), ..empty },
+            [part] if part.loader.is_none() && is_verified => {
+                Rows { data: part.values(), parts: Some(self), ..empty }
+            }
             _ => Rows { parts: Some(self), ..empty },
         }
     }
@@ -222,12 +291,56 @@ impl RowPartTable {
 
     /// Not inlined, so that the loops over a single slice stay small.
     #[inline(never)]
-    fn row(&self, row: u32) -> &[f32] {
-        self.values(row as usize..row as usize + 1).unwrap_or_default()
+    fn row(&self, row: u32, is_resident: bool) -> &[f32] {
+        self.values(row as usize..row as usize + 1, is_resident)
+    }
+
+    /// `is_resident`: all rows belong in memory.
+    #[inline]
+    fn values(&self, rows: Range<usize>, is_resident: bool) -> &[f32] {
+        let Some(values) = self.stored(rows.clone()) else { return &[] };
+        if !rows.clone().all(|row| self.is_verified(row)) {
+            // Once all rows of a single part are verified, searches read them as a plain slice.
+            let is_whole = is_resident && self.parts.len() == 1;
+            self.verify_new(if is_whole { 0..self.len } else { rows }, is_whole);
+        }
+        values
     }
 
     #[inline]
-    fn values(&self, rows: Range<usize>) -> Option<&[f32]> {
+    fn is_verified(&self, row: usize) -> bool {
+        let word = self.verification.as_ref().and_then(|all| all.verified.get(row / 64));
+        word.is_none_or(|word| word.load(Relaxed) >> (row % 64) & 1 == 1)
+    }
+
+    /// Verifies those of the rows that are read for the first time.
+    #[cold]
+    fn verify_new(&self, rows: Range<usize>, is_charged: bool) {
+        let Some(Verification { verified, unverified_count, .. }) = &self.verification else { return };
+        for row in rows.filter(|row| !self.is_verified(*row)) {
+            for row in self.verify_slot(row).unwrap_or_default() {
+                let bit = 1 << (row % 64);
+                if verified[row / 64].fetch_or(bit, Relaxed) & bit == 0 {
+                    unverified_count.fetch_sub(1, Relaxed);
+                }
+                if is_charged {
+                    meter::charge(50 + self.dims / 2);
+                }
+            }
+        }
+    }
+
+    /// Verifies the slot of a row, and returns its rows; `None` if the row has no checksum.
+    fn verify_slot(&self, row: usize) -> Option<Range<usize>> {
+        let checksums = &self.verification.as_ref()?.checksums;
+        let part = self.part_of(row)?;
+        let (slot, rows) = checksums.slot_of(row);
+        checksums.verify(slot, part, self.stored(rows.clone()).unwrap_or_default());
+        Some(rows)
+    }
+
+    #[inline]
+    fn stored(&self, rows: Range<usize>) -> Option<&[f32]> {
         let part = self.parts.get(self.part_of(rows.start)?)?;
         let start = (rows.start - part.rows.start) * self.dims;
         let values = part.values().get(start..start + rows.len() * self.dims)?;

@@ -195,9 +195,11 @@ impl Replica {
                 let exact =
                     PartitionSearch { recall_goal: RecallGoal::Reference, ..(*view_search.search).clone() };
                 let ViewSearch { read, spec, .. } = &*view_search;
-                read.with_segments(|segments| {
-                    let mut results = flotilla_query::search_batch(segments, spec, &[&exact], &*device)?;
-                    Ok(results.pop().unwrap_or_default())
+                flotilla_env::objects::reading(|| {
+                    read.with_segments(|segments| {
+                        let mut results = flotilla_query::search_batch(segments, spec, &[&exact], &*device)?;
+                        Ok(results.pop().unwrap_or_default())
+                    })
                 })
             }));
             let exact = loop {

@@ -26,6 +26,8 @@ use super::{NearestQuery, vectors};
 pub const FIRST_PASSAGES_PER_HIT: usize = 3;
 /// Each further search requests this many times as many.
 pub const PASSAGES_GROWTH: usize = 4;
+/// Maximum number of vectors that are copied for their verification at a time.
+const VERIFIED_HITS_MAX: usize = 256;
 
 /// The borrowed values of one vector.
 #[derive(Clone, Copy, Debug)]
@@ -147,6 +149,9 @@ impl AcceptedVectors<'_> {
     /// Converts the results of that query to rows of the segment, each once.
     pub fn convert_to_rows(&self, found: &mut Vec<Neighbor>) {
         self.column.convert_to_rows(found, 0);
+        if self.column.lists().is_some() {
+            self.column.verify_hits(found);
+        }
     }
 }
 
@@ -290,8 +295,25 @@ impl<'a> VectorColumn<'a> {
         found.iter_mut().for_each(|neighbor| *neighbor = self.in_segment(*neighbor, base));
     }
 
+    /// Returns the values of a slot without a [check](VectorColumn::is_intact).
     pub fn words(&self, slot: u32) -> &'a [f32] {
-        self.lists().map_or_else(|| self.rows.row(slot), |lists| lists.words(slot))
+        let Range { start, end } = self.members(slot);
+        self.rows.unverified(start as usize..end as usize)
+    }
+
+    /// [Stops](meter::stop) the search if the vector of one of these rows is damaged.
+    pub fn verify_hits(&self, hits: &[Neighbor]) {
+        let slots: Vec<u32> = hits.iter().filter_map(|hit| self.slot(hit.row)).collect();
+        // Vectors on disk must not become resident, and their reader verifies its copies.
+        let file = self.rows.file().filter(|_| self.lists().is_none());
+        for slots in slots.chunks(VERIFIED_HITS_MAX) {
+            slots.iter().for_each(|slot| meter::charge(50 + self.word_range(*slot).len() / 2));
+            if file.and_then(|file| file.vectors(slots, &|row| self.rows.row(row))).is_none() {
+                for Range { start, end } in slots.iter().map(|slot| self.members(*slot)) {
+                    self.rows.verify(start as usize..end as usize);
+                }
+            }
+        }
     }
 
     /// Returns the position of a slot's words among those of all slots.
@@ -318,8 +340,7 @@ impl<'a> VectorColumn<'a> {
         Some(vectors::unpack_split(&self.shape.spec, self.words(slot), self.spans_of(slot), self.norm(slot)))
     }
 
-    /// Whether the row's vector matches its checksum. Checked before a vector is returned or copied, but not
-    /// in searches.
+    /// Whether the row's vector matches its checksum. Checked before a vector is returned or copied.
     pub fn is_intact(&self, row: u32) -> bool {
         let (Some(checksums), Some(slot)) = (self.checksums, self.slot(row)) else { return true };
         checksums

@@ -30,9 +30,9 @@
 //! the manifest are ignored. A graph contains no data of its own, so a damaged one is ignored and rebuilt.
 //!
 //! **Checks on opening.** Opening verifies the header's checksum, every file's length, and every byte of all
-//! files except the vectors and the payload index, which [`SealedSegment::verify`] checks. Offsets are
-//! checked when they are used. Vectors and payloads have their own checksums, which are verified each time
-//! they are returned or copied.
+//! files except the vectors, the clusters and the payload index. Those are verified in pieces, each before
+//! its first use. Offsets are checked when they are used. A vector or a payload is verified again each time
+//! it is returned or copied, and so is the vector of each hit.
 //!
 //! **Object storage.** A stub can replace a large file: see [`remote`].
 //!
@@ -313,6 +313,8 @@ impl SealedSegment {
         file.disable_read_ahead();
         if !Clusters::has_magic(&file) {
             file.request_huge_pages();
+            // Unlike the pages of clusters, the codes of a graph have no checksums of their own.
+            entry.file.verify(dir)?;
         }
         let mut graph =
             AnyIndex::open(file.bytes()).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;

@@ -19,8 +19,8 @@
 //! ```
 //!
 //! A block contains 32 sketches: see [`link_sketches`]. Numbers are little-endian. Opening checks everything
-//! up to the links, and the duplicates. The rest is checked after searches have read it; damage there causes
-//! wrong results, but never a panic.
+//! up to the links, and the duplicates. The rest is checked after a search has read it, and before its result
+//! is used. So damage there must never cause a panic.
 
 use std::ops::Range;
 

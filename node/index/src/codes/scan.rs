@@ -299,7 +299,9 @@ impl VectorQuery<'_> {
     /// Returns the `k` nearest of `best` by their full vectors. Does not check the filter again.
     pub fn rescore(&self, k: usize, best: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let mut top = TopK::new(k);
-        self.rescore_into(&metered::each(2, best).collect::<Vec<u32>>(), 0, &mut top, stats);
+        let best: Vec<u32> = metered::each(2, best).collect();
+        stats.distances += best.len() as u64;
+        self.measure_rows(&best, 0, &mut top, false);
         top.into_sorted()
     }
 
@@ -314,10 +316,16 @@ impl VectorQuery<'_> {
         top.into_sorted()
     }
 
-    /// Adds these rows to `top`, with the distances of their full vectors. Adds `base` to their numbers.
+    /// Adds the few rows that codes could not exclude to `top`, with the distances of their full vectors.
+    /// Adds `base` to their numbers. Verifies them each time, so that damage neither makes nor hides a hit.
     pub(crate) fn rescore_into(&self, best: &[u32], base: u32, top: &mut TopK, stats: &mut Stats) {
-        let rows = self.rows;
         stats.distances += best.len() as u64;
+        self.measure_rows(best, base, top, true);
+    }
+
+    /// The reader of a file verifies its copies in any case.
+    fn measure_rows(&self, best: &[u32], base: u32, top: &mut TopK, verifies_again: bool) {
+        let rows = self.rows;
         for best in best.chunks((COPIED_WORDS_MAX / rows.dims().max(1)).clamp(4, COPIED_ROWS_MAX)) {
             self.charge_rows(best.len());
             match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
@@ -327,6 +335,9 @@ impl VectorQuery<'_> {
                 None => {
                     best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
                     self.measure_vectors(best, base, |i| rows.row(best[i]), top);
+                    if verifies_again {
+                        best.iter().for_each(|row| rows.verify_read(*row, rows.row(*row)));
+                    }
                 }
             }
         }

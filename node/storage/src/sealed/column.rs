@@ -76,6 +76,10 @@ impl MappedColumn {
             let reason = format!("wrong length for {count} vectors of {} dimensions", shape.spec.dims);
             return Err(Fault::damaged(first_part.path(dir), 0, reason));
         }
+        // Searches of a sparse vector read only its inverted index.
+        if !is_sparse {
+            mapped.values.set_checksums(mapped.sums.clone(), mapped.norms.clone(), mapped.ends.clone());
+        }
         let ends: &[u32] = mapped.ends.as_ref().and_then(|ends| cast(ends)).unwrap_or_default();
         let bounds = std::iter::once(&0).chain(ends).zip(ends);
         mapped.empty_slots =

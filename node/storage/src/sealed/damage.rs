@@ -15,9 +15,12 @@ use flotilla_env::transfer::RunningChecksum;
 use flotilla_index::AnyIndex;
 
 use super::file::FileEntry;
-use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, is_graph_file, keys};
+use super::versions::{ORIGINS, VERSIONS, WRITE_INDEXES};
+use super::{EXPIRIES, Folded, PAYLOAD_DIR, SealedSegment, SegmentHeader, is_graph_file, keys};
 use crate::Fault;
 use crate::payload_index::PAYLOADS_FILE;
+
+const ROW_TABLES: [&str; 5] = [keys::KEYS, WRITE_INDEXES, VERSIONS, ORIGINS, EXPIRIES];
 
 /// The damaged files of a segment that contain no data of their own.
 #[derive(Debug, Default)]
@@ -74,6 +77,18 @@ fn is_derived(name: &str) -> bool {
 }
 
 impl SealedSegment {
+    /// Verifies the keys, versions and expiry times again. A copy must not give damage a valid checksum.
+    pub(super) fn verify_row_tables(&self, folded: Option<&Folded>) -> Result<(), Fault> {
+        let groups = folded.iter().flat_map(|folded| &folded.folders);
+        for (dir, files) in
+            groups.map(|group| (&*group.path.0, group.files())).chain([(self.dir(), self.files())])
+        {
+            let mut tables = files.iter().filter(|file| ROW_TABLES.contains(&file.name.as_str()));
+            tables.try_for_each(|file| file.verify(dir))?;
+        }
+        Ok(())
+    }
+
     /// Verifies every byte of every file.
     pub fn verify(&self) -> Result<(), Fault> {
         let SegmentDamage { graph, derived } = self.find_damage()?;

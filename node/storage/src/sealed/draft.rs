@@ -246,6 +246,9 @@ impl Draft {
             let patches = source.patches();
             let log = patches.log_at(source.rows(), self.floor)?;
             let folded = patches.saved.folded.as_deref();
+            if let Source::Sealed(sealed) = source {
+                sealed.verify_row_tables(folded)?;
+            }
             let layers = folded.iter().flat_map(|folded| &folded.layers);
             let layered = layers.flat_map(|layer| layer.rows.iter().map(|row| (layer.ordinal, *row)));
             let logged =

@@ -36,6 +36,7 @@ impl SealedSegment {
         options: &DraftOptions<'_>,
         take_number: &dyn Fn() -> u64,
     ) -> Result<Folded, Fault> {
+        self.verify_row_tables(earlier.as_deref())?;
         let firsts = log.patches(0..log.len()).map(|patch| patch.overwrite_index());
         let first = firsts.chain(earlier.as_ref().map(|old| old.first)).min().unwrap_or(LogIndex::MAX);
         let stored = Arc::new(self.clone().bind_folded(0, self.rows(), earlier.clone()));

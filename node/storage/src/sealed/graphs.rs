@@ -30,7 +30,8 @@ impl SealedSegment {
     /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest
     /// before they are used.
     pub fn build_graphs(&self, options: IndexBuild<'_>) -> Result<Vec<GraphEntry>, Fault> {
-        self.missing_graphs(options.rows_min).map(|ordinal| self.build_graph(ordinal, options)).collect()
+        let build = |ordinal| flotilla_meter::catch::<Fault, _>(|| self.build_graph(ordinal, options))?;
+        self.missing_graphs(options.rows_min).map(build).collect()
     }
 
     fn build_graph(&self, ordinal: usize, options: IndexBuild<'_>) -> Result<GraphEntry, Fault> {
@@ -40,6 +41,10 @@ impl SealedSegment {
         let shape = &self.files.header.shapes[ordinal];
         if shape.has_clusters(scale) {
             self.files.columns[ordinal].values.keep_on_disk();
+        }
+        // The first read verifies the rows that belong in memory, so that the build gets a plain slice.
+        if let Some(column) = self.column(ordinal).filter(|column| column.rows.file().is_none()) {
+            column.rows.row(0);
         }
         let (Some(column), Some(params)) = (self.column(ordinal), shape.index_params(scale)) else {
             return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));

@@ -17,10 +17,11 @@ use std::sync::{Arc, OnceLock};
 use flotilla_env::objects;
 use flotilla_env::segment_file::{RangeRead, SegmentFile, read_ranges};
 use flotilla_index::Rows;
-use flotilla_index::rows::{PartLoader, RowPartTable, RowReader};
+use flotilla_index::rows::{PartLoader, RowChecksums, RowPartTable, RowReader};
 
-use super::file::FileEntry;
+use super::file::{FileEntry, cast};
 use crate::Fault;
+use crate::column::slot_checksum;
 use crate::shape::VectorShape;
 use crate::vector_cache::{VectorCache, VectorFile};
 
@@ -65,7 +66,57 @@ impl PartLoader for RemotePart {
     }
 }
 
+/// The tables of a vector that its verification needs.
+#[derive(Debug)]
+struct SlotChecksums {
+    sums: SegmentFile,
+    norms: Option<SegmentFile>,
+    /// `None` if each slot has one row.
+    ends: Option<SegmentFile>,
+    /// The file of each part.
+    paths: Vec<PathBuf>,
+}
+
+fn word_at(table: &SegmentFile, slot: usize) -> Option<u32> {
+    table.as_chunks().0.get(slot).copied().map(u32::from_le_bytes)
+}
+
+impl RowChecksums for SlotChecksums {
+    fn slot_of(&self, row: usize) -> (usize, Range<usize>) {
+        let Some(ends) = self.ends.as_ref().and_then(|ends| cast::<u32>(ends)) else {
+            return (row, row..row + 1);
+        };
+        let slot = ends.partition_point(|end| *end as usize <= row);
+        let start = ends[..slot].last().map_or(0, |end| *end as usize);
+        // Even with a damaged table, the range contains the row.
+        (slot, start.min(row)..ends.get(slot).map_or(0, |end| *end as usize).max(row + 1))
+    }
+
+    fn verify(&self, slot: usize, part: usize, values: &[f32]) {
+        let norm = self.norms.as_ref().and_then(|norms| word_at(norms, slot)).map_or(1.0, f32::from_bits);
+        if word_at(&self.sums, slot) != Some(slot_checksum(values, norm)) {
+            flotilla_meter::stop(damaged_vector(&self.paths[part], slot));
+        }
+    }
+}
+
+pub(super) fn damaged_vector(path: &Path, slot: usize) -> Fault {
+    Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match"))
+}
+
 impl VectorParts {
+    /// Lets all reads verify the rows with these tables, which must fit them.
+    pub fn set_checksums(
+        &mut self,
+        sums: SegmentFile,
+        norms: Option<SegmentFile>,
+        ends: Option<SegmentFile>,
+    ) {
+        let ends = ends.filter(|ends| ends.len() / size_of::<u32>() != self.rows.rows().len());
+        let paths = self.parts.iter().map(|part| part.path.clone()).collect();
+        self.rows.set_checksums(Box::new(SlotChecksums { sums, norms, ends, paths }));
+    }
+
     /// Maps the files. Reads none of their content, and keeps no descriptors.
     pub fn open(dir: &Path, entries: &[FileEntry], shape: &VectorShape) -> Result<VectorParts, Fault> {
         let row_bytes = shape.words() * size_of::<f32>();
@@ -155,7 +206,7 @@ impl VectorParts {
         }
     }
 
-    /// Copies rows with one wait for the disk; `None` if one of them does not exist.
+    /// Copies and verifies rows with one wait for the disk; `None` if one of them does not exist.
     fn copy_rows(&self, rows: &[u32]) -> Option<Vec<Arc<[f32]>>> {
         let zeros = std::iter::repeat_n(0.0, self.row_bytes / size_of::<f32>());
         let mut vectors: Vec<Arc<[f32]>> = rows.iter().map(|_| zeros.clone().collect()).collect();
@@ -173,6 +224,8 @@ impl VectorParts {
         if read.ok()? > 0 {
             self.cache().inspect(|cache| cache.record_miss());
         }
+        let stored = self.rows();
+        objects::pinned(|| rows.iter().zip(&vectors).for_each(|(row, copy)| stored.verify_read(*row, copy)));
         Some(vectors)
     }
 }

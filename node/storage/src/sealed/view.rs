@@ -5,9 +5,7 @@ mod search;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_env::objects;
-use flotilla_index::{
-    AnyIndex, Bitset, Calibration, Clusters, Neighbor, RowFilter, Stats, TopK, VectorIndex as _, metered,
-};
+use flotilla_index::{AnyIndex, Bitset, Calibration, Clusters, Neighbor, RowFilter, Stats, metered};
 use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
@@ -15,6 +13,7 @@ use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
 use super::super::payload_reader::FieldCallback;
+use super::parts::damaged_vector;
 use super::versions::RowVersions;
 use super::{Folded, LayerFolder, SealedSegment, header, keys};
 use crate::column::{AcceptedVectors, RowVisibility, SegmentBlock, VectorColumn};
@@ -25,8 +24,8 @@ use crate::payload_index::Payloads;
 use crate::row::StoredVector;
 use crate::shape::ordinal;
 use crate::{
-    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
-    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, vectors,
+    Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, RowsByKey, SegmentView, SparseIndex,
+    SparseStats, StoredRow, SumKey, TermCounts, TextField, VectorLayer, WordIndexPart, vectors,
 };
 
 /// A sealed segment as a view sees it. All its row versions are older than the view.
@@ -103,8 +102,7 @@ impl SealedView {
                 return Ok(read(&column, row));
             }
             let slot = column.slot(row).unwrap_or_default();
-            let path = segment.part_path(ordinal.into(), slot);
-            Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
+            Err(damaged_vector(&segment.part_path(ordinal.into(), slot), slot as usize))
         })
     }
 
@@ -337,26 +335,12 @@ impl SegmentView for SealedView {
             let path = self.sealed.dir().join(header::HEADER);
             return Err(Fault::damaged(path, 0, "a vector file has a wrong length"));
         };
-        let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
-        // If the search has read a damaged page of the index, the scan below replaces its result.
-        if let Some(graph) = graph
-            && let Some(found) = self.search_graph(graph, ordinal, &column, request, stats)
-            && graph.verify_reads()
-        {
-            return Ok(found);
-        }
-        let mut top = TopK::new(request.limit);
-        let visibility = self.visibility(request.rows.map(|rows| &**rows));
-        if graph.is_none() && request.method == Method::Codes {
-            column.scan_codes(request, &visibility, &mut top, stats);
-        } else {
-            column.scan(request, &visibility, &mut top, stats);
-        }
-        Ok(top.into_sorted())
+        meter::catch(|| self.search(ordinal, &column, request, stats))
     }
 
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
-        self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
+        let results = meter::catch::<Fault, _>(|| self.search_graph_batch(requests))?;
+        results.map_or_else(|| crate::nearest_each(self, requests), Ok)
     }
 
     fn vector_blocks(&self, vector: &str) -> Vec<SegmentBlock<'_>> {

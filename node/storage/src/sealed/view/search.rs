@@ -23,9 +23,45 @@ const GRAPH_PASSAGES_MAX: usize = 1_000;
 /// Up to this number of resident vectors, a scan costs less than the codes of clusters with their re-ranking.
 const SCANNED_ROWS_MAX: usize = 200;
 
+/// The re-ranking after a search by codes has verified each slot with one vector.
+fn verify_unless_reranked(graph: &AnyIndex, column: &VectorColumn<'_>, found: &[Neighbor]) {
+    if !graph.has_codes() || column.lists().is_some() {
+        column.verify_hits(found);
+    }
+}
+
 impl SealedView {
+    /// Returns the nearest rows. [Stops](meter::stop) with a fault if it meets a damaged vector.
+    pub(super) fn search(
+        &self,
+        ordinal: usize,
+        column: &VectorColumn<'_>,
+        request: &NearestQuery<'_>,
+        stats: &mut Stats,
+    ) -> Vec<Neighbor> {
+        let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
+        // If the search has read a damaged page of the index, the scan below replaces its result.
+        if let Some(graph) = graph
+            && let Some(found) = self.search_graph(graph, ordinal, column, request, stats)
+            && graph.verify_reads()
+        {
+            verify_unless_reranked(graph, column, &found);
+            return found;
+        }
+        let mut top = TopK::new(request.limit);
+        let visibility = self.visibility(request.rows.map(|rows| &**rows));
+        if graph.is_none() && request.method == Method::Codes {
+            column.scan_codes(request, &visibility, &mut top, stats);
+        } else {
+            column.scan(request, &visibility, &mut top, stats);
+        }
+        let found = top.into_sorted();
+        column.verify_hits(&found);
+        found
+    }
+
     /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
-    pub(super) fn search_graph(
+    fn search_graph(
         &self,
         graph: &AnyIndex,
         ordinal: usize,
@@ -146,8 +182,9 @@ impl SealedView {
             _ => None,
         });
         let mut results = graph.search_batch(&searches.collect::<Option<Vec<_>>>()?);
-        for neighbor in results.iter_mut().flat_map(|(found, _)| found) {
-            *neighbor = column.in_segment(*neighbor, 0);
+        for (found, _) in &mut results {
+            found.iter_mut().for_each(|neighbor| *neighbor = column.in_segment(*neighbor, 0));
+            verify_unless_reranked(graph, &column, found);
         }
         Some(results)
     }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use flotilla_env::fs::FileOp;
+use flotilla_model::schema::{Hnsw, IndexKind, Quantization};
 use flotilla_test_env::fault_injection::{Failure, inject};
 
 use super::*;
@@ -215,4 +216,80 @@ fn verify_next_rebuilds_damaged_graph() {
     flotilla_env::fs::remove_file(&versions).unwrap();
     fs::write(&versions, bytes).unwrap();
     assert!(matches!(store.verify_next(first, None), Err(Fault::Damaged { file, .. }) if file == versions));
+}
+
+/// Changes a file that may be mapped.
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    use std::io::{Seek as _, Write as _};
+    let mut file = fs::File::options().write(true).open(path).unwrap();
+    file.seek(std::io::SeekFrom::Start(offset)).unwrap();
+    file.write_all(bytes).unwrap();
+}
+
+/// Returns a store with one segment, whose vector `a` has codes in a graph.
+fn with_codes(dir: &Path) -> Store {
+    let mut spec = test_data::spec(64);
+    spec.vectors.get_mut("a").unwrap().index = IndexKind::Quantized(Hnsw::default(), Quantization::Scalar);
+    let (store, _) = Store::open(dir, Arc::new(spec), options()).unwrap();
+    if store.view().at == 0 {
+        let record = |key| {
+            Record::new(key).vector("a", TestRandom::new(key).floats(64)).vector("b", vec![key as f32; 2])
+        };
+        let rows = (0..60).map(|key| StoredRow::from_domain(&record(key), &store.spec()).unwrap());
+        store.upsert(1, rows.collect()).unwrap();
+        assert!(store.freeze(1, Vec::new()));
+        store.seal().unwrap();
+        assert!(store.build_graph(&Progress::new()).unwrap());
+    }
+    store
+}
+
+fn segment_file(store: &Store, name: &str) -> PathBuf {
+    store.state.lock().sealed[0].dir().join(name)
+}
+
+#[test]
+fn damage_after_the_first_read_neither_makes_a_hit_nor_hides_one_from_codes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = with_codes(dir.path());
+    let query = crate::vectors::normalized(&TestRandom::new(0).floats(64)).0;
+    let huge = 1e30_f32.to_le_bytes();
+    for (request, name, bytes) in [
+        (NearestQuery::new("a", &query, 3, Method::Graph { ef: 50 }), "vectors.0.f32", &[0; 256][..]),
+        (NearestQuery::new("a", &query, 3, Method::Codes), "vectors.0.f32", &[0; 256]),
+        (NearestQuery::new("b", &[1e30, 0.0], 1, Method::Exact), "vectors.1.f32", &huge),
+    ] {
+        let search = || store.view().segment(0).unwrap().nearest(&request, &mut Stats::default());
+        let path = segment_file(&store, name);
+        let intact = fs::read(&path).unwrap();
+        search().unwrap();
+        overwrite(&path, 0, bytes);
+        assert!(matches!(search(), Err(Fault::Damaged { file, .. }) if file == path), "{request:?}");
+        overwrite(&path, 0, &intact);
+    }
+}
+
+#[test]
+fn graph_with_damaged_codes_is_built_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let graph = segment_file(&with_codes(dir.path()), "graph.0");
+    overwrite(&graph, fs::metadata(&graph).unwrap().len() - 1_000, &[0x55; 1_000]);
+    let store = with_codes(dir.path());
+    assert!(!store.view().segment(0).unwrap().is_indexed("a"));
+    assert!(store.build_graph(&Progress::new()).unwrap());
+    store.verify().unwrap();
+}
+
+#[test]
+fn rewrite_gives_damaged_keys_and_versions_no_new_checksum() {
+    for name in ["keys", "versions"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = with_codes(dir.path());
+        let path = segment_file(&store, name);
+        let offset = fs::metadata(&path).unwrap().len() - if name == "keys" { 1 } else { 8 };
+        overwrite(&path, offset, &[0x77]);
+        store.state.lock().sealed[0].request_rewrite();
+        let result = store.compact(&Progress::new());
+        assert!(matches!(&result, Err(Fault::Damaged { file, .. }) if *file == path), "{result:?}");
+    }
 }

@@ -288,3 +288,22 @@ fn repeated_filter_for_few_rows_keeps_their_vectors() {
     assert_eq!(search(&store.view(), Method::Codes)[..4], first[1..]);
     assert_eq!(search(&old, Method::Codes), first);
 }
+
+#[test]
+fn first_read_of_a_damaged_row_fails_in_each_kind_of_file() {
+    let on_disk = IndexKind::Quantized(Hnsw::default(), schema::Quantization::Binary);
+    for (index, is_merged) in [(IndexKind::Flat, false), (IndexKind::Flat, true), (on_disk, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = if is_merged { merged(dir.path(), index) } else { filled(dir.path(), index) };
+        let damaged = part_paths(&store).remove(1);
+        drop(store);
+        flip_bit(&damaged);
+        let store = open_wide(dir.path(), index);
+        let query = vector_of(0);
+        let request = NearestQuery::new("v", &query, 1, Method::Exact);
+        let view = store.view();
+        let result = view.segment(0).unwrap().nearest(&request, &mut Stats::default());
+        assert!(matches!(&result, Err(Fault::Damaged { file, .. }) if *file == damaged), "{result:?}");
+        assert_eq!(view.segment(0).unwrap().vector("v", 25).unwrap(), Some(vector_of(25).into()));
+    }
+}

@@ -357,7 +357,12 @@ fn damaged_lists_are_detected_without_panic() {
                         distance_max: f32::INFINITY,
                         sums_squares: false,
                     };
-                    let _ = segment.nearest(&request, &mut Stats::default());
+                    let found = segment.nearest(&request, &mut Stats::default());
+                    let is_intact = (0..segment.rows()).all(|row| segment.vector(name, row).is_ok());
+                    let is_live_intact = segment.live_rows().all(|row| segment.vector(name, row).is_ok());
+                    // A search of a sparse vector reads its inverted index instead.
+                    assert!(is_live_intact || found.is_err() || shape.form == VectorForm::Sparse, "{name}");
+                    assert!(!is_intact || found.is_ok(), "{name}");
                     (0..segment.rows())
                         .for_each(|row| drop((segment.stored(row), segment.vector(name, row))));
                 }
