@@ -43,6 +43,11 @@ impl TokenClaims {
         Ok(text)
     }
 
+    /// The id by which the key file can revoke the token. Entra has the claim `uti` instead of `jti`.
+    pub(crate) fn id(&self) -> Result<Option<String>, String> {
+        self.text("jti")?.map_or_else(|| self.text("uti"), |id| Ok(Some(id)))
+    }
+
     /// In seconds since 1970. The library has validated the claim, and accepts fractions.
     pub(crate) fn expires(&self) -> Option<u64> {
         self.get("exp")?.as_f64().map(|seconds| seconds as u64)

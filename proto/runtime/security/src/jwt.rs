@@ -153,7 +153,7 @@ impl TokenValidator {
                 verify(token, &header, &self.keys.get(), &validation)?
             }
         };
-        if claims.text("jti")?.is_some_and(|id| revoked.is_revoked(&id)) {
+        if claims.id()?.is_some_and(|id| revoked.is_revoked(&id)) {
             return Err("the token is revoked".to_owned());
         }
         let caller = issuer.map_or_else(|| stated_caller(&claims), |issuer| issuer.caller(&claims));
@@ -190,7 +190,7 @@ fn stated_caller(claims: &TokenClaims) -> Result<Caller, String> {
         tenant,
         grants: vec![grant.grant()?],
         expires: claims.expires(),
-        token_id: claims.text("jti")?,
+        token_id: claims.id()?,
         restriction: claims.restriction(&RestrictionRule::default())?,
     })
 }

@@ -169,7 +169,7 @@ impl TokenIssuer {
             class,
             grants,
             expires: claims.expires(),
-            token_id: claims.text("jti")?,
+            token_id: claims.id()?,
             restriction,
         })
     }

@@ -129,6 +129,21 @@ fn valid_tokens_identify_the_caller() {
     );
 }
 
+// Microsoft's "Access token claims reference" describes `uti` as the equivalent of `jti`.
+#[test]
+fn token_of_entra_is_revoked_by_its_uti() {
+    let fixture = TokenFixture::new("here");
+    let find = |id: &str| {
+        let claims = claims(|claims| {
+            claims.as_object_mut().unwrap().remove("jti");
+            claims["uti"] = json!(id);
+        });
+        fixture.find(&fixture.sign("rs", &head("RS256"), &claims))
+    };
+    assert_eq!(find("t1").unwrap().token_id.as_deref(), Some("t1"));
+    assert_eq!(find("gone").unwrap_err(), "the token is revoked");
+}
+
 #[test]
 fn misspelled_restriction_is_rejected() {
     let fixture = TokenFixture::new("here");
