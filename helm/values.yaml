@@ -304,6 +304,10 @@ networkPolicy:
   apiServerPorts: [443, 6443, 8443, 16443]
   # Ports of the endpoints behind operator.prometheus.url. The port in the URL is always allowed.
   prometheusPorts: [9090]
+  # Ports of the pods behind the DNS service. A policy sees the port of the pod, which on OpenShift is 5353.
+  dnsPorts: [53, 5353]
+  # Ports of the endpoints behind config.telemetry.otlp_endpoint. The port in the URL is always allowed.
+  collectorPorts: [4317]
   # Destinations for backup.to and config.storage.objects (NetworkPolicyEgressRule). Default: HTTPS, and the local endpoints for workload
   # identity of the cloud providers. For a store with another port, such as 9000, replace the list.
   backupEgress:

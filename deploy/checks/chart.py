@@ -442,6 +442,23 @@ def check_postgres_egress(helm):
     return "only for shard nodes or the single pod"
 
 
+def check_traces_and_protocol(helm: Path) -> str:
+    """Checks the egress to DNS and to the collector, and the protocol that the service declares to proxies."""
+    for values, names in (("cluster", ("router", "shard", "replica")), ("embedded", ("node",))):
+        for url, port in (("", None), ("http://collector:14317/", 14317), ("http://collector", 80)):
+            flags = [f"--set=config.telemetry.otlp_endpoint={url}"] if url else []
+            objects = by_name(rendered(helm, "-f", str(CHART / f"tiers/{values}.yaml"), *flags))
+            for name in names:
+                rules = objects["NetworkPolicy", f"flotilla-{name}"]["spec"]["egress"]
+                ports = {one["port"] for rule in rules if "to" not in rule for one in rule["ports"]}
+                # On OpenShift, the pods of the DNS service listen on 5353 (openshift/enhancements, pull request 1856).
+                assert {53, 5353} <= ports and ({port, 4317} <= ports if port else 4317 not in ports), (name, ports)
+    for values, expected in (("default", "kubernetes.io/h2c"), ("secure", "https")):
+        service = by_name(rendered(helm, "-f", str(CHART / f"ci/{values}-values.yaml")))["Service", "flotilla"]
+        assert service["spec"]["ports"][0]["appProtocol"] == expected, service
+    return "pods reach DNS and the configured collector; the service declares h2c only without TLS"
+
+
 def check_builders(helm):
     """Checks that the nodes can call the builders under a name in their certificate, and that the builders scale to zero."""
     flags = [flag for values in ("cert-manager", "keda") for flag in ("-f", str(CHART / f"ci/{values}-values.yaml"))]
@@ -497,5 +514,6 @@ def run(report):
     keys.run(report)
     report.check("chart: backups", check_backups, helm)
     report.check("chart: egress to PostgreSQL", check_postgres_egress, helm)
+    report.check("chart: traces, DNS and protocol", check_traces_and_protocol, helm)
     report.check("chart: builders", check_builders, helm)
     report.check("chart: checkov with the hardened values", check_with_checkov, helm)

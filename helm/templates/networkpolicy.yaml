@@ -107,7 +107,18 @@ spec:
 
 {{- define "flotilla.egress" -}}
 # DNS.
-- ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+- ports:
+    {{- range .Values.networkPolicy.dnsPorts }}
+    - {port: {{ . }}, protocol: UDP}
+    - {port: {{ . }}, protocol: TCP}
+    {{- end }}
+{{- with ((.Values.config).telemetry).otlp_endpoint }}
+- ports:
+    - {port: {{ regexFind ":[0-9]+$" (urlParse .).host | trimPrefix ":" | default 80 }}, protocol: TCP}
+    {{- range $.Values.networkPolicy.collectorPorts }}
+    - {port: {{ . }}, protocol: TCP}
+    {{- end }}
+{{- end }}
 {{- if and ((.Values.config).security).oidc .Values.networkPolicy.oidcEgress }}
 # The issuers of tokens.
 {{ toYaml .Values.networkPolicy.oidcEgress }}

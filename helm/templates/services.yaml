@@ -20,7 +20,8 @@ spec:
     - name: api
       port: {{ include "flotilla.apiPort" . }}
       targetPort: api
-      appProtocol: kubernetes.io/h2c
+      {{- /* h2c makes a proxy connect without TLS. */}}
+      appProtocol: {{ ternary "https" "kubernetes.io/h2c" (eq "HTTPS" (include "flotilla.scheme" (dict "root" . "component" $component))) }}
 {{- $headless := list "node" }}
 {{- if eq .Values.tier "cluster" }}
 {{- $headless = ternary (list "shard" "replica") (list "shard") .Values.replica.enabled }}
