@@ -27,8 +27,9 @@ pub struct Server {
     #[default(10_000)]
     #[schemars(range(min = 1, max = 1_000_000), extend("unit" = "connections", "live" = true))]
     pub max_connections: usize,
-    /// Timeout for the first bytes of a connection, for an HTTP/1 request header, for each 64 KiB of an
-    /// unfinished request, and for a stalled write.
+    /// Timeout for the first bytes of a connection, for each 64 KiB of an unfinished request, and for a
+    /// stalled write. An HTTP/1 connection has 2.5 times as long for the next request header, because load
+    /// balancers reuse idle ones for 60 s.
     #[default(30_000)]
     #[schemars(range(min = 50, max = 3_600_000), extend("unit" = "ms", "live" = true))]
     pub connection_timeout_ms: u64,
