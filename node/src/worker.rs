@@ -148,8 +148,7 @@ struct WorkerState {
     /// Notified when segments may need to be merged.
     merge_wake: Notify,
     folding: FoldState,
-    /// Notified to interrupt the deletion of expired records.
-    expiry_wake: Notify,
+    expiry: expiry::ExpiryState,
     permits: WorkPermits,
     indexing: Progress,
     merging: Progress,
@@ -206,7 +205,7 @@ impl Worker {
             index_wake: Notify::new(),
             merge_wake: Notify::new(),
             folding: FoldState::default(),
-            expiry_wake: Notify::new(),
+            expiry: Default::default(),
             permits,
             indexing,
             merging,
@@ -293,7 +292,7 @@ impl Worker {
 
 impl WorkerState {
     fn wake_all(&self) {
-        [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
+        [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry.wake, &self.reclaim.wake]
             .into_iter()
             .chain([&self.folding.wake, &self.sharing.signals.wake, &self.offloading.signals.wake])
             .for_each(Notify::notify_one);

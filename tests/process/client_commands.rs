@@ -216,3 +216,19 @@ fn completions_and_man_pages_cover_all_commands() {
     assert_eq!(unknown.code, Some(1));
     assert!(unknown.stderr.contains("`collections` has no command `explode`"), "{}", unknown.stderr);
 }
+
+#[test]
+fn short_commands_on_a_folder_see_no_expired_record() {
+    let dir = crate::folder();
+    let sales = write_sales(dir.path());
+    let in_folder = |args: &[&str]| {
+        let mut command = command(crate::binary(), args);
+        command.arg("--data").arg(dir.path().join("data"));
+        let Finished { code, stdout, stderr } = run(command).unwrap();
+        assert_eq!(code, Some(0), "{args:?}\nstdout: {stdout}\nstderr: {stderr}");
+        last_json(&stdout)
+    };
+    in_folder(&["import", "sales", "--create", "--records", &sales, "--key", "id", "--ttl", "2s"]);
+    std::thread::sleep(std::time::Duration::from_millis(2_200));
+    assert_eq!(in_folder(&["count", "sales"])["count"], 0);
+}

@@ -7,8 +7,8 @@
 //!   slots last changed, so that moved records are present.
 //! * **Any**: uses the local state, once the replica has caught up with the last change of its slots.
 //!
-//! A **commit token** adds a log index that must be applied. Each wait ends before the caller's timeout; the
-//! error then suggests another replica.
+//! A **commit token** adds a log index that must be applied, and so does the deletion of expired records.
+//! Each wait ends before the caller's timeout; the error then suggests another replica.
 
 use std::time::Duration;
 
@@ -70,6 +70,10 @@ impl Replica {
             // own writes.
             Consistency::Any => self.wait_for_lag(Duration::MAX, fresh).await,
         };
+        let reached = match reached {
+            Ok(()) => self.wait_for_expiry(fresh).await,
+            failed => failed,
+        };
         // If the replica was quarantined in the meantime, return that reason instead of "the group has
         // stopped".
         reached.map_err(|error| self.check_serving().err().unwrap_or(error))?;
@@ -86,6 +90,19 @@ impl Replica {
                 self.view(ReadFreshness { log_index_min: fresh.log_index_min.max(log_index), ..fresh }).await
             }
         }
+    }
+
+    /// Waits until the expired records are deleted. A read of any state does not depend on a working leader.
+    async fn wait_for_expiry(&self, fresh: ReadFreshness) -> Result<(), ApiError> {
+        let timeout = fresh.timeout - fresh.timeout / TIMEOUT_RESERVE_DIVISOR;
+        if fresh.consistency != Consistency::Any {
+            let limit = if self.group.is_leader() { timeout } else { CATCH_UP_TIMEOUT };
+            return self.worker.wait_for_expiry(timeout.min(limit)).await;
+        }
+        if self.group.is_leader() {
+            let _ = self.worker.wait_for_expiry((timeout / 2).min(CATCH_UP_TIMEOUT)).await;
+        }
+        Ok(())
     }
 
     /// Waits until the commit token's log index is applied.

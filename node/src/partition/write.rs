@@ -28,6 +28,7 @@ use crate::machine::{RejectedRecord, Rejection, Reply, RequestId, rejection_byte
 /// Maximum time that a delete waits until the log has disk space again.
 const LOG_SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
 const LOG_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A write request.
 #[derive(Debug)]
@@ -111,6 +112,10 @@ impl Replica {
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
         self.group.redirect_if_disk_full()?;
+        // A condition or a patch must not find an expired record. Other replicas refuse the write anyway.
+        if !matches!(write, WriteOperation::Upsert(_, None)) && self.group.is_leader() {
+            self.worker.wait_for_expiry(EXPIRY_WAIT_MAX).await?;
+        }
         // The caller's map can be ahead of the log. The steps that it implies must precede the write.
         if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
             // After a rejection, the state machine also rejects the write if it depends on the step.

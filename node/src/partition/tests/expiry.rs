@@ -3,7 +3,6 @@
 use flotilla_model::limits::EXPIRES_AT_MS_MAX;
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{decode_record, key_from_wire};
-use flotilla_tests::wait::eventually;
 
 use super::super::test_node::*;
 use super::super::*;
@@ -22,11 +21,11 @@ async fn expired_records_are_deleted() {
         let records: Vec<Record> = (first..first + 60).map(record).collect();
         replica.write(None, WriteOperation::Upsert(records.into(), None), &all_keys()).await.unwrap();
     }
-    let deleted = eventually("expired records are deleted", TEST_TIMEOUT, async || {
-        let (count, _) = replica.count(None, linearizable_terms()).await.ok()?;
-        (count == 90).then_some(())
-    });
-    deleted.await.unwrap();
+    assert_eq!(replica.count(None, linearizable_terms()).await.unwrap().0, 90);
+    // The first of these writes has expired when the second one looks for it.
+    replica.write(None, WriteOperation::Upsert(vec![record(0)].into(), None), &all_keys()).await.unwrap();
+    let deleted = replica.write(None, WriteOperation::Delete(vec![Key::Number(0)]), &all_keys()).await;
+    assert_eq!(deleted.unwrap().affected, 0);
     drop(replica);
     node.close().await;
 
