@@ -49,7 +49,6 @@ mod kill9;
 mod large_replacement;
 mod large_results;
 mod logs;
-mod long_reads;
 mod monitoring;
 mod open;
 mod parquet_files;

@@ -1,1 +1,0 @@
-//! A long read finishes, and is not repeated while its server works on it.
