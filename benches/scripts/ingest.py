@@ -52,7 +52,8 @@ class Database:
         """Returns the CPU seconds of the command and of the server."""
         command_start = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         server_start = self.server_cpu_s()
-        print(json.loads(subprocess.check_output(self.command)))
+        # The exit code is 3 if the summary names skipped files.
+        print(json.loads(subprocess.run(self.command, stdout=subprocess.PIPE).stdout))
         while True:
             server_end = self.server_cpu_s()
             time.sleep(3)

@@ -235,7 +235,7 @@ def test_parquet_import_stores_its_columns_like_their_records(db, server, tmp_pa
     for number, way in enumerate([[], ["--json-field", "absent"]]):
         collection = db.create_collection(f"columns-{request.node.callspec.id}-{number}", dims=2, fields=fields)
         command = [BINARY, "import", "--to", server.url, collection.name, "--records", tmp_path / "f.parquet"]
-        command += ["--vector-field", "v", "--rejects", tmp_path / "rejects", *options, *way]
+        command += ["--vector-field", "v", "--rejects", tmp_path / "rejects", "--allow-repeated-keys", *options, *way]
         summary = json.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
         del summary["seconds"], summary["records_per_s"]
         records = collection.scan(with_vectors=True)

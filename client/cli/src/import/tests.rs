@@ -389,7 +389,8 @@ async fn replacement_counts_rows_with_the_same_key_once() {
     std::fs::write(&path, format!("id,shop\n{rows}")).unwrap();
     let base = ["--collection", "c", "--records", path.to_str().unwrap(), "--batch", "7"];
     import(&client, &[&base[..], &["--key", "id", "--create"]].concat()).await.unwrap();
-    let replace = |key| [&base[..], &["--key", key, "--replace", "shop = 7"]].concat();
+    let replace =
+        |key| [&base[..], &["--key", key, "--replace", "shop = 7", "--allow-repeated-keys"]].concat();
     let error = format!("{:#}", import(&client, &replace("shop")).await.unwrap_err());
     assert!(error.contains("would delete at least 99 records"), "{error}");
     import(&client, &replace("id")).await.unwrap();
