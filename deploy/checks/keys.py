@@ -7,9 +7,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 import stop_all
+import yaml
 from cluster import ends_with_us
 from report import Report
 from tools import CHART, binary, helms, newest_helm, quiet, rendered, template
@@ -33,10 +32,12 @@ def key_variables(values: str) -> dict[str, set[str]]:
             continue
         pod = one["spec"]["template"]["spec"]
         (container,) = pod["containers"]
-        files = {env["name"]: env["value"] for env in container["env"] if env["name"] in (API_KEYS, CLUSTER_KEY)}
+        names = (API_KEYS, CLUSTER_KEY)
+        files = {env["name"]: env["value"] for env in container["env"] if env["name"] in names}
         folders = [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "keys"]
-        items = [item for volume in pod["volumes"] if volume["name"] == "keys" for item in volume["secret"]["items"]]
-        assert {f"{folder}/{item['path']}" for folder in folders for item in items} == set(files.values()), pod
+        volumes = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "keys"]
+        paths = [item["path"] for volume in volumes for item in volume["items"]]
+        assert {f"{folder}/{path}" for folder in folders for path in paths} == set(files.values()), pod
         found[one["metadata"]["name"]] = set(files)
     return found
 
@@ -63,7 +64,9 @@ def check_server() -> str:
             (folder / file).write_bytes(base64.b64decode(text))
         command = [binary(), "up", f"--data={folder}/data", "--port=0"]
         env = {API_KEYS: f"{folder}/keys.json", "RUST_LOG": "error"}
-        with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True, preexec_fn=ends_with_us) as server:
+        output = subprocess.PIPE
+        server = subprocess.Popen(command, env=env, stdout=output, text=True, preexec_fn=ends_with_us)
+        with server:
             try:
                 assert server.stdout
                 url = server.stdout.readline().split()[3].rstrip(",")
@@ -104,7 +107,10 @@ def check_monitor() -> str:
         return {"ca": {"secret": {"name": name, "key": key}}}
 
     for values, expected in {
-        "ci/cert-manager-values.yaml": [api | authority("flotilla-api-tls"), node | authority("flotilla-node-tls")],
+        "ci/cert-manager-values.yaml": [
+            api | authority("flotilla-api-tls"),
+            node | authority("flotilla-node-tls"),
+        ],
         "ci/secure-values.yaml": [api, node | authority("flotilla-members", "peer-ca.crt")],
     }.items():
         found = [endpoint["tlsConfig"] for endpoint in endpoints(values).values()]
