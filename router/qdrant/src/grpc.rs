@@ -33,7 +33,7 @@ use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::ServiceLayouts;
 use flotilla_port::messages::check_messages;
 use flotilla_port::schedule;
-use flotilla_proto::access::is_grpc_call;
+use flotilla_proto::access::{Right, is_grpc_call};
 use flotilla_proto::call_timeout;
 use flotilla_proto::charged_input::ChargedInput;
 use serde::de::DeserializeOwned;
@@ -55,7 +55,17 @@ use crate::metered::{Metered, reserve};
 /// The services of Qdrant.
 const SERVICES: [&str; 4] = ["qdrant.Collections", "qdrant.Points", "qdrant.Qdrant", "qdrant.Snapshots"];
 
-static LAYOUTS: LazyLock<ServiceLayouts> = LazyLock::new(|| ServiceLayouts::new(crate::DESCRIPTORS));
+static LAYOUTS: LazyLock<ServiceLayouts> =
+    LazyLock::new(|| ServiceLayouts::new(crate::DESCRIPTORS, is_destructive));
+
+/// Whether a method changes or deletes data. The others can contain settings that Flotilla lacks.
+fn is_destructive(name: &str) -> bool {
+    METHODS.iter().filter(|method| method.name == name).any(|method| {
+        method.endpoint.starts_with("DELETE")
+            || method.endpoint.ends_with("/collections/aliases")
+            || endpoint_named(method.endpoint).is_some_and(|endpoint| endpoint.right == Right::Write)
+    })
+}
 
 /// A method with the endpoint that has the same function.
 struct GrpcMethod {

@@ -21,7 +21,7 @@ const SAMPLE_ELEMENTS: usize = 64;
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 static QDRANT_LAYOUTS: LazyLock<ServiceLayouts> =
-    LazyLock::new(|| ServiceLayouts::new(flotilla_qdrant::DESCRIPTORS));
+    LazyLock::new(|| ServiceLayouts::new(flotilla_qdrant::DESCRIPTORS, |_| false));
 
 /// The messages by their full names.
 #[derive(Default)]

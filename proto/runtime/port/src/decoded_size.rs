@@ -8,6 +8,7 @@
 mod layout;
 #[cfg(test)]
 mod tests;
+mod unknown_fields;
 
 use std::sync::LazyLock;
 
@@ -15,6 +16,7 @@ use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::{BATCH_MAX, PAYLOAD_BYTES_MAX};
 use flotilla_model::parse_memory::DecodingLimit;
+use flotilla_proto::access::{RULES, Right};
 use flotilla_proto::charged_input::ChargedInput;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use rustc_hash::FxHashMap;
@@ -41,7 +43,13 @@ const ALLOCATION_BYTES_MIN: usize = 8;
 
 /// The layouts of Flotilla's own services.
 pub static FLOTILLA_LAYOUTS: LazyLock<ServiceLayouts> =
-    LazyLock::new(|| ServiceLayouts::new(flotilla_proto::DESCRIPTORS));
+    LazyLock::new(|| ServiceLayouts::new(flotilla_proto::DESCRIPTORS, is_public_write));
+
+/// Calls between nodes accept unknown fields, because their versions differ during an upgrade.
+fn is_public_write(method: &str) -> bool {
+    let changes = |right| matches!(right, Right::Write | Right::Admin | Right::Backup);
+    method.starts_with("flotilla.v1.") && RULES.iter().any(|(name, right)| *name == method && changes(*right))
+}
 
 /// The memory layouts of the requests of some services.
 #[derive(Debug, Default)]
@@ -64,6 +72,8 @@ pub(crate) struct MethodSignature {
     request: usize,
     pub(crate) has_request_stream: bool,
     pub(crate) has_response_stream: bool,
+    /// Whether it [rejects unknown fields](unknown_fields).
+    is_strict: bool,
 }
 
 /// The memory layout of the requests of a method.

@@ -190,6 +190,10 @@ impl MessageReader {
     /// Reserves the memory for the service's copy of the message, and for its decoded form.
     fn reserve(&mut self, message: &[u8]) -> Result<(), ApiError> {
         let decoded_bytes = self.method.map_or(Ok(message.len()), |method| method.decoded_bytes(message))?;
+        // The translation from JSON rejects unknown fields itself.
+        if let Some(method) = self.method.filter(|_| !self.is_translated) {
+            method.check_known(message)?;
+        }
         if !self.is_stream() {
             return RequestAccount::reserve_for_request(decoded_bytes.saturating_add(message.len()));
         }

@@ -1,10 +1,11 @@
 //! Derives the sizes of the generated Rust types from the descriptors.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use rustc_hash::FxHashMap;
 
 use super::{CATALOGUE_CHANGE_COPIES, MethodSignature, PATCH_COPIES, ServiceLayouts};
@@ -55,6 +56,16 @@ const CATALOGUE_CHANGES: [&str; 3] = [
     ".flotilla.v1.UpdateCollectionRequest",
 ];
 
+/// Enums whose conversion rejects an unknown value itself, with the whole path of its field.
+const CONVERTED_ENUMS: [&str; 6] = [
+    ".flotilla.v1.Datatype",
+    ".flotilla.v1.Distance",
+    ".flotilla.v1.FieldType",
+    ".flotilla.v1.IndexKind",
+    ".flotilla.v1.VectorKind",
+    ".flotilla.v1.WriteMode",
+];
+
 #[derive(Debug)]
 pub(super) struct MessageLayout {
     pub(super) name: String,
@@ -66,6 +77,8 @@ pub(super) struct MessageLayout {
     pub(super) factor: usize,
     /// Whether clients can send the message.
     pub(super) is_public: bool,
+    /// The numbers of the fields that are known to have no effect.
+    pub(super) reserved: Vec<Range<i32>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +90,8 @@ pub(super) struct FieldLayout {
     pub(super) content: Content,
     /// Size of one value, without its own allocations.
     pub(super) element_bytes: usize,
+    /// The values to accept; empty unless the field is an enum.
+    pub(super) enum_values: Vec<i32>,
 }
 
 /// The place of the values of a field. Lists and maps have the index of their counter.
@@ -113,12 +128,12 @@ pub(super) enum Content {
 
 impl ServiceLayouts {
     /// Computes the layouts from an encoded `FileDescriptorSet`. The result has no methods if the descriptors
-    /// are damaged.
-    pub fn new(descriptors: &[u8]) -> ServiceLayouts {
+    /// are damaged. `is_strict` selects the methods `package.Service/Method` that reject unknown fields.
+    pub fn new(descriptors: &[u8], is_strict: fn(&str) -> bool) -> ServiceLayouts {
         let files = FileDescriptorSet::decode(descriptors).unwrap_or_default().file;
         let mut types = MessageTypes::default();
         for file in &files {
-            types.add(&format!(".{}", file.package()), &file.message_type);
+            types.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
         }
         let mut methods = FxHashMap::default();
         for file in &files {
@@ -130,6 +145,7 @@ impl ServiceLayouts {
                         request: *request,
                         has_request_stream: method.client_streaming(),
                         has_response_stream: method.server_streaming(),
+                        is_strict: is_strict(&path[1..]),
                     };
                     methods.insert(path, signature);
                 }
@@ -144,15 +160,20 @@ impl ServiceLayouts {
 struct MessageTypes<'a> {
     all: Vec<(String, &'a DescriptorProto)>,
     indexes: HashMap<String, usize>,
+    enum_values: HashMap<String, Vec<i32>>,
 }
 
 impl<'a> MessageTypes<'a> {
-    fn add(&mut self, parent: &str, messages: &'a [DescriptorProto]) {
+    fn add(&mut self, parent: &str, messages: &'a [DescriptorProto], enums: &[EnumDescriptorProto]) {
+        for each in enums {
+            let values = each.value.iter().map(|value| value.number()).collect();
+            self.enum_values.insert(format!("{parent}.{}", each.name()), values);
+        }
         for message in messages {
             let name = format!("{parent}.{}", message.name());
             self.indexes.insert(name.clone(), self.all.len());
             self.all.push((name.clone(), message));
-            self.add(&name, &message.nested_type);
+            self.add(&name, &message.nested_type, &message.enum_type);
         }
     }
 
@@ -169,7 +190,8 @@ impl<'a> MessageTypes<'a> {
             COPIED_MESSAGES.iter().find(|(copied, _)| copied == name).map_or(0, |(_, copies)| *copies);
         let factor = if CATALOGUE_CHANGES.contains(&name.as_str()) { CATALOGUE_CHANGE_COPIES } else { 1 };
         let is_public = name.starts_with(".flotilla.v1.") || name.starts_with(".qdrant.");
-        MessageLayout { name: message.name().to_owned(), fields, copies, factor, is_public }
+        let reserved = message.reserved_range.iter().map(|range| range.start()..range.end()).collect();
+        MessageLayout { name: message.name().to_owned(), fields, copies, factor, is_public, reserved }
     }
 
     fn field_layout(&self, parent: usize, field: &FieldDescriptorProto, counter: usize) -> FieldLayout {
@@ -186,6 +208,7 @@ impl<'a> MessageTypes<'a> {
                 storage: Storage::List(counter),
                 content,
                 element_bytes: SHARED_BYTES,
+                enum_values: Vec::new(),
             };
         }
         let child = self.message_of(field);
@@ -207,7 +230,10 @@ impl<'a> MessageTypes<'a> {
         };
         let is_encoded = field.label() == Label::Repeated && field.type_name() == ENCODED_ELEMENT;
         let element_bytes = if is_encoded { SHARED_BYTES } else { self.value_bytes(field) };
-        FieldLayout { name, is_payload, storage, content, element_bytes }
+        let enum_values =
+            self.enum_values.get(field.type_name()).filter(|_| !CONVERTED_ENUMS.contains(&field.type_name()));
+        let enum_values = enum_values.cloned().unwrap_or_default();
+        FieldLayout { name, is_payload, storage, content, element_bytes, enum_values }
     }
 
     fn message_of(&self, field: &FieldDescriptorProto) -> Option<usize> {
