@@ -14,6 +14,7 @@ mod model_change;
 pub(crate) mod moments;
 pub(crate) mod partitions;
 pub(crate) mod requests;
+pub(crate) mod snapshots;
 pub(crate) mod status;
 pub(crate) mod summary;
 pub(crate) mod syncs;

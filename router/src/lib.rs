@@ -35,7 +35,7 @@ mod service;
 
 pub use records::write::{Write, WriteOutcome};
 pub use request::record_request::RecordRequest;
-pub use request::router::{Options, Router};
+pub use request::router::{Options, Router, SnapshotCatalogue, SnapshotContents};
 pub use request::server_files::ServerFiles;
 pub use request::steps::RequestSteps;
 pub use request::tenant::TenantSettings;

@@ -5,6 +5,7 @@ pub(crate) mod derived_vectors;
 mod duplicates;
 pub(crate) mod erasure;
 pub mod fill;
+mod negated_fields;
 pub(crate) mod read;
 pub(crate) mod replace;
 mod table_input;

@@ -60,11 +60,17 @@ class RandomRequests(RandomData):
         }
         return {"batch": batch, **options}
 
+    def write_filter(self):
+        # Difference: a write that negates a field that no point has.
+        while "missing" in str(result := self.filter()):
+            pass
+        return result
+
     def selector(self, candidates=None):
         """Selects a few points, so that most of the data remains."""
         if self.chance(0.5):
             return {"points": self.subset(candidates or list(self.stored), 1, 2)}
-        return {"filter": {"must": [self.filter(), {"has_id": self.subset(IDS, 2, 5)}]}}
+        return {"filter": {"must": [self.write_filter(), {"has_id": self.subset(IDS, 2, 5)}]}}
 
     def delete(self):
         return self.selector(IDS)
@@ -72,7 +78,7 @@ class RandomRequests(RandomData):
     def set_payload(self):
         key = self.choice([None, None, None, "meta", "meta.inner", "extra.deep", "offers[0]", "offers[]"])
         if key is None:
-            selector = {"filter": self.filter()} if self.chance(0.1) else self.selector()
+            selector = {"filter": self.write_filter()} if self.chance(0.1) else self.selector()
             return {"payload": {**self.payload(0.15), "note": self.text(2)}, **selector}
         payload = self.meta() if key == "meta" else self.offer() if key.startswith("offers") else {"depth": self.integer()}
         return {"payload": payload, "key": key, **self.selector()}

@@ -142,7 +142,14 @@ class BothEngines:
 
     def delete_and_restore(self, condition):
         """Returns the IDs that the delete has removed."""
-        self.send("POST", "/delete", {"filter": condition})
+        response = self.http.post(f"/collections/{self.name}/points/delete", json={"filter": condition})
+        # Difference: a write that negates a field that no point has.
+        if "negates the unknown field" in response.text:
+            request = {"collection": self.name, "filter": {"exists": {"field": response.text.split("`")[1]}}}
+            assert self.http.post("/v1/records/count", json=request).json()["count"] == 0
+            assert len(self.matching({})) == len(self.points)
+            return self.matching(condition)
+        assert response.is_success, f"{json.dumps(condition)}: {response.text}"
         self.qdrant.write({"delete": {"filter": condition}})
         deleted = sorted(set(range(len(self.points))) - set(self.matching({}, condition)))
         if deleted:

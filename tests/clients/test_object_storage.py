@@ -188,7 +188,8 @@ def test_branch_shares_the_objects_and_survives_its_parent(store):
         expected = answers(store.load(client))
         objects = store.objects()
         client.branch("docs", "branch")
-        client.delete_collection("docs", permanent=True)
+        client["docs"].alter(history_seconds=0)
+        client.delete_collection("docs")
     with store.server() as client:
         assert (answers(client["branch"]), store.objects()) == (expected, objects)
         moment = client["branch"].delete(filter="n >= 0").undo

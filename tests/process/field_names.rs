@@ -149,18 +149,13 @@ fn unknown_fields_are_named() {
     assert!(stderr.contains(effect) && stderr.contains("--allow-unknown-fields"), "{stderr}");
     assert_eq!(shops.run_ok("query", &["exists stadt", "--count"]), "3\n", "nothing was changed");
     let accepted = [&replace[..], &[csv.as_str(), "--allow-unknown-fields"]].concat();
-    let replaced = shops.run("import", &accepted);
-    assert_eq!(replaced.code, Some(0), "{}", replaced.stderr);
-    let counts = ["\"records\":3", "\"removed\":0", "\"unchanged\":3"];
-    assert!(counts.iter().all(|count| replaced.stdout.contains(count)), "{}", replaced.stdout);
-    let accepted = shops.run("delete", &[&negated[..], &["--yes", "--allow-unknown-fields"]].concat());
-    assert_eq!(
-        (accepted.code, accepted.stdout.as_str()),
-        (Some(0), "{\"deleted\":3}\n"),
-        "{}",
-        accepted.stderr
-    );
-    assert!(accepted.stderr.contains(effect), "{}", accepted.stderr);
+    let delete = [&negated[..], &["--yes", "--allow-unknown-fields"]].concat();
+    for (command_name, args) in [("import", &accepted), ("delete", &delete)] {
+        let Finished { code, stderr, .. } = shops.run(command_name, args);
+        assert!(code == Some(1) && stderr.contains("declare the field"), "{stderr}");
+    }
+    let harmless = ["--filter", "stadtt = 1 or stadt = 'Rom'", "--yes", "--allow-unknown-fields"];
+    assert_eq!(shops.run("delete", &harmless).stdout, "{\"deleted\":1}\n");
     server.terminate().unwrap();
 }
 
@@ -197,18 +192,14 @@ async fn api_warns_about_unknown_fields_and_changes_only_matching_records() {
     let target = Some(v1::patch_request::Target::Matching(matching));
     let request =
         v1::PatchRequest { undo_step: 0, sync_term: 0, collection: "c".to_owned(), target, request: None };
-    let patched = client.patch(request).await.unwrap();
-    let warnings = patched.coverage.unwrap().warnings;
-    assert_eq!((patched.patched, warnings.len()), (3, 1), "{warnings:?}");
-    assert!(warnings[0].contains("its negated condition matches every record"), "{warnings:?}");
+    let refusal = client.patch(request).await.unwrap_err();
+    assert!(refusal.message().contains("negates the unknown field `stadtt`"), "{refusal}");
 
-    for (filter, removed) in [(unknown(), 0), (api::not(unknown()), 3)] {
-        let request =
-            v1::ReplaceRequest { collection: "c".to_owned(), filter: Some(filter), ..Default::default() };
-        let replaced = client.replace(futures::stream::iter([request])).await.unwrap();
-        let warnings = replaced.coverage.unwrap().warnings;
-        assert_eq!((replaced.removed, warnings.len()), (removed, 1), "{warnings:?}");
-    }
+    let request =
+        v1::ReplaceRequest { collection: "c".to_owned(), filter: Some(unknown()), ..Default::default() };
+    let replaced = client.replace(futures::stream::iter([request])).await.unwrap();
+    let warnings = replaced.coverage.unwrap().warnings;
+    assert_eq!((replaced.removed, warnings.len()), (0, 1), "{warnings:?}");
     drop(client);
     server.terminate().unwrap();
 }

@@ -2,6 +2,7 @@
 
 mod edges;
 mod model;
+mod refusals;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,11 @@ fn now_ms() -> u64 {
 
 fn items(list: &Value) -> &[Value] {
     list.as_array().unwrap_or_else(|| panic!("{list} is no list"))
+}
+
+/// Returns the moment that the refusal of an undo names.
+fn advised_moment(refusal: &str) -> &str {
+    refusal.split_once("name the moment ").unwrap().1.split_once(';').unwrap().0
 }
 
 /// One server, or a router with three nodes.

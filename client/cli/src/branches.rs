@@ -93,7 +93,8 @@ impl PromoteArgs {
   flotilla undo docs@10m --yes        return to the state ten minutes ago
   flotilla undo docs@before-import --filter 'owner = \"platform\"' --yes
 
-Also brings back a deleted collection. Without --filter, all later writes and changes of the schema are taken back too.
+Also brings back a deleted collection. Without a moment, it takes back only the last step, and fails if other calls have
+written since. A moment without --filter takes back all later writes and changes of the schema.
 An undo can itself be undone. `flotilla history` lists the moments.")]
 pub struct UndoArgs {
     #[command(flatten)]

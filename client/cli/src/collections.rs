@@ -124,7 +124,8 @@ It also ends the history. The exit code is 1 if a node does not respond, or if a
         /// Confirm the deletion
         #[arg(long)]
         yes: bool,
-        /// Also delete the history, so that no undo can restore the collection
+        /// Also delete the history, so that no undo can restore the collection. Fails while it has a branch,
+        /// a label or a snapshot
         #[arg(long)]
         permanent: bool,
     },
@@ -265,7 +266,8 @@ impl CollectionsArgs {
                 response.holders.iter().for_each(|holder| eprintln!("note: `{holder}` keeps its records"));
                 anyhow::ensure!(
                     response.pending.is_empty(),
-                    "its records are not erased yet: run `flotilla collections compact --wait`; {}",
+                    "its records are not erased yet: run `{}`; {}",
+                    target.command("collections compact", None, "--wait"),
                     response.pending.join("; ")
                 );
                 target.print_undo(name.get(), &response.undo);

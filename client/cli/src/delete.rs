@@ -10,7 +10,6 @@ use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
 use crate::target::Target;
 
-/// The longest deadline that a server accepts by default.
 const ERASURE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `flotilla delete`.
@@ -21,7 +20,7 @@ const ERASURE_TIMEOUT: Duration = Duration::from_secs(600);
   flotilla delete vms --filter 'power_state = \"off\" and not exists owner' --yes   delete them
 
 Keys without a record are ignored. A filter on a field that neither the schema nor any record has is refused, because the name is
-usually misspelled; --allow-unknown-fields accepts it. Prints one JSON line:
+usually misspelled; --allow-unknown-fields accepts it, unless records match only because it is negated. Prints one JSON line:
   {\"deleted\": 2}")]
 pub struct DeleteArgs {
     #[command(flatten)]
@@ -31,7 +30,8 @@ pub struct DeleteArgs {
     /// Confirm a deletion by --filter
     #[arg(long)]
     yes: bool,
-    /// Also erase the records from all files, and end the whole history of the collection
+    /// Also erase the records from all files, and end the whole history of the collection. Fails while a
+    /// branch, a label or a snapshot has them
     #[arg(long)]
     permanent: bool,
     /// Output format

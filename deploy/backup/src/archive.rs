@@ -11,6 +11,7 @@
 //!
 //! An archive gets its name when it is complete and durable. Several processes can share a folder.
 
+mod contents;
 mod pack;
 mod scratch;
 mod tar;

@@ -55,12 +55,13 @@ pub struct Options {
 impl Options {
     /// Creates default settings for a folder that only this process uses.
     pub fn new(data_dir: PathBuf) -> Options {
+        let snapshots = snapshot_folder(&Config::default(), Some(&data_dir)).map(|folder| folder as _);
         Options {
             node: flotilla_node::server::Options::new(data_dir),
             listen: None,
             qdrant_listen: Vec::new(),
             preloads_models: true,
-            router: flotilla_router::Options::default(),
+            router: flotilla_router::Options { snapshots, ..Default::default() },
             server: front::Options::default(),
             security: None,
             telemetry: None,
@@ -79,6 +80,7 @@ impl Options {
         options.server = server_options(config, Some(data_dir));
         configure(&mut options.node, config)?;
         options.router = router_options(config)?;
+        options.router.snapshots = snapshot_folder(config, Some(data_dir)).map(|folder| folder as _);
         options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
@@ -149,8 +151,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) -> 
 /// Returns the settings for the ports of a router, without their security. Only a single server has a
 /// `data_dir`.
 pub(crate) fn server_options(config: &Config, data_dir: Option<&Path>) -> front::Options {
-    let folder = config.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")));
-    let snapshots = folder.map(|path| Arc::new(SnapshotFolder::new(path, config.storage.reserve_bytes)) as _);
+    let snapshots = snapshot_folder(config, data_dir).map(|folder| folder as _);
     let body_bytes_max = to_usize(config.qdrant.body_bytes_max);
     front::Options {
         http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
@@ -159,6 +160,11 @@ pub(crate) fn server_options(config: &Config, data_dir: Option<&Path>) -> front:
         feature_routes: Some(crate::feature_routes::routes),
         ..front::Options::default()
     }
+}
+
+fn snapshot_folder(config: &Config, data_dir: Option<&Path>) -> Option<Arc<SnapshotFolder>> {
+    let path = config.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")))?;
+    Some(Arc::new(SnapshotFolder::new(path, config.storage.reserve_bytes)))
 }
 
 /// Returns the options of a router that serves clients.
@@ -171,6 +177,7 @@ pub(crate) fn router_options(config: &Config) -> anyhow::Result<flotilla_router:
         server_files: config.server_files.clone(),
         models: crate::models::open(&config.models)?,
         fill_records_per_second: config.models.fill_records_per_second,
+        snapshots: snapshot_folder(config, None).map(|folder| folder as _),
         ..Default::default()
     })
 }

@@ -7,7 +7,8 @@ use flotilla_backup::{Archive, ArchiveFolder, Connection};
 use flotilla_client::Client;
 use flotilla_proto::api_error::ApiError;
 use flotilla_qdrant::{FileContent, SnapshotStore, StoredSnapshot};
-use flotilla_router::PublicApi;
+use flotilla_router::{PublicApi, SnapshotCatalogue, SnapshotContents};
+use futures::future::BoxFuture;
 
 /// Time after which a node that does not respond counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,6 +57,12 @@ impl SnapshotStore for SnapshotFolder {
     ) -> Result<(), ApiError> {
         let result = self.0.restore(&connect(api), collection, content, checksum).await;
         result.inspect_err(|error| tracing::warn!(%error, collection, "cannot recover a snapshot"))
+    }
+}
+
+impl SnapshotCatalogue for SnapshotFolder {
+    fn contents(&self) -> BoxFuture<'_, Result<SnapshotContents, ApiError>> {
+        Box::pin(self.0.contents())
     }
 }
 

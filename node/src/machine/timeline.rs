@@ -117,7 +117,7 @@ pub struct Event {
     /// The log index before the first write.
     pub(super) before: LogIndex,
     /// The time of the last write.
-    pub(super) last_ms: u64,
+    pub last_ms: u64,
 }
 message!(Event { time_ms = 1, caller = 2, kind = 3, records = 4, call = 5, before = 6, last_ms = 7 });
 

@@ -136,10 +136,10 @@ pub(super) async fn timeline(
 }
 
 fn event_to_wire(event: &Event) -> shard::TimelineEvent {
-    let Event { time_ms, caller, kind, records, call, .. } = event.clone();
+    let Event { time_ms, caller, kind, records, call, last_ms, .. } = event.clone();
     let event =
         v1::HistoryEvent { time_ms, caller, operation: kind.to_string(), records, ..Default::default() };
-    shard::TimelineEvent { event: Some(event), call }
+    shard::TimelineEvent { event: Some(event), call, last_ms }
 }
 
 fn objects_from_wire(objects: &[shard::StoredObject]) -> impl Iterator<Item = ObjectId> {

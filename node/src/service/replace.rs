@@ -15,6 +15,7 @@ use flotilla_proto::v1;
 
 use super::parse_id;
 use crate::machine::RequestId;
+use crate::partition::history::call_of;
 use crate::partition::{Ownership, RecordBatch, Replica};
 
 /// Performs a step of a replacement in this partition, which this node leads.
@@ -27,6 +28,7 @@ pub(super) async fn step(
 ) -> Result<shard::WriteResponse, ApiError> {
     let RequestId { client, serial, .. } = request.ok_or_else(|| Violation::new("request", "is missing"))?;
     let id = (client, serial);
+    let call = call_of(RequestId::new(client, serial));
     match step.step.ok_or_else(|| Violation::new("replace.step", "is missing"))? {
         Step::Begin(filter) => {
             let (generation, log_index) =
@@ -48,6 +50,7 @@ pub(super) async fn step(
                     unchanged: applied.unchanged,
                     kept: applied.kept,
                     log_index: applied.index,
+                    undo_ms: replica.timeline().moment_before(call).unwrap_or(0),
                     generation,
                     ..Default::default()
                 }),

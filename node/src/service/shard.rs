@@ -311,10 +311,11 @@ impl shard_server::Shard for ShardService {
             };
             let call = call.filter(|_| undo_step.is_some() || converted.write.can_be_destructive());
             let moment_before = || replica.timeline().moment_before(call?);
-            // The cut that a router takes before a retry already contains the first attempt.
+            // A retry returns the moment of the first attempt. Without a cut, a new call has none.
             let repeated_ms = moment_before();
             let result = replica.write(request, converted.write, &ownership).await?;
-            let undo_ms = if ownership.is_only_partition { moment_before() } else { repeated_ms };
+            let undo_ms =
+                if ownership.is_only_partition || after_ms > 0 { moment_before() } else { repeated_ms };
             Ok(shard::WriteResponse {
                 undo_ms: undo_ms.unwrap_or(0),
                 ..written_to_wire(result, &converted.positions)

@@ -208,6 +208,9 @@ pub struct TimelineEvent {
     /// identifies a destructive call in all partitions; 0 for others
     #[prost(uint64, tag = "2")]
     pub call: u64,
+    /// the time of its last write
+    #[prost(uint64, tag = "3")]
+    pub last_ms: u64,
 }
 /// Builds a replica of a branch from the replica in `target`, in the state `target.past`.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -684,7 +684,7 @@ pub struct UndoRequest {
     /// a present or a deleted collection
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// a moment; empty: the one before the last destructive call
+    /// A moment. Empty: the one before the last step; FAILED_PRECONDITION if other calls have changed records since.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
     /// restore only the records that matched at the moment, or match now; keeps the schema
@@ -699,7 +699,7 @@ pub struct UndoResponse {
     /// the moment, in a form that selects the same one again
     #[prost(string, tag = "1")]
     pub to: ::prost::alloc::string::String,
-    /// only with dry_run or a filter, like the next two
+    /// number of records, like the next two
     #[prost(uint64, tag = "2")]
     pub added: u64,
     #[prost(uint64, tag = "3")]
@@ -709,6 +709,9 @@ pub struct UndoResponse {
     /// the moment before this call; empty: there is none
     #[prost(string, tag = "5")]
     pub undo: ::prost::alloc::string::String,
+    /// more records may have changed: without dry_run and a filter, the count ends at 10,000 or after 5 s
+    #[prost(bool, tag = "6")]
+    pub is_lower_bound: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryRequest {
@@ -1287,7 +1290,7 @@ pub struct DeleteCollectionRequest {
     /// instead of name: all collections and stored keys of this tenant; only for operators
     #[prost(string, tag = "2")]
     pub tenant: ::prost::alloc::string::String,
-    /// also delete the history, so that Undo cannot restore the collection
+    /// Also erase the history. FAILED_PRECONDITION while the collection has a branch, a named moment or a snapshot.
     #[prost(bool, tag = "3")]
     pub permanent: bool,
 }
@@ -3963,8 +3966,8 @@ pub struct DeleteRequest {
     /// optional; recognizes retries
     #[prost(message, optional, tag = "4")]
     pub request: ::core::option::Option<RequestId>,
-    /// Also run Collections.Compact with `force` to its end. Requires the admin role for the collection and its relatives. The
-    /// warnings name the relatives that still contain deleted records. FAILED_PRECONDITION: deleted, but not erased in time.
+    /// Also erase the records from all files, as Collections.Compact does. Requires the admin role for the collection and its relatives.
+    /// FAILED_PRECONDITION: a relative or a snapshot has one of the records, or they are deleted but not erased in time.
     #[prost(bool, tag = "5")]
     pub permanent: bool,
     /// as in UpsertRequest

@@ -62,6 +62,8 @@ pub(crate) struct Backend {
     first_write: Arc<OnceLock<Instant>>,
     /// See [`Write::undo_step`].
     pub(crate) undo_step: u64,
+    /// See [`Write::selects_by_filter`].
+    pub(crate) selects_by_filter: bool,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered. Also the
@@ -165,6 +167,7 @@ impl Backend {
             steps: Arc::default(),
             first_write: Arc::default(),
             undo_step: 0,
+            selects_by_filter: false,
         }
     }
 
@@ -181,7 +184,12 @@ impl Backend {
         let message = RecordRequest::new(
             collection,
             filter,
-            Write { embed_until: self.embed_until(), undo_step: self.undo_step, ..write },
+            Write {
+                embed_until: self.embed_until(),
+                undo_step: self.undo_step,
+                selects_by_filter: self.selects_by_filter,
+                ..write
+            },
         );
         if self.first_write.get().is_none() {
             return self.write_once(message).await.inspect(|_| _ = self.first_write.set(Instant::now()));

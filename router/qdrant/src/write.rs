@@ -257,13 +257,17 @@ impl PointWriter<'_> {
             Target::Filter(filter) => {
                 let scan = RecordRequest::new(&self.collection.name, Some(filter.clone()), Scan::default());
                 let mut pages = RecordPages::new(self.backend.clone(), scan);
+                let mut backend = self.backend.clone();
+                backend.selects_by_filter = true;
                 while !pages.is_finished {
                     let records = pages.next(batch_max).await?;
                     let keys = records.iter().map(|record| decode_key("record", record));
                     let keys = keys.collect::<Result<Vec<_>, _>>().map_err(Failure::internal)?;
                     if !keys.is_empty() {
+                        let writer = PointWriter { backend: &backend, collection: self.collection };
                         let conflicts =
-                            self.patch(change.patches(keys.into_iter()), Some(filter.clone())).await?;
+                            writer.patch(change.patches(keys.into_iter()), Some(filter.clone())).await?;
+                        backend.selects_by_filter = false;
                         conflicts
                             .into_iter()
                             .filter(|conflict| conflict.version != 0)

@@ -30,7 +30,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::moments::SchemaAuthor;
-use super::{branches, existing, lineage, moments};
+use super::{branches, existing, lineage, moments, snapshots};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
@@ -193,6 +193,10 @@ pub(crate) async fn update(
     let mut recorded = CollectionChange { replication_factor: None, ..change.clone() };
     recorded.annotations.remove(HISTORY_ANNOTATION);
     let is_recorded = recorded != CollectionChange::default() && !is_template(&name);
+    // An ingest adds the languages of its documents between the writes of its own step.
+    recorded.annotations.retain(|key, _| !key.starts_with("field:languages:"));
+    let author =
+        if recorded == CollectionChange::default() { SchemaAuthor::Server } else { SchemaAuthor::User };
     let is_destructive = !change.drop_vectors.is_empty()
         || !change.drop_fields.is_empty()
         || change.embeddings.values().any(|vector| vector.replaces.is_some());
@@ -218,7 +222,7 @@ pub(crate) async fn update(
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     if is_recorded {
-        moments::record_schema(router, &name, SchemaAuthor::User, deadline).await;
+        moments::record_schema(router, &name, author, deadline).await;
     }
     record_in_each(&instances, deadline, |instance| {
         moments::record_schema(router, &instance.spec.name, SchemaAuthor::User, deadline).boxed()
@@ -347,6 +351,20 @@ pub(crate) async fn delete(
     }
     removed.extend(dead.into_iter().filter(|_| request.permanent));
     check_erasable(&map, scope, name, removed.iter().copied())?;
+    if request.permanent {
+        // A named moment has no snapshots of its own.
+        let erased = present.iter().map(|present| &**present).filter(|_| !is_hidden(name));
+        let erased = erased.chain(removed.iter().copied());
+        let selected: BTreeSet<_> = erased.flat_map(|other| snapshots::identities(&map, other)).collect();
+        let snapshots = snapshots::containing(router, scope, |identity| selected.contains(identity)).await?;
+        if !response.holders.is_empty() || !snapshots.is_empty() {
+            let reason = format!(
+                "the records would remain in `{}`: delete these first, or do not delete permanently; nothing has changed",
+                response.holders.iter().chain(&snapshots).take(20).join("`, `")
+            );
+            return Err(ApiError::FailedPrecondition(reason).into());
+        }
+    }
     let removed: BTreeSet<&String> = removed.iter().map(|other| &other.spec.name).collect();
     for other in &removed {
         remove(router, other, deadline).await?;

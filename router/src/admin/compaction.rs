@@ -10,7 +10,7 @@ use std::time::Duration;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, PartitionId};
 use flotilla_model::placement::{Node, PlacementMap};
-use flotilla_model::tenant::check_tenant;
+use flotilla_model::tenant::{check_tenant, split_qualified_name};
 use flotilla_proto::api_error::{ApiError, invalid, status_text};
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::join_all;
@@ -20,6 +20,7 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
+use crate::request::scope::Scope;
 
 /// Number of descriptions of the remaining work for each node.
 const PENDING_MAX: usize = 10;
@@ -49,6 +50,7 @@ pub(crate) async fn compact(
 /// Deletes the collections of a tenant, and returns the work that remains until no node has their files.
 pub(crate) async fn delete_tenant(
     router: &Router,
+    scope: &Scope,
     request: v1::DeleteCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::DeleteCollectionResponse, Status> {
@@ -66,6 +68,9 @@ pub(crate) async fn delete_tenant(
     if map.collections.of_tenant(&tenant).next().is_some() {
         pending.push("the tenant has created a collection again: revoke its credentials".to_owned());
     }
+    let is_own = |name: &str| split_qualified_name(name).0 == Some(tenant.as_str());
+    let snapshots = super::snapshots::containing(router, scope, is_own).await?.into_iter().take(PENDING_MAX);
+    pending.extend(snapshots.map(|snapshot| format!("{snapshot} contains records of the tenant: delete it")));
     Ok(v1::DeleteCollectionResponse { pending, ..Default::default() })
 }
 

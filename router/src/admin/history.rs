@@ -1,6 +1,6 @@
 //! Lists the events, the named moments and the branches of a collection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::history::{format_time, is_hidden, removed_at_ms, split_moment};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
@@ -110,6 +110,40 @@ pub(crate) async fn history(
         event.undo = if is_available { format_time(event.time_ms - 1) } else { String::new() };
     }
     Ok(response)
+}
+
+/// Returns the operations of the other calls that a return to the moment before `step` would take back.
+pub(crate) async fn operations_beside(
+    router: &Router,
+    name: &str,
+    step: &v1::HistoryEvent,
+    deadline: Deadline,
+) -> Result<BTreeSet<String>, Status> {
+    // A time rounds down, so the moment can also lack writes from before the step.
+    let state = moments::resolve(router, &format!("{name}@{}", step.undo), deadline).await?;
+    let since_ms = state.moment.map_or(step.time_ms - 1, |moment| moment.time_ms);
+    let Some(id) = state.placement.map().resolve(name).map(|present| present.id) else {
+        return Ok(BTreeSet::new());
+    };
+    let request =
+        shard::TimelineRequest { events: ENTRIES_MAX as u32, before_ms: u64::MAX, ..Default::default() };
+    let mut placements = router.placement.sequence_of(id, deadline).await?;
+    let partitions = loop {
+        match moments::timelines(router, &placements.next().await?, &request, deadline).await {
+            Ok(partitions) => break partitions,
+            Err(CallError::StalePlacement) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    };
+    let parts = partitions.into_iter().flat_map(|partition| partition.value.events);
+    let parts: Vec<_> = parts.filter_map(|part| Some((part.call, part.last_ms, part.event?))).collect();
+    let own =
+        parts.iter().find(|(call, _, event)| *call != 0 && event.time_ms == step.time_ms).map(|part| part.0);
+    let later = parts
+        .into_iter()
+        .filter(|(call, last_ms, event)| Some(*call) != own && event.time_ms.max(*last_ms) > since_ms);
+    let operations = later.map(|(.., event)| event.operation);
+    Ok(operations.filter(|operation| !matches!(operation.as_str(), "branch" | "fill" | "expire")).collect())
 }
 
 fn removal_event(map: &PlacementMap, removed: &CollectionPlacement) -> v1::HistoryEvent {

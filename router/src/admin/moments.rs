@@ -209,27 +209,35 @@ pub(crate) async fn take_before(
     let deadline = deadline.capped(MOMENT_TIMEOUT.min(deadline.remaining() / 4));
     let last = router.moments.request(placement.id);
     let taken = deadline.enforce(async {
-        let mut last = if cause != MomentCause::SmallDelete {
+        let mut cuts = if cause != MomentCause::SmallDelete {
             last.lock().await
         } else {
             last.try_lock().map_err(|_| Status::aborted("busy"))?
         };
-        match *last {
-            Some((started, time_ms, _)) if started > called && time_ms > 0 => return Ok(Some(time_ms)),
-            Some((_, time_ms, last @ MomentCause::Step(_))) if last == cause => {
+        if let MomentCause::Step(step) = cause {
+            if let Some(&time_ms) = cuts.steps.get(&step) {
                 return Ok((time_ms > 0).then_some(time_ms));
             }
+            cuts.steps.insert(step, 0);
+        }
+        let time_ms = match cuts.last {
+            Some((started, time_ms, _)) if started > called && time_ms > 0 => time_ms,
             Some((started, _, last @ MomentCause::SmallDelete))
                 if last == cause && started + SMALL_DELETE_PAUSE > called =>
             {
                 return Ok(None);
             }
-            _ => {}
+            _ => {
+                let started = Instant::now();
+                cuts.last = Some((started, 0, cause));
+                let time_ms = take(router, placement.id, deadline).await?;
+                cuts.last = Some((started, time_ms, cause));
+                time_ms
+            }
+        };
+        if let MomentCause::Step(step) = cause {
+            cuts.steps.insert(step, time_ms);
         }
-        let started = Instant::now();
-        *last = Some((started, 0, cause));
-        let time_ms = take(router, placement.id, deadline).await?;
-        *last = Some((started, time_ms, cause));
         Ok(Some(time_ms))
     });
     let taken = taken.await.inspect_err(|status| {

@@ -6,20 +6,28 @@
 
 mod holders;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use flotilla_model::action::{Change, Scan};
+use flotilla_model::filter::Filter;
 use flotilla_model::history::split_moment;
 use flotilla_model::ids::CollectionId;
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::decode_key;
 use flotilla_proto::v1;
 use itertools::Itertools as _;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use self::holders::HolderSearch;
+use super::read::{count_matches, scan};
+use super::write::Write;
 use crate::Router;
-use crate::admin::{cluster, collections, compaction, lineage};
+use crate::admin::{cluster, collections, compaction, lineage, snapshots};
 use crate::nodes::deadline::Deadline;
+use crate::request::record_request::RecordRequest;
 use crate::request::scope::Scope;
 
 /// A response names at most this number of collections in each list.
@@ -27,6 +35,14 @@ const NAMES_MAX: usize = 20;
 
 /// The collections that an erasure compacts or removes.
 type Affected<'a> = BTreeMap<CollectionId, &'a CollectionPlacement>;
+
+/// The data whose live copies an erasure must report.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Erased {
+    AllDeadData,
+    /// Those of a permanent delete, which [`check_copies`] covers.
+    SelectedRecords,
+}
 
 fn subject<'a>(map: &'a PlacementMap, name: &str) -> Result<&'a CollectionPlacement, ApiError> {
     map.resolve(name)
@@ -52,6 +68,16 @@ pub(crate) async fn compact(
     request: v1::CompactCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::CompactCollectionResponse, Status> {
+    erase(router, scope, request, Erased::AllDeadData, deadline).await
+}
+
+async fn erase(
+    router: &Router,
+    scope: &Scope,
+    request: v1::CompactCollectionRequest,
+    erased: Erased,
+    deadline: Deadline,
+) -> Result<v1::CompactCollectionResponse, Status> {
     let v1::CompactCollectionRequest { name, mut log_indexes, force } = request;
     // The router's own map may lack an acknowledged deletion of a vector or a collection.
     let map = &*cluster::current_map(router, deadline).await?;
@@ -67,6 +93,10 @@ pub(crate) async fn compact(
         );
         if log_indexes.is_empty() {
             search.compare_all().await?;
+            search
+                .response
+                .holders
+                .extend(snapshots::containing(router, scope, |_| true).await?.into_iter().take(NAMES_MAX));
         }
     } else {
         let subject = subject(map, &name)?;
@@ -81,8 +111,19 @@ pub(crate) async fn compact(
             others.retain(has_started);
         } else {
             // This is the first call, or a branch has appeared since.
-            search.compare(subject, affected.values().copied().collect()).await?;
-            others = search.find_dead_copies(subject, others).await?;
+            others = search.find_suspects(subject, others).await?;
+            if erased == Erased::AllDeadData {
+                search.compare(subject, affected.values().copied().collect()).await?;
+                let count = search.response.holders.len();
+                search.compare(subject, others.clone()).await?;
+                // While one of them has a live copy, the end of their histories would erase nothing.
+                if search.response.holders.len() > count {
+                    others.clear();
+                }
+                search.response.holders.extend(
+                    snapshots::of_family(router, scope, map, subject).await?.into_iter().take(NAMES_MAX),
+                );
+            }
             let names = affected.values().chain(&others).map(|other| split_moment(&other.spec.name).0);
             let names = names.filter(|other| *other != subject.spec.name).unique().take(NAMES_MAX);
             if force || search.response.holders.is_empty() {
@@ -119,15 +160,74 @@ pub(crate) async fn compact(
     Ok(response)
 }
 
-/// Rejects a permanent delete before it deletes anything, if its erasure can exceed the caller's rights.
-pub(crate) async fn check_rights(
+/// Rejects a permanent delete before it deletes anything, if its erasure can exceed the caller's rights or
+/// would leave a copy. Returns a filter for its records.
+pub(crate) async fn check(
     router: &Router,
     scope: &Scope,
     name: &str,
+    delete: &RecordRequest<Write>,
+    deadline: Deadline,
+) -> Result<Arc<Filter>, Status> {
+    let map = cluster::current_map(router, deadline).await?;
+    collections::check_erasable(&map, scope, name, lineage::relatives(&map, subject(&map, name)?.id))?;
+    let keys = if let Change::Delete(keys) = &delete.action.change { keys.clone() } else { Vec::new() };
+    let selected = delete.filter.clone().unwrap_or_else(|| Arc::new(Filter::Keys(keys)));
+    check_copies(router, scope, name, &selected, "nothing has changed", deadline).await?;
+    Ok(selected)
+}
+
+/// Fails if a relative or a snapshot has one of the `selected` records. `outcome` ends the message.
+async fn check_copies(
+    router: &Router,
+    scope: &Scope,
+    name: &str,
+    selected: &Arc<Filter>,
+    outcome: &str,
     deadline: Deadline,
 ) -> Result<(), Status> {
-    let map = cluster::current_map(router, deadline).await?;
-    collections::check_erasable(&map, scope, name, lineage::relatives(&map, subject(&map, name)?.id))
+    let map = &*cluster::current_map(router, deadline).await?;
+    let subject = subject(map, name)?;
+    let mut relatives = lineage::relatives(map, subject.id);
+    relatives.retain(|other| !lineage::is_removed(other));
+    let mut holders = BTreeSet::new();
+    // A copy can have other values, so the keys of the matching records follow the filter itself.
+    let page = Scan { limit: BATCH_MAX as u32, ..Scan::default() };
+    let mut request = RecordRequest::new(&subject.spec.name, Some(selected.clone()), page);
+    let mut filter = selected.clone();
+    let mut is_last = relatives.is_empty() || matches!(*filter, Filter::Keys(_));
+    loop {
+        for relative in &relatives {
+            match count_matches(router, &relative.spec.name, filter.clone(), deadline).await {
+                Ok(1..) => _ = holders.insert(scope.visible_name(&relative.spec.name).to_owned()),
+                // The filter need not fit the schema of a relative.
+                Err(status)
+                    if status.code() != Code::InvalidArgument || matches!(*filter, Filter::Keys(_)) =>
+                {
+                    return Err(status);
+                }
+                Ok(0) | Err(_) => {}
+            }
+        }
+        if is_last || !holders.is_empty() {
+            break;
+        }
+        let page = scan::scan(router, request.clone(), deadline).await?;
+        let keys = page.records.iter().map(|record| decode_key("record", record));
+        filter = Arc::new(Filter::Keys(keys.collect::<Result<_, _>>().map_err(ApiError::from)?));
+        is_last = page.next.is_empty();
+        request.action.next = page.next;
+    }
+    holders.extend(snapshots::of_family(router, scope, map, subject).await?);
+    if holders.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "copies of the records would remain in `{}`: delete the records there, or delete these branches, labels and \
+         snapshots, and repeat the call; {outcome}",
+        holders.iter().take(NAMES_MAX).join("`, `")
+    );
+    Err(ApiError::FailedPrecondition(reason).into())
 }
 
 /// Runs the erasure after a permanent delete to its end, and returns its warnings.
@@ -135,6 +235,7 @@ pub(crate) async fn complete(
     router: &Router,
     scope: &Scope,
     name: String,
+    selected: &Arc<Filter>,
     deadline: Deadline,
 ) -> Result<Vec<String>, Status> {
     let mut request = v1::CompactCollectionRequest { name, force: true, ..Default::default() };
@@ -142,15 +243,21 @@ pub(crate) async fn complete(
     // The rest of the time remains to report the pending work.
     let last_call = deadline.capped(deadline.remaining() * 3 / 4);
     let reason = loop {
-        let call =
-            router.run_part_until(deadline, |deadline| compact(router, scope, request.clone(), deadline));
+        let call = router.run_part_until(deadline, |deadline| {
+            erase(router, scope, request.clone(), Erased::SelectedRecords, deadline)
+        });
         let response = match call.await {
             Ok(response) => response,
             Err(status) => break status.message().to_owned(),
         };
         warnings.extend(response.warnings);
         if response.pending.is_empty() {
-            return Ok(warnings);
+            // Another call can have made a copy since the first check. From now on, none can.
+            let outcome = "the records are deleted here";
+            let check = router.run_part_until(deadline, |deadline| {
+                check_copies(router, scope, &request.name, selected, outcome, deadline)
+            });
+            return check.await.map(|()| warnings);
         }
         if last_call.has_passed() {
             break response.pending.join("; ");

@@ -7,10 +7,12 @@ pub mod scan;
 mod token;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::action::{Count, Get, RecordContent};
+use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use flotilla_model::projection::Projection;
@@ -201,4 +203,14 @@ pub async fn count(
         context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_deref())).await;
         return Ok(v1::CountResponse { count, coverage });
     }
+}
+
+/// Counts for a check of the router, without the restriction of a caller.
+pub(super) async fn count_matches(
+    router: &Router,
+    name: &str,
+    filter: Arc<Filter>,
+    deadline: Deadline,
+) -> Result<u64, Status> {
+    Ok(Box::pin(count(router, RecordRequest::new(name, Some(filter), Count), deadline)).await?.count)
 }

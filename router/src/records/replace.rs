@@ -56,6 +56,7 @@ use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{self, Derivation, DerivationWarnings};
+use crate::records::negated_fields::FilterWrite;
 use crate::records::read::keys;
 use crate::records::write::check::check_directions;
 use crate::records::write::filter_warnings;
@@ -151,6 +152,13 @@ pub async fn replace(
     let mut undo_ms = None;
     let count = match committed_hash {
         None => {
+            // An undo also accepts the fields of its moment.
+            if !is_undo {
+                let read = &ReadOptions::default();
+                let write = FilterWrite { filter: &replacement.filter, change: None, read };
+                let names = [replacement.placement.spec.name.as_str()];
+                router.run_part(|deadline| write.check(router, &names, deadline).boxed()).await?;
+            }
             let settled = replacement.begin().await?;
             let received = replacement.stream(&condition, &mut source).await;
             let received = received.map_err(|status| source.locate(status))?;
@@ -171,7 +179,11 @@ pub async fn replace(
     let placement = replacement.placement.clone();
     let settled = replacement.settle(committed_hash.is_some(), count).await;
     moments::request(router, &placement);
-    let mut response = v1::ReplaceResponse { undo: moments::undo_text(&placement, undo_ms), ..settled? };
+    let (mut response, reported_ms) = settled?;
+    // The partitions give a retry the same time. Their clocks can be behind the moment of the router.
+    let undo_ms =
+        if committed_hash.is_some() { reported_ms } else { reported_ms.zip(undo_ms).map(|(a, b)| a.max(b)) };
+    response.undo = moments::undo_text(&placement, undo_ms);
     let coverage = response.coverage.get_or_insert_default();
     // Otherwise, the replacement has only added the first records with these fields.
     if response.written + response.unchanged == 0 || response.removed > 0 {
@@ -414,8 +426,13 @@ impl Replacement {
         Ok(())
     }
 
-    /// Applies the replacement of `count` records in every partition and adds up the results.
-    async fn settle(&self, is_retry: bool, count: usize) -> Result<v1::ReplaceResponse, Status> {
+    /// Applies the replacement of `count` records in every partition and adds up the results. Also returns
+    /// the time of the moment before it, if it has changed records.
+    async fn settle(
+        &self,
+        is_retry: bool,
+        count: usize,
+    ) -> Result<(v1::ReplaceResponse, Option<u64>), Status> {
         let extra_time = Duration::from_secs((count / SETTLED_RECORDS_PER_SECOND) as u64);
         let responses =
             self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry }), extra_time).await;
@@ -430,6 +447,7 @@ impl Replacement {
         })?;
         let mut coverage = CoverageBuilder::default();
         let mut total = v1::ReplaceResponse::default();
+        let undo_ms = responses.iter().map(|(_, response)| response.value.undo_ms).filter(|ms| *ms > 0).min();
         for (partition, PartitionResponse { value, node, .. }) in responses {
             total.written += value.affected;
             total.inserted += value.inserted;
@@ -438,7 +456,7 @@ impl Replacement {
             total.kept += value.kept;
             coverage.record_write(partition, value.log_index, node);
         }
-        Ok(v1::ReplaceResponse { coverage: Some(coverage.finish()?), ..total })
+        Ok((v1::ReplaceResponse { coverage: Some(coverage.finish()?), ..total }, undo_ms))
     }
 
     /// Sends a step to all partitions concurrently, with the default timeout and `extra_time`.

@@ -2,6 +2,7 @@
 //! the number of records. With a filter, an atomic [replacement](super::replace) writes the former records.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_model::action::{Count, RecordContent, Scan};
@@ -17,19 +18,25 @@ use flotilla_proto::shard::change_cursor::State;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use itertools::Itertools as _;
 use tonic::Status;
 
 use super::changes::{self, Comparison, Difference};
+use super::negated_fields::FilterWrite;
 use super::read::scan;
 use super::replace::{self, ReplaceBatch};
 use crate::Router;
 use crate::admin::{branches, cluster, history};
 use crate::nodes::deadline::Deadline;
+use crate::nodes::read_options::ReadOptions;
 use crate::request::record_request::RecordRequest;
 use crate::request::restriction::decode;
 
 /// Maximum number of records that match the filter of an undo now, but did not at its moment.
 const ENTERED_KEYS_MAX: usize = 5 * FILTER_VALUES_MAX;
+/// An undo without a filter counts its changes up to this number, and for at most this time.
+const COUNTED_MAX: u64 = 10_000;
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See `Collections.Undo`.
 pub(crate) async fn undo(
@@ -54,29 +61,50 @@ pub(crate) async fn undo(
             "requires an existing collection: undo its deletion first",
         )));
     }
+    if let Some(filter) = &filter {
+        let write = FilterWrite { filter, change: None, read: &ReadOptions::default() };
+        Box::pin(write.check(router, &[present, &source], deadline)).await?;
+    }
     let mut response = v1::UndoResponse { to, ..Default::default() };
     let mut entered = Vec::new();
     let mut compared = None;
-    if request.dry_run && present.is_empty() {
-        let all = RecordRequest::new(&source, None, Count);
-        response.added = super::read::count(router, all, deadline).await?.count;
-    } else if request.dry_run || filter.is_some() {
+    let counts_all = request.dry_run || filter.is_some();
+    // Returns whether the numbers are complete.
+    let counting = async {
+        if present.is_empty() {
+            let all = RecordRequest::new(&source, None, Count);
+            response.added = super::read::count(router, all, deadline).await?.count;
+            return Ok::<_, Status>(true);
+        }
         let mut cursor = changes::start(router, present, &source, deadline).await?;
         compared.clone_from(&cursor.from);
         // A replacement skips the records with an equal content.
         let comparison =
             Comparison { filter: filter.as_deref(), is_by_version: filter.is_none(), limit: BATCH_MAX };
-        let mut is_complete = false;
-        while !is_complete {
-            let mut differences;
-            (differences, is_complete) =
+        loop {
+            let (mut differences, is_complete) =
                 changes::next_page(router, &mut cursor, &comparison, deadline).await?;
             if filter.is_some() {
                 differences.retain(|difference| !is_server_work(difference));
             }
             count(differences, &mut response, &mut entered)?;
+            if is_complete
+                || !counts_all && response.added + response.changed + response.removed >= COUNTED_MAX
+            {
+                return Ok(is_complete);
+            }
         }
-    }
+    };
+    let is_complete = if counts_all {
+        counting.await?
+    } else {
+        // The numbers are only a report, which must not prevent the undo.
+        matches!(
+            tokio::time::timeout(COUNT_TIMEOUT.min(deadline.remaining() / 4), counting).await,
+            Ok(Ok(true))
+        )
+    };
+    response.is_lower_bound = !is_complete;
     response.undo = match filter {
         _ if request.dry_run => String::new(),
         None => branches::revert(router, name, &source, deadline).await?,
@@ -96,6 +124,7 @@ pub(crate) async fn undo(
     Ok(response)
 }
 
+/// Returns the moment before the last step, if only that step has changed records since.
 async fn last_step(router: &Router, name: &str, deadline: Deadline) -> Result<String, Status> {
     let request = v1::HistoryRequest { name: name.to_owned(), limit: 1_000, before_ms: 0 };
     let history =
@@ -104,12 +133,23 @@ async fn last_step(router: &Router, name: &str, deadline: Deadline) -> Result<St
         return Err(ApiError::FailedPrecondition(format!("collection `{name}` keeps no history")).into());
     }
     let last = history.events.into_iter().find(|event| event.is_step);
-    last.map(|event| event.undo).filter(|undo| !undo.is_empty()).ok_or_else(|| {
-        ApiError::FailedPrecondition(format!(
-            "the history of collection `{name}` has no recent destructive call: name a moment"
-        ))
-        .into()
-    })
+    let Some(step) = last.filter(|step| !step.undo.is_empty()) else {
+        let reason =
+            format!("the history of collection `{name}` has no recent destructive call: name a moment");
+        return Err(ApiError::FailedPrecondition(reason).into());
+    };
+    let others = history::operations_beside(router, name, &step, deadline).await?;
+    if others.is_empty() {
+        return Ok(step.undo);
+    }
+    let reason = format!(
+        "an undo of the last step of collection `{name}` ({}) would also take back other calls ({}): to take back \
+         all of them, name the moment {}; the history lists the moments before the others. Nothing has changed",
+        step.operation,
+        others.iter().join(", "),
+        step.undo
+    );
+    Err(ApiError::FailedPrecondition(reason).into())
 }
 
 /// Whether a record differs only by a fill or by the schema, which an undo with a filter keeps.

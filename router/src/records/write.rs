@@ -49,6 +49,7 @@ use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::reserve_calls;
 use crate::records::derived_vectors::{self, Derivation};
+use crate::records::negated_fields::FilterWrite;
 use crate::records::read::keys;
 use crate::records::table_input::TableInput;
 use crate::request::moment_queue::MomentCause;
@@ -91,6 +92,8 @@ pub struct Write {
     pub decoded: Vec<Record>,
     /// Whether it is a part of a stream, which waits for overloaded nodes.
     pub is_streamed: bool,
+    /// Whether the listed records are the first matches of the filter, so the rules for filters apply.
+    pub selects_by_filter: bool,
 }
 
 impl Write {
@@ -108,6 +111,7 @@ impl Write {
             table: None,
             decoded: Vec::new(),
             is_streamed: false,
+            selects_by_filter: false,
         }
     }
 
@@ -194,7 +198,8 @@ impl Acknowledgements {
         self.responses.iter().map(|(_, response)| number(response)).sum()
     }
 
-    /// `undo_ms` is the time of the moment that the router has taken before the write.
+    /// `undo_ms` is the time of the moment that the router has taken before the write. The times of the
+    /// partitions have priority, because a retry takes another moment.
     fn finish(
         mut self,
         warnings: Vec<String>,
@@ -204,7 +209,7 @@ impl Acknowledgements {
         let affected = self.sum(|response| response.affected);
         let reported =
             self.responses.iter().map(|(_, response)| response.undo_ms).filter(|time_ms| *time_ms > 0);
-        let undo = moments::undo_text(placement, reported.chain(undo_ms).min().filter(|_| affected > 0));
+        let undo = moments::undo_text(placement, reported.min().or(undo_ms).filter(|_| affected > 0));
         let inserted = self.sum(|response| response.inserted).min(affected);
         let conflict_count =
             self.sum(|response| response.conflicts.len() as u64 + response.conflicts_omitted);
@@ -245,6 +250,12 @@ async fn check_and_apply(
     schedule::prepare(check::work(&request)).await;
     let decoded = std::mem::take(&mut request.action.decoded);
     let mut checked = check::check(&placement, &request, decoded).map_err(invalid)?;
+    if let Some(filter) = &request.filter
+        && (request.action.change.item_count().is_none() || request.action.selects_by_filter)
+    {
+        let write = FilterWrite { filter, change: Some(&request.action.change), read: &request.read };
+        Box::pin(write.check(router, &[&placement.spec.name], deadline)).await?;
+    }
     if let Some(restriction) = request.read.restriction.clone() {
         let context = ReadContext { router, placement: &placement, options: &request.read.clone(), deadline };
         return Box::pin(apply_restricted(context, request, checked, &restriction)).await;

@@ -23,9 +23,17 @@ pub(crate) enum MomentCause {
     SmallDelete,
 }
 
-/// The start of a router's last cut of a collection, the time of its moment, and its cause. Locked during a
-/// cut, so that concurrent destructive calls share the next one.
-pub(crate) type LastMoment = Arc<tokio::sync::Mutex<Option<(Instant, u64, MomentCause)>>>;
+/// The recent cuts of a collection by this router.
+#[derive(Debug, Default)]
+pub(crate) struct RecentCuts {
+    /// The start of the last one, the time of its moment, and its cause.
+    pub last: Option<(Instant, u64, MomentCause)>,
+    /// The time of the moment before each step; 0 after a failure.
+    pub steps: BTreeMap<u64, u64>,
+}
+
+/// Locked during a cut, so that concurrent destructive calls share the next one.
+pub(crate) type LastMoment = Arc<tokio::sync::Mutex<RecentCuts>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct MomentQueue {

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-pub use self::options::Options;
+pub use self::options::{Options, SnapshotCatalogue, SnapshotContents};
 use crate::nodes::cluster_identity::ClusterIdentity;
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::{Deadline, with_unknown_outcome};
@@ -112,6 +112,7 @@ pub struct Router {
     pub(crate) random: Arc<RandomSource>,
     pub(crate) server_files: ServerFiles,
     pub(crate) models: Models,
+    pub(crate) snapshots: Option<Arc<dyn SnapshotCatalogue>>,
     pub(crate) fields: FieldChecker,
     pub(crate) moments: super::moment_queue::MomentQueue,
     /// The collections with duplicate keys that the log already mentions.
@@ -183,6 +184,7 @@ impl Router {
             random,
             server_files: options.server_files,
             models: options.models,
+            snapshots: options.snapshots,
             fields: FieldChecker::default(),
             moments: Default::default(),
             logged_duplicates: parking_lot::Mutex::default(),

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::{datetime_warning, pattern_warning};
@@ -185,24 +185,9 @@ impl FieldChecker {
         let started = Instant::now();
         // The request itself must not time out because of a warning.
         let deadline = deadline.capped(TIMEOUT.min(deadline.remaining() / 2));
-        let request =
-            shard::UnknownFieldsRequest { target: None, fields: to_search.keys().cloned().collect() };
-        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            let replicas = ReplicaSelector::AllowedBy(options, None);
-            let call = PartitionCall {
-                operation: "unknown_fields",
-                placement,
-                partition: partition.id,
-                replicas,
-                deadline,
-            };
-            Box::pin(fanout.call(call, |shard, call| shard.unknown_fields(call, request.clone())))
-        });
-        let results = tokio::time::timeout_at(deadline.at(), run_all_or_fail(calls.collect(), false)).await;
-        let responses: Option<Vec<shard::UnknownFieldsResponse>> = match results {
-            Ok(Ok(results)) => Some(results.into_iter().flatten().map(|response| response.value).collect()),
-            _ => None,
-        };
+        let calls =
+            call_partitions(fanout, placement, options, deadline, to_search.keys().cloned().collect());
+        let responses = tokio::time::timeout_at(deadline.at(), calls).await.ok().and_then(Result::ok);
         let now = Instant::now();
         let mut warnings = Vec::new();
         for (name, is_negated) in to_search {
@@ -221,6 +206,51 @@ impl FieldChecker {
         }
         warnings
     }
+}
+
+async fn call_partitions(
+    fanout: &Fanout,
+    placement: &PinnedPlacement,
+    options: &ReadOptions,
+    deadline: Deadline,
+    fields: Vec<String>,
+) -> Result<Vec<shard::UnknownFieldsResponse>, CallError> {
+    let request = shard::UnknownFieldsRequest { target: None, fields };
+    let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
+        let replicas = ReplicaSelector::AllowedBy(options, None);
+        let call = PartitionCall {
+            operation: "unknown_fields",
+            placement,
+            partition: partition.id,
+            replicas,
+            deadline,
+        };
+        Box::pin(fanout.call(call, |shard, call| shard.unknown_fields(call, request.clone())))
+    });
+    let results = run_all_or_fail(calls.collect(), false).await?;
+    Ok(results.into_iter().flatten().map(|response| response.value).collect())
+}
+
+/// Returns those of these undeclared fields that no record has now, each with the most similar name.
+pub(crate) async fn find_unknown(
+    fanout: &Fanout,
+    placement: &PinnedPlacement,
+    fields: &[String],
+    deadline: Deadline,
+) -> Result<BTreeMap<String, Option<String>>, CallError> {
+    let mut unknown = BTreeMap::new();
+    for fields in fields.chunks(UNKNOWN_FIELDS_MAX) {
+        let responses =
+            call_partitions(fanout, placement, &ReadOptions::default(), deadline, fields.to_vec()).await?;
+        unknown.extend(fields.iter().filter_map(|name| {
+            match FieldPresence::new(name, &responses, &placement.spec.fields) {
+                FieldPresence::Known => None,
+                FieldPresence::Unclear => Some((name.clone(), None)),
+                FieldPresence::Unknown { similar } => Some((name.clone(), similar)),
+            }
+        }));
+    }
+    Ok(unknown)
 }
 
 impl SearchedField {
@@ -271,7 +301,7 @@ impl FieldPresence {
 }
 
 /// Returns whether the collection declares the field or a field within it.
-fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
+pub(crate) fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
     if declared.contains_key(name) {
         return true;
     }

@@ -124,13 +124,14 @@ impl Collections for PublicApi {
         &self,
         request: Request<v1::DeleteCollectionRequest>,
     ) -> Reply<v1::DeleteCollectionResponse> {
-        if !request.get_ref().tenant.is_empty() {
-            return self
-                .0
-                .run(Operation::background("delete_tenant"), request, compaction::delete_tenant)
-                .await;
-        }
         let scope = &self.0.scope(&request)?;
+        if !request.get_ref().tenant.is_empty() {
+            let response =
+                self.0.run(Operation::background("delete_tenant"), request, |router, message, deadline| {
+                    compaction::delete_tenant(router, scope, message, deadline)
+                });
+            return response.await;
+        }
         let response =
             self.0.run(Operation::change("delete_collection"), request, |router, message, deadline| {
                 collections::delete(router, scope, message, deadline)

@@ -1,7 +1,10 @@
 //! `flotilla.v1.Records`, and the reads and writes of other APIs.
 
+use std::sync::Arc;
+
 use flotilla_model::Violation;
 use flotilla_model::action::{Change, Count, Scan};
+use flotilla_model::filter::Filter;
 use flotilla_proto::access::Right;
 use flotilla_proto::passed::records_server::Records;
 use flotilla_proto::{passed, v1};
@@ -89,35 +92,37 @@ impl Records for PublicApi {
     }
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Reply<v1::DeleteResponse> {
-        let mut erased = None;
-        if request.get_ref().permanent {
-            let scope = self.0.scope(&request)?;
-            let mut name = request.get_ref().collection.clone();
-            // An erasure ends the history, so it must not be open to each writer.
-            scope.authorize_name(Right::Admin, &mut name)?;
-            if scope.restriction().is_some() {
-                return Err(denied(Violation::new(
-                    "permanent",
-                    "is not available with a row filter or hidden fields",
-                )));
-            }
-            let deadline = self.0.deadline(request.metadata());
-            Box::pin(erasure::check_rights(&self.0, &scope, &name, deadline))
-                .await
-                .map_err(|status| scope.localize_status(status))?;
-            erased = Some((scope, name, deadline));
+        let operation = Operation::write("delete");
+        if !request.get_ref().permanent {
+            let WriteOutcome { affected, coverage, undo, .. } =
+                self.serve(operation, request, write::write).await?.into_inner();
+            return Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage, undo }));
         }
-        let response = self.serve(Operation::write("delete"), request, write::write).await?;
-        let WriteOutcome { affected, mut coverage, mut undo, .. } = response.into_inner();
-        if let Some((scope, name, deadline)) = erased {
-            let warnings = Box::pin(erasure::complete(&self.0, &scope, name, deadline)).await;
-            coverage
-                .get_or_insert_default()
-                .warnings
-                .extend(warnings.map_err(|status| scope.localize_status(status))?);
-            undo.clear();
+        let scope = &self.0.scope(&request)?;
+        let mut name = request.get_ref().collection.clone();
+        // An erasure ends the history, so it must not be open to each writer.
+        scope.authorize_name(Right::Admin, &mut name)?;
+        if scope.restriction().is_some() {
+            return Err(denied(Violation::new(
+                "permanent",
+                "is not available with a row filter or hidden fields",
+            )));
         }
-        Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage, undo }))
+        let deadline = self.0.deadline(request.metadata());
+        let mut selected = Arc::new(Filter::Any(Vec::new()));
+        let (checked_name, checked) = (&name, &mut selected);
+        let delete =
+            self.serve(operation, request, |router, delete: RecordRequest<Write>, deadline| async move {
+                *checked = Box::pin(erasure::check(router, scope, checked_name, &delete, deadline)).await?;
+                write::write(router, delete, deadline).await
+            });
+        let WriteOutcome { affected, mut coverage, .. } = Box::pin(delete).await?.into_inner();
+        let warnings = Box::pin(erasure::complete(&self.0, scope, name, &selected, deadline)).await;
+        coverage
+            .get_or_insert_default()
+            .warnings
+            .extend(warnings.map_err(|status| scope.localize_status(status))?);
+        Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage, undo: String::new() }))
     }
 
     async fn patch(&self, request: Request<v1::PatchRequest>) -> Reply<v1::PatchResponse> {

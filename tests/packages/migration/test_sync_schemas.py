@@ -59,7 +59,7 @@ def test_problem_of_one_table_neither_stops_nor_restarts_another(sync):
         sync.assert_equal("u", "u")
     sync.apply("update u set n = 5", "update t set n = n + 1")
     sync.db["u"].delete([7])
-    sync.db.undo("u")
+    sync.db.undo("u", next(event.undo for event in sync.db.history("u").events if event.is_step))
     sync.assert_equal("u", "u")
     for statement, error in [("alter table u drop constraint u_pkey", "has no primary key"), ("drop table u", "does not exist")]:
         sync.sql(statement)

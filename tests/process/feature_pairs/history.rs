@@ -55,6 +55,11 @@ async fn create_branch(run: &Run, name: &str) {
 pub async fn remove(run: &Run, name: String) {
     let request = v1::DeleteCollectionRequest { name, permanent: true, ..Default::default() };
     let attempt = async || match run.client.drop_collection(request.clone()).await {
+        // Another activity still uses a branch or a label of it.
+        Err(status) if status.message().contains("would remain") => {
+            let request = v1::DeleteCollectionRequest { permanent: false, ..request.clone() };
+            run.client.drop_collection(request).await.map(drop)
+        }
         Err(status) if status.code() != Code::NotFound => Err(status),
         _ => Ok(()),
     };

@@ -233,7 +233,10 @@ impl Run {
             3 => Predicate::Exists("body"),
             _ => Predicate::HasVector("plain"),
         };
-        if self.rng.random() { filter } else { Predicate::Not(Box::new(filter)) }
+        // A write must not negate a field that no record has.
+        let mut lasting = self.model.rows.iter().filter(|(_, row)| !row.content.is_due(DISTANT_MS - 1));
+        let has_match = lasting.any(|(key, row)| filter.matches(*key, &row.content));
+        if self.rng.random() || !has_match { filter } else { Predicate::Not(Box::new(filter)) }
     }
 
     /// Returns a random filter without the records that can expire during a query.

@@ -112,7 +112,8 @@ fn promotion_replaces_only_the_parent() {
     database.call("collections/delete", json!({"name": "staging"}));
     database.create("staging", 1);
     database.refusal(ADMIN, "collections/promote", promotion.clone(), "rename it instead");
-    database.call("collections/delete", json!({"name": "staging", "permanent": true}));
+    database.call("collections/delete", json!({"name": "staging"}));
+    assert_eq!(database.erase(ADMIN, ""), Ok(Vec::new()));
     database.refusal(ADMIN, "collections/promote", promotion, "rename it instead");
 }
 

@@ -36,6 +36,8 @@ struct Collection {
     /// All markers that it has had since its last erasure.
     markers: BTreeSet<String>,
     parent: Option<String>,
+    /// Whether a write has followed the last step.
+    has_later_write: bool,
 }
 
 struct ModelRun {
@@ -79,6 +81,7 @@ impl ModelRun {
             .call("records/upsert", json!({"collection": name, "records": list, "undo_step": undo_step}));
         self.model(name).markers.extend(markers(&records));
         self.model(name).records.extend(records);
+        self.model(name).has_later_write = true;
     }
 
     /// Stores the moment of the last step, which must be new.
@@ -96,6 +99,7 @@ impl ModelRun {
             "{history}"
         );
         self.model(name).moments.push(moment);
+        self.model(name).has_later_write = false;
     }
 
     /// Deletes or changes the records up to an existing key.
@@ -141,10 +145,16 @@ impl ModelRun {
 
     /// Takes back the last step, or only its effect up to a key.
     fn undo(&mut self, name: &str, last: Option<u64>) {
-        let Collection { records: before, moments, erased_at, .. } = &self.collections[name];
+        let Collection { records: before, moments, erased_at, has_later_write, .. } = &self.collections[name];
         let Some(moment) = moments.last() else { return };
         let mut request =
             json!({"name": name, "dry_run": true, "filter": last.map(|last| format!("n <= {last}"))});
+        if *has_later_write {
+            let refusal =
+                self.database.refusal(ADMIN, "collections/undo", request.clone(), "failed_precondition");
+            assert!(moment.serial <= *erased_at || advised_moment(&refusal) == moment.text, "{refusal}");
+            request["to"] = json!(moment.text);
+        }
         let preview = match self.database.call_as(ADMIN, "collections/undo", request.clone()) {
             Ok(preview) => preview,
             Err(error) => {
@@ -172,7 +182,12 @@ impl ModelRun {
             "{preview}"
         );
         request["dry_run"] = json!(false);
-        self.database.call("collections/undo", request);
+        let done = self.database.call("collections/undo", request);
+        assert!(
+            ["added", "changed", "removed"].iter().all(|count| done[count] == preview[count])
+                || done["is_lower_bound"] == true,
+            "{done}"
+        );
         let before = std::mem::replace(&mut self.model(name).records, after);
         if last.is_none() || before != self.model(name).records {
             self.add_step(name, before);
@@ -202,6 +217,7 @@ impl ModelRun {
     fn expire(&mut self, name: &str) {
         self.database
             .call("records/upsert", json!({"collection": name, "records": [{"key": 1}], "ttl_ms": 1}));
+        self.model(name).has_later_write = true;
         eventually_blocking("the record expires", TIMEOUT, || {
             (!self.database.read(name).contains_key(&1)).then_some(())
         })
@@ -238,7 +254,14 @@ impl ModelRun {
 
     fn delete_collection(&mut self, name: &str) {
         let permanent = self.rng.random_ratio(1, 3);
-        self.database.call("collections/delete", json!({"name": name, "permanent": permanent}));
+        let has_branch = self.collections.values().any(|other| other.parent.as_deref() == Some(name));
+        let request = json!({"name": name, "permanent": permanent});
+        if let Err(error) = self.database.call_as(ADMIN, "collections/delete", request) {
+            // The branch of a deleted branch counts too.
+            let names_branch = self.collections.keys().any(|other| error.contains(&format!("`{other}`")));
+            return assert!(permanent && error.contains("would remain") && names_branch, "{error}");
+        }
+        assert!(!(permanent && has_branch));
         self.collections.remove(name);
         for other in self.collections.values_mut().filter(|_| permanent) {
             other.parent.take_if(|parent| parent == name);
@@ -272,7 +295,7 @@ impl ModelRun {
         assert!(grant == ADMIN || !format!("{result:?}").contains("prod"));
         // After a refusal, all moments must stay readable.
         match result {
-            Ok(holders) if holders.is_empty() => self.check_erasure(name, grant, true),
+            Ok(holders) if holders.is_empty() => self.check_erasure(name, grant, "-end"),
             Ok(_) => assert!(!is_prepared),
             Err(error) => assert!(grant == SCRATCH && error.contains("permission_denied"), "{error}"),
         }
@@ -280,6 +303,18 @@ impl ModelRun {
 
     fn delete_permanently(&mut self, name: &str, key: u64) {
         let request = json!({"collection": name, "keys": [key], "permanent": true});
+        let holders = self
+            .collections
+            .iter()
+            .filter(|(other, model)| *other != name && model.records.contains_key(&key));
+        for holder in Vec::from_iter(holders.map(|(holder, _)| holder.clone())) {
+            self.database.refusal(ADMIN, "records/delete", request.clone(), &format!("`{holder}`"));
+            assert_same(&self.database.read(name), &self.collections[name].records, name);
+            let before = self.model(&holder).records.clone();
+            self.database.delete(&holder, &[key]);
+            self.model(&holder).records.remove(&key);
+            self.add_step(&holder, before);
+        }
         // On a busy machine, the erasure can outlast one call, which then reports the remaining work.
         let attempt = || {
             self.database
@@ -290,10 +325,11 @@ impl ModelRun {
         let response = eventually_blocking("the erasure ends", TIMEOUT, attempt).unwrap();
         println!("  {key}: {}", response["coverage"]["warnings"]);
         self.model(name).records.remove(&key);
-        self.check_erasure(name, ADMIN, !response.to_string().contains("still contains"));
+        self.check_erasure(name, ADMIN, &format!("-{key}-end"));
     }
 
-    fn check_erasure(&mut self, name: &str, grant: &str, is_complete: bool) {
+    /// The former markers that end with `suffix` must be gone.
+    fn check_erasure(&mut self, name: &str, grant: &str, suffix: &str) {
         let affected =
             self.collections.iter_mut().filter(|(other, _)| grant == ADMIN || other.starts_with("scratch"));
         affected.for_each(|(_, other)| other.erased_at = self.serial);
@@ -304,10 +340,8 @@ impl ModelRun {
                 moment.text
             );
         }
-        if !is_complete {
-            return;
-        }
-        let erased = &std::mem::take(&mut self.model(name).markers) - &markers(&self.model(name).records);
+        let covered = self.model(name).markers.extract_if(.., |marker| marker.ends_with(suffix));
+        let erased = &BTreeSet::from_iter(covered) - &markers(&self.model(name).records);
         self.erased_markers += erased.len();
         for file in self.database.files_with("marker-") {
             self.searched_objects += usize::from(file.starts_with(self.database.dir.path().join("objects")));
@@ -355,6 +389,7 @@ impl ModelRun {
             (24..=26, Some(key)) => {
                 self.database.patch(name, key, json!({"patched": self.serial}));
                 self.model(name).records.get_mut(&key).unwrap()["patched"] = json!(self.serial);
+                self.model(name).has_later_write = true;
             }
             _ => self.upsert(name, 0),
         }

@@ -15,7 +15,7 @@ const STEPS: &[(&str, &str)] = &[
     ("records/replace", r#"{"collection": "c", "filter": "n < 5"}"#),
     ("collections/update", r#"{"name": "c", "drop_vectors": ["v"]}"#),
     ("collections/update", r#"{"name": "c*", "drop_vectors": ["v"]}"#),
-    ("collections/undo", r#"{"name": "c"}"#),
+    ("collections/undo", r#"{"name": "c", "to": "kept"}"#),
     ("collections/promote", r#"{"name": "branch", "force": true}"#),
     ("collections/delete", r#"{"name": "c"}"#),
     ("POST /collections/{name}/points/delete", r#"{"points": MANY}"#),
@@ -93,13 +93,14 @@ fn send(database: &Database, (route, body): (&str, &str)) {
 
 #[test]
 #[ignore = "slow"]
-fn undo_takes_back_exactly_the_last_step_and_the_later_writes() {
+fn undo_takes_back_exactly_the_last_step() {
     for partitions in [1, 3] {
         let database = Database::server();
         database.create("c*", partitions);
         database.fill("c", 2_000..2_010, "far");
         database.call("collections/update", json!({"name": "c", "add_fields": {"n": "integer"}}));
         database.branch("c", "branch");
+        database.branch("c", "c@kept");
         for step in STEPS {
             // An undo that misses the step returns to this older one.
             database.fill("c", 0..10, "old");
@@ -109,8 +110,12 @@ fn undo_takes_back_exactly_the_last_step_and_the_later_writes() {
             send(&database, *step);
             if step.1.contains("MANY") {
                 PLAIN_WRITES.iter().for_each(|write| send(&database, *write));
+                let refusal =
+                    database.refusal(ADMIN, "collections/undo", json!({"name": "c"}), "other calls");
+                database.call("collections/undo", json!({"name": "c", "to": advised_moment(&refusal)}));
+            } else {
+                database.undo("c");
             }
-            database.undo("c");
             assert_eq!(database.dump("c"), expected, "{step:?} with {partitions} partitions");
         }
     }

@@ -303,9 +303,11 @@ impl Author<'_> {
     /// Also removes the branches of failed calls, and the replaced collections.
     async fn remove_all(&self) {
         let (map, _) = self.until_success("reading the map", async |router| router.placement().await).await;
-        for name in
-            map.collections.iter().filter_map(collection_name).filter(|name| name.starts_with(COLLECTION))
-        {
+        let names = map.collections.iter().filter_map(collection_name);
+        let mut names: Vec<_> = names.filter(|name| name.starts_with(COLLECTION)).collect();
+        // A permanent deletion requires that the branches are gone.
+        names.sort_by_key(|name| (!name[COLLECTION.len()..].starts_with('-'), name.len()));
+        for name in names {
             self.remove(name).await;
         }
     }

@@ -70,8 +70,8 @@ impl CompactArgs {
             if self.force { "" } else { ". Nothing was erased; --force erases the collection nevertheless" };
         anyhow::ensure!(
             holders.is_empty(),
-            "deleted or replaced records remain in `{}`: delete them there, or delete these collections and \
-     moments, and repeat the command{effect}",
+            "deleted or replaced records remain in `{}`: delete them there, or delete these collections, \
+     moments and snapshots, and repeat the command{effect}",
             holders.join("`, `")
         );
         let is_complete = progress.pending.is_empty();

@@ -1072,7 +1072,7 @@ export type Datatype = "unspecified" | "f32" | "f16" | "i8" | "bit";
 
 export type DeleteCollectionRequest = {
   name?: string;
-  /** also delete the history, so that Undo cannot restore the collection */
+  /** Also erase the history. FAILED_PRECONDITION while the collection has a branch, a named moment or a snapshot. */
   permanent?: boolean;
   /** instead of name: all collections and stored keys of this tenant; only for operators */
   tenant?: string;
@@ -1102,8 +1102,8 @@ export type DeleteRequest = {
    */
   keys?: KeyList;
   /**
-   * Also run Collections.Compact with `force` to its end. Requires the admin role for the collection and its relatives. The
-   * warnings name the relatives that still contain deleted records. FAILED_PRECONDITION: deleted, but not erased in time.
+   * Also erase the records from all files, as Collections.Compact does. Requires the admin role for the collection and its relatives.
+   * FAILED_PRECONDITION: a relative or a snapshot has one of the records, or they are deleted but not erased in time.
    */
   permanent?: boolean;
   /** optional; recognizes retries */
@@ -4590,16 +4590,18 @@ export type UndoRequest = {
   filter?: Filter;
   /** a present or a deleted collection */
   name?: string;
-  /** a moment; empty: the one before the last destructive call */
+  /** A moment. Empty: the one before the last step; FAILED_PRECONDITION if other calls have changed records since. */
   to?: string;
 };
 
 export type UndoResponse = {
   /**
-   * only with dry_run or a filter, like the next two
+   * number of records, like the next two
    */
   added: Int64;
   changed: Int64;
+  /** more records may have changed: without dry_run and a filter, the count ends at 10,000 or after 5 s */
+  is_lower_bound: boolean;
   removed: Int64;
   /** the moment, in a form that selects the same one again */
   to: string;

@@ -114,10 +114,10 @@ impl<'a> HolderSearch<'a> {
         }
     }
 
-    /// Like [`HolderSearch::compare`], for relatives that do not derive from `subject`. Returns those that
-    /// can have an erased record in their history.
-    pub async fn find_dead_copies<'r>(
-        &mut self,
+    /// Returns those of the relatives that do not derive from `subject`, but can have one of its erased
+    /// records, now or in their history.
+    pub async fn find_suspects<'r>(
+        &self,
         subject: &CollectionPlacement,
         relatives: Vec<&'r CollectionPlacement>,
     ) -> Result<Vec<&'r CollectionPlacement>, Status> {
@@ -127,10 +127,7 @@ impl<'a> HolderSearch<'a> {
                 suspects.push(relative);
             }
         }
-        let count = self.found.len();
-        self.compare(subject, suspects.clone()).await?;
-        // While one of them has a live copy, the end of their histories would erase nothing.
-        Ok(if self.found.len() == count { suspects } else { Vec::new() })
+        Ok(suspects)
     }
 
     async fn may_have_lost_shared_record(

@@ -1,10 +1,14 @@
 //! The settings of a router.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_models::Models;
 use flotilla_port::PortLimits;
+use flotilla_proto::api_error::ApiError;
 use flotilla_security::ClusterTrust;
+use futures::future::BoxFuture;
 use smart_default::SmartDefault;
 
 use crate::nodes::node_channel::INPROC;
@@ -22,8 +26,8 @@ pub struct Options {
     /// Deadline of a request that does not set one. Default 30 s.
     #[default(Duration::from_secs(30))]
     pub deadline_default: Duration,
-    /// Longest deadline that a request may set. Default 10 min.
-    #[default(Duration::from_secs(600))]
+    /// Longest deadline that a request may set. Default 100,000 s, which covers the timeouts of all clients.
+    #[default(Duration::from_secs(100_000))]
     pub deadline_max: Duration,
     /// Limits on running and queued requests.
     pub limits: Limits,
@@ -53,4 +57,15 @@ pub struct Options {
     /// Maximum rate at which the [fill](crate::records::fill) of one node embeds records. Default 500.
     #[default(500)]
     pub fill_records_per_second: u32,
+    /// The snapshots that erasures take into account. Default: none.
+    pub snapshots: Option<Arc<dyn SnapshotCatalogue>>,
+}
+
+/// For the file name of each snapshot, the names of its collections by their ids.
+pub type SnapshotContents = BTreeMap<String, BTreeMap<String, String>>;
+
+/// The stored snapshots of the Qdrant API. The program provides them, because it knows their format.
+pub trait SnapshotCatalogue: std::fmt::Debug + Send + Sync {
+    /// Lists all snapshots.
+    fn contents(&self) -> BoxFuture<'_, Result<SnapshotContents, ApiError>>;
 }

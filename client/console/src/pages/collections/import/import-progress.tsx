@@ -92,10 +92,11 @@ export function ImportProgress({
   onReset(): void;
 }) {
   const { collection, mode, job } = task;
+  const [undoStep] = useState(() => crypto.getRandomValues(new BigUint64Array(1))[0]!);
   const { isStopped, failure, resume, pause } = usePausable((checkpoint) =>
     job.run((records, timeoutMs) => {
       checkpoint();
-      const request = { collection, mode, records: records as v1.RecordInput[] };
+      const request = { collection, mode, records: records as v1.RecordInput[], undo_step: undoStep };
       return client().call("records/upsert", request, { timeoutMs });
     }),
   );

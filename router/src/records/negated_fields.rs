@@ -1,0 +1,159 @@
+//! Rejects a write by filter that selects a record only because it negates a field that no record has. Such a
+//! name is usually misspelled, and its condition then protects nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flotilla_meter as meter;
+use flotilla_model::Violation;
+use flotilla_model::action::{Change, PatchBatch};
+use flotilla_model::filter::Filter;
+use flotilla_model::json_path::JsonPath;
+use flotilla_model::record::{Payload, visit_values};
+use flotilla_port::schedule;
+use flotilla_proto::api_error::invalid;
+use tonic::{Code, Status};
+
+use super::read::count_matches;
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::CallError;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::unknown_fields::{find_unknown, is_declared};
+
+/// Fields that no record has, each with the most similar name.
+type UnknownFields = BTreeMap<String, Option<String>>;
+
+/// A write that selects its records by a filter.
+pub(super) struct FilterWrite<'a> {
+    /// Contains the row filter of the caller.
+    pub filter: &'a Filter,
+    pub change: Option<&'a Change>,
+    pub read: &'a ReadOptions,
+}
+
+impl FilterWrite<'_> {
+    /// `names` are the collections or moments in which the filter selects records.
+    pub async fn check(&self, router: &Router, names: &[&str], deadline: Deadline) -> Result<(), Status> {
+        let negates = |part: &Filter| matches!(part, Filter::Not(_) | Filter::ValueCount { min: 0, .. });
+        if self.filter.find_map(&|part| negates(part).then_some(())).is_none() {
+            return Ok(());
+        }
+        schedule::prepare(usize::MAX).await;
+        let mut certain = self.filter.clone();
+        let mut fields = BTreeSet::new();
+        self.exclude_absent(&mut certain, false, &mut |path| {
+            fields.insert(path.to_owned());
+            false
+        });
+        self.remove_changed(&mut fields);
+        let mut unknown: UnknownFields = fields.into_iter().map(|field| (field, None)).collect();
+        for name in names {
+            unknown = self.unknown_in(router, name, unknown, deadline).await?;
+        }
+        let Some((field, similar)) = unknown.first_key_value() else { return Ok(()) };
+        self.exclude_absent(&mut certain, false, &mut |path| unknown.contains_key(path));
+        let doubtful = Arc::new(Filter::All(vec![self.filter.clone(), Filter::Not(Box::new(certain))]));
+        for name in names {
+            match count_matches(router, name, doubtful.clone(), deadline).await {
+                Ok(0) => continue,
+                // Twice the filter can exceed a limit.
+                Err(status) if status.code() != Code::InvalidArgument => return Err(status),
+                Ok(_) | Err(_) => {}
+            }
+            let hint = similar.as_ref().map(|name| format!(" (did you mean `{name}`?)")).unwrap_or_default();
+            let reason = format!(
+                "matches records only because it negates the unknown field `{field}`{hint}, which no record has: \
+                 correct the name, remove the condition, or declare the field; no record has changed"
+            );
+            return Err(invalid(Violation::new("filter", reason)));
+        }
+        Ok(())
+    }
+
+    /// Visits the conditions that select a record if it lacks their field. Replaces those with an unknown
+    /// field by the constant that selects the fewest records.
+    fn exclude_absent(
+        &self,
+        filter: &mut Filter,
+        is_negated: bool,
+        is_unknown: &mut dyn FnMut(&str) -> bool,
+    ) {
+        meter::charge(50);
+        let row_filter = self.read.restriction.as_ref().and_then(|restriction| restriction.filter());
+        if row_filter.is_some_and(|row_filter| **row_filter == *filter) {
+            return;
+        }
+        let path = match &*filter {
+            Filter::ValueAt(selector, _) => {
+                JsonPath::parse(&selector.path).ok().map(|path| path.without_brackets())
+            }
+            other => other.field().map(str::to_owned),
+        };
+        let selects_absent = is_negated != matches!(filter, Filter::ValueCount { min: 0, .. });
+        if selects_absent && path.is_some_and(|path| is_unknown(&path)) {
+            *filter = if is_negated { Filter::All(Vec::new()) } else { Filter::Any(Vec::new()) };
+            return;
+        }
+        match filter {
+            Filter::Not(part) => self.exclude_absent(part, !is_negated, is_unknown),
+            Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
+                self.exclude_absent(part, is_negated, is_unknown);
+            }
+            Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
+                parts.iter_mut().for_each(|part| self.exclude_absent(part, is_negated, is_unknown));
+            }
+            _ => {}
+        }
+    }
+
+    /// A patch can introduce a field, and exclude the records that already have it.
+    fn remove_changed(&self, fields: &mut BTreeSet<String>) {
+        let mut payload = Payload::new();
+        match self.change {
+            Some(Change::PatchMatching(edit)) => {
+                // The first attempt of this request can have removed the field from all records.
+                fields.retain(|field| !edit.unset.contains(field));
+                _ = edit.apply(&mut payload);
+            }
+            Some(Change::Patch(PatchBatch { change: Some(change), .. })) => _ = change.apply(&mut payload),
+            _ => return,
+        }
+        fields.retain(|field| {
+            !visit_values(&payload, &Vec::from_iter(field.split('.').map(str::to_owned)), &mut |_| true)
+        });
+    }
+
+    /// Returns those of `fields` that neither the schema of `name` nor one of its records has.
+    async fn unknown_in(
+        &self,
+        router: &Router,
+        name: &str,
+        fields: UnknownFields,
+        deadline: Deadline,
+    ) -> Result<UnknownFields, Status> {
+        let mut placements = router.placement.sequence(name, deadline);
+        loop {
+            let placement = placements.next().await?;
+            let undeclared = fields.keys().filter(|field| !is_declared(&placement.spec.fields, field));
+            let undeclared: Vec<String> = undeclared.cloned().collect();
+            // The result must not depend on the records of others.
+            if let Some(restriction) = &self.read.restriction {
+                let mut unknown = UnknownFields::new();
+                for field in undeclared {
+                    let exists = Arc::new(Filter::Exists(field.clone()));
+                    let permitted = restriction.and(Some(exists.clone())).unwrap_or(exists);
+                    if count_matches(router, name, permitted, deadline).await? == 0 {
+                        unknown.insert(field, None);
+                    }
+                }
+                return Ok(unknown);
+            }
+            match find_unknown(&router.fanout, &placement, &undeclared, deadline).await {
+                Ok(unknown) => return Ok(unknown),
+                Err(CallError::StalePlacement) => {}
+                Err(CallError::Failed(status)) => return Err(status),
+            }
+        }
+    }
+}
