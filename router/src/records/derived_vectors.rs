@@ -5,6 +5,7 @@
 //! the patch contains the hash of the text that the router has expected.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_meter as meter;
@@ -24,6 +25,7 @@ use tonic::Status;
 use super::text_vectors::{COPIES, PassageCache, VectorRequest};
 use crate::records::read::{RECORDS_PER_READ, get_for_step};
 use crate::request::embedding::{self, charge_pass};
+use crate::request::model_budget::is_in_stream;
 use crate::request::read_context::ReadContext;
 
 /// Memory of the first node of a map, which has room for 11 entries.
@@ -287,16 +289,25 @@ impl Derivation {
         name: &str,
         new_texts: &[NewText],
     ) -> Result<Vec<Vector>, Status> {
-        let Some(until) = self.embed_until else { return self.embed(context, name, new_texts).await };
         // The other half of the time remains for the write.
-        let time = until.saturating_duration_since(Instant::now()).min(context.deadline.remaining() / 2);
-        let cause = if time.is_zero() {
-            "the request does not wait for the model".to_owned()
-        } else {
-            let deadline = context.deadline.capped(time);
-            match self.embed(ReadContext { deadline, ..context }, name, new_texts).await {
-                Ok(vectors) => return Ok(vectors),
-                Err(status) => status.message().to_owned(),
+        let time = |until: Instant| {
+            until.saturating_duration_since(Instant::now()).min(context.deadline.remaining() / 2)
+        };
+        let cause = match self.embed_until.map(time) {
+            None => match self.embed(context, name, new_texts).await {
+                // A client cannot repeat a single message of a stream.
+                Err(status) if embedding::model_pause(&status).is_some() && is_in_stream() => {
+                    "the provider of the model asks for a pause".to_owned()
+                }
+                result => return result,
+            },
+            Some(Duration::ZERO) => "the request does not wait for the model".to_owned(),
+            Some(time) => {
+                let deadline = context.deadline.capped(time);
+                match self.embed(ReadContext { deadline, ..context }, name, new_texts).await {
+                    Ok(vectors) => return Ok(vectors),
+                    Err(status) => status.message().to_owned(),
+                }
             }
         };
         let problem =

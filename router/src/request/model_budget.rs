@@ -54,9 +54,15 @@ impl Payer {
     }
 }
 
-/// Assigns the calls to models in `work`. Without a payer, each call has the budget of a request.
+/// Assigns the calls to models in `work`. A stream without a tenant has no payer, and each of its calls has
+/// the budget of a request.
 pub(crate) fn paid_by<F: Future>(payer: Option<Payer>, work: F) -> impl Future<Output = F::Output> {
     PAYER.scope(payer, work)
+}
+
+/// Whether the running call belongs to a stream of writes.
+pub(crate) fn is_in_stream() -> bool {
+    PAYER.try_with(|payer| matches!(payer, None | Some(Payer::Stream(_)))).unwrap_or(false)
 }
 
 /// Rejects a request with this many tokens if they exceed its budget.
