@@ -56,7 +56,7 @@ const CATALOGUE_CHANGES: [&str; 3] = [
     ".flotilla.v1.UpdateCollectionRequest",
 ];
 
-/// Enums whose conversion rejects an unknown value itself, with the whole path of its field.
+/// The conversion of these enums rejects an unknown value itself, with the whole path of its field.
 const CONVERTED_ENUMS: [&str; 6] = [
     ".flotilla.v1.Datatype",
     ".flotilla.v1.Distance",
@@ -91,7 +91,7 @@ pub(super) struct FieldLayout {
     /// Size of one value, without its own allocations.
     pub(super) element_bytes: usize,
     /// The values to accept; empty unless the field is an enum.
-    pub(super) enum_values: Vec<i32>,
+    pub(super) known_values: Vec<i32>,
 }
 
 /// The place of the values of a field. Lists and maps have the index of their counter.
@@ -160,14 +160,14 @@ impl ServiceLayouts {
 struct MessageTypes<'a> {
     all: Vec<(String, &'a DescriptorProto)>,
     indexes: HashMap<String, usize>,
-    enum_values: HashMap<String, Vec<i32>>,
+    known_values: HashMap<String, Vec<i32>>,
 }
 
 impl<'a> MessageTypes<'a> {
     fn add(&mut self, parent: &str, messages: &'a [DescriptorProto], enums: &[EnumDescriptorProto]) {
         for each in enums {
             let values = each.value.iter().map(|value| value.number()).collect();
-            self.enum_values.insert(format!("{parent}.{}", each.name()), values);
+            self.known_values.insert(format!("{parent}.{}", each.name()), values);
         }
         for message in messages {
             let name = format!("{parent}.{}", message.name());
@@ -208,7 +208,7 @@ impl<'a> MessageTypes<'a> {
                 storage: Storage::List(counter),
                 content,
                 element_bytes: SHARED_BYTES,
-                enum_values: Vec::new(),
+                known_values: Vec::new(),
             };
         }
         let child = self.message_of(field);
@@ -230,10 +230,12 @@ impl<'a> MessageTypes<'a> {
         };
         let is_encoded = field.label() == Label::Repeated && field.type_name() == ENCODED_ELEMENT;
         let element_bytes = if is_encoded { SHARED_BYTES } else { self.value_bytes(field) };
-        let enum_values =
-            self.enum_values.get(field.type_name()).filter(|_| !CONVERTED_ENUMS.contains(&field.type_name()));
-        let enum_values = enum_values.cloned().unwrap_or_default();
-        FieldLayout { name, is_payload, storage, content, element_bytes, enum_values }
+        let known_values = self
+            .known_values
+            .get(field.type_name())
+            .filter(|_| !CONVERTED_ENUMS.contains(&field.type_name()));
+        let known_values = known_values.cloned().unwrap_or_default();
+        FieldLayout { name, is_payload, storage, content, element_bytes, known_values }
     }
 
     fn message_of(&self, field: &FieldDescriptorProto) -> Option<usize> {

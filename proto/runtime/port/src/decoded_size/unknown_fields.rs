@@ -62,11 +62,11 @@ impl MethodLayout {
                         self.visit(&self.messages[*index], content, depth + 1, unknown)?;
                     }
                 }
-                Some(FieldLayout { name, enum_values, .. }) if !enum_values.is_empty() => {
+                Some(FieldLayout { name, known_values, .. }) if !known_values.is_empty() => {
                     while !content.is_empty() {
                         meter::charge(10);
                         let value = decode_varint(&mut content).ok()? as i32;
-                        if !enum_values.contains(&value) {
+                        if !known_values.contains(&value) {
                             let (message, field) = name.split_once('.')?;
                             let reason = format!("has the value {value} in {message}, {ADVICE}");
                             *unknown = Some(Violation::new(field, reason));
