@@ -14,19 +14,24 @@ use arrow_schema::{DataType, Field, Schema};
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
-use flotilla_model::schema::FieldType;
+use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_tests::seed::Seed;
 use half::bf16;
 use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
-use crate::fuzz::spec;
 use crate::layout::{COLUMNS_MAX, JSON_METADATA};
 use crate::{Decoder, PageBuilder, Selection, TableRows, TableShape, WriteColumns, ipc, json};
 
 const ALL: Selection<'_> =
     Selection { with_payload: true, fields: None, with_vectors: true, restriction: None };
+
+fn spec() -> CollectionSpec {
+    let mut spec = crate::fuzz::spec();
+    spec.fields.extend(["t.x", "t.y.z"].map(|path| (path.to_owned(), FieldType::Datetime)));
+    spec
+}
 
 fn page(records: &[Record], schema: &Bytes) -> Result<Vec<u8>, Violation> {
     let mut page = PageBuilder::new(schema, &spec())?;
@@ -201,6 +206,36 @@ fn values_determine_the_type_of_their_column() {
 }
 
 #[test]
+fn datetimes_are_timestamps_and_keep_their_notation() {
+    const NOON: &str = "2026-03-01T12:00:00Z";
+    let time = crate::times::data_type();
+    let map = |name, member| DataType::Struct(vec![Field::new(name, member, true)].into());
+    let check = |name: &str, values: serde_json::Value, expected: &DataType, has_originals: bool| {
+        let records = with_values(values.clone()).into_iter();
+        let records: Vec<_> =
+            records.map(|record| Record::new(record.key).field(name, record.payload["a"].clone())).collect();
+        let schema = schema_of(records.chunks(1)).unwrap();
+        assert_eq!(schema.field_with_name(name).unwrap().data_type(), expected, "{values}");
+        assert_eq!(schema.index_of(&format!("$original.{name}")).is_ok(), has_originals, "{values}");
+        assert_eq!(records_of(stream_of(&records, &schema).unwrap()).unwrap(), records);
+    };
+    check("t.x", json!([NOON, "1969-12-31T23:59:59.500Z", "9999-12-31T23:59:59.999999Z"]), &time, false);
+    for other in [".000Z", ".5Z", ".12 Z", ".500000Z", ".000000001Z", "z", "+01:00", ""] {
+        check("t.x", json!([NOON, format!("2026-03-01T12:00:00{other}")]), &time, true);
+    }
+    for other in [json!("2016-12-31T23:59:60Z"), json!("31.01.2026"), json!("2026"), json!(2026), json!(-1)] {
+        check("t.x", json!([NOON, other, null]), &time, true);
+        check("t.x", json!([[other, NOON], []]), &DataType::new_list(time.clone(), true), true);
+        check("t", json!([{"x": other}]), &map("x", time.clone()), true);
+    }
+    check("t", json!([{"y.z": NOON}]), &map("y.z", time.clone()), false);
+    check("t.y", json!([{"z": NOON}]), &map("z", time.clone()), false);
+    check("t.y", json!([NOON]), &DataType::Utf8, false);
+    check("t.x", json!([NOON, "soon"]), &DataType::Utf8, false);
+    check("t.x", json!([0, i64::MAX / 1_000]), &DataType::Int64, false);
+}
+
+#[test]
 fn empty_table_has_the_declared_columns() {
     let fields = [("n", FieldType::Integer), ("at", FieldType::Datetime), ("a.b", FieldType::Bool)];
     let mut spec = spec();
@@ -208,16 +243,28 @@ fn empty_table_has_the_declared_columns() {
     let schema = TableShape::default().schema(&spec, Selection { with_vectors: false, ..ALL });
     let columns: Vec<String> =
         schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();
-    assert_eq!(columns, ["key Int64", "at Utf8", "n Int64"]);
+    assert_eq!(columns, ["key Int64", "at Timestamp(µs, \"UTC\")", "n Int64"]);
 }
 
 #[test]
-fn too_many_fields_are_rejected() {
-    let records: Vec<Record> = (0..=COLUMNS_MAX).map(|n| Record::new(1).field(&n.to_string(), 1)).collect();
+fn scans_and_writes_have_the_same_limit_of_columns() {
+    let name = |n: usize| format!("{n:05}");
+    let records: Vec<Record> = (0..=COLUMNS_MAX).map(|n| Record::new(1).field(&name(n), 1)).collect();
+    let write = |count| {
+        let mut columns = WriteColumns::default();
+        (0..count).for_each(|n| columns.add_values(&name(n), &[&1.into()]).unwrap());
+        records_of(ipc::encode_stream(&columns.finish(&[1.into()]).unwrap()).unwrap())
+    };
+    let widest = write(COLUMNS_MAX).unwrap();
+    assert!(records_of(stream_of(&widest, &schema_of([&widest[..]]).unwrap()).unwrap()).unwrap() == widest);
+    assert!(write(COLUMNS_MAX + 1).unwrap_err().to_string().contains("16385 columns"));
     assert!(schema_of([&records[1..]]).is_ok());
     for pages in [vec![&records[..]], records.chunks(1_000).collect()] {
         assert!(
-            schema_of(pages).unwrap_err().to_string().starts_with("fields: a table has at most 4096 columns")
+            schema_of(pages)
+                .unwrap_err()
+                .to_string()
+                .starts_with("fields: a table has at most 16384 columns")
         );
     }
 }
@@ -257,6 +304,7 @@ fn edited_cells_override_their_originals() {
     assert_eq!(restore(json!(6.0), "5"), value(json!(6.0)));
     assert_eq!(restore(json!(null), "5"), None);
     assert_eq!(restore(json!({"x": 5.0, "y": 2, "z": null}), r#"{"x":5}"#), value(json!({"x": 5, "y": 2})));
+    assert_eq!(restore(json!("2026-01-02T00:00:00Z"), "2026"), value(json!("2026-01-02T00:00:00Z")));
     let moved = json!([{"x": null, "y": 2.0}]);
     assert_eq!(restore(moved, r#"[{"x":1},{"x":null,"y":2}]"#), value(json!([{"x": null, "y": 2}])));
 }

@@ -149,17 +149,25 @@ async fn read_preference_selects_replica() {
 
 #[tokio::test]
 async fn long_read_runs_on_at_most_two_replicas() {
+    check_long_read(v1::ReadOptions::default(), &[1]).await;
+    check_long_read(any(ReadPreference::Leader), &[1, 2, 3]).await;
+}
+
+/// `polled`: the nodes that answer the polls of the router.
+async fn check_long_read(options: v1::ReadOptions, polled: &[u64]) {
     let mut cluster = Cluster::new(1, 10).await;
     cluster.nodes.iter().for_each(|node| node.fault("count", Fault::Slow(ATTEMPT_TIMEOUT * 6)));
     let router = cluster.router.clone();
     let answers = async {
         loop {
-            router.monitor.record_replica_answer(flotilla_model::ids::NodeId(1));
+            for node in polled {
+                router.monitor.record_replica_answer(flotilla_model::ids::NodeId(*node));
+            }
             tokio::task::yield_now().await;
         }
     };
     tokio::select! {
-        response = cluster.count(v1::ReadOptions::default()) => drop(response.unwrap()),
+        response = cluster.count(options) => drop(response.unwrap()),
         () = answers => {}
     }
     assert!(cluster.calls_per_node("count").contains(&0));

@@ -31,3 +31,26 @@ fn compared_fields(filter: &Filter) -> Vec<String> {
     let own = filter.field_compared_with_time().map(str::to_owned);
     own.into_iter().chain(filter.parts().iter().flat_map(compared_fields)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::filter::text;
+    use flotilla_model::ids::CollectionId;
+
+    use super::*;
+    use crate::machine::command::FieldTypes;
+    use crate::machine::request_id::RequestId;
+
+    #[test]
+    fn old_delete_compares_an_undeclared_time_by_bytes() {
+        let filter = text::parse("n = 1 and not (at >= '2026-03-01T12:00:00Z' or made < '2026-03-01 12:00')");
+        let mut declared = FieldTypes::from([("made".to_owned(), FieldType::Datetime)]);
+        // Version 5, and the variant `DeleteMatching`.
+        let entry = (5_u8, CollectionId(1), None::<RequestId>, 3_u8, filter.unwrap(), &declared, 0_u64);
+        let command = Command::decode(&postcard::to_vec(&entry).unwrap()).unwrap();
+        declared.insert("at".to_owned(), FieldType::Keyword);
+        assert!(
+            matches!(command.body, Operation::Delete(DeleteTarget::Matching { fields, .. }) if fields == declared)
+        );
+    }
+}
