@@ -13,11 +13,10 @@ from pathlib import Path
 import flotilla_db
 import pytest
 import requests
-from suite import free_port
-
 from cases import create_collection
 from runner import Runner
 from servers import ROOT, TIMEOUT_S, Server, started_cluster, wait_until
+from suite import free_port
 from test_failover import Writer, wait_for_progress
 
 
@@ -82,12 +81,16 @@ def test_calls_and_a_watch_outlast_a_rolling_restart(runners: dict[str, Runner],
         assert watched >= {"last", *writers["rust"].acknowledged}
         browser = {"accept": "text/html", "origin": urls["python"], "user-agent": "Mozilla/5.0"}
         assert "<script" in requests.get(urls["python"], headers=browser, timeout=TIMEOUT_S).text
-        call = requests.post(f"{urls['python']}/v1/cluster/nodes", json={}, headers=browser, timeout=TIMEOUT_S)
+        call = requests.post(
+            f"{urls['python']}/v1/cluster/nodes", json={}, headers=browser, timeout=TIMEOUT_S
+        )
         assert call.ok, call.text
 
 
 @pytest.mark.parametrize("client", ["rust", "python", "typescript"])
-def test_errors_name_their_cause(runners: dict[str, Runner], client: str, tmp_path: Path, server: Server) -> None:
+def test_errors_name_their_cause(
+    runners: dict[str, Runner], client: str, tmp_path: Path, server: Server
+) -> None:
     runner = runners[client]
     create_collection(server, client)
     with nginx(tmp_path, [server, server], "100k") as urls:
