@@ -45,8 +45,9 @@ mod tests {
     fn old_delete_compares_an_undeclared_time_by_bytes() {
         let filter = text::parse("n = 1 and not (at >= '2026-03-01T12:00:00Z' or made < '2026-03-01 12:00')");
         let mut declared = FieldTypes::from([("made".to_owned(), FieldType::Datetime)]);
-        // Version 5, and the variant `DeleteMatching`.
-        let entry = (5_u8, CollectionId(1), None::<RequestId>, 3_u8, filter.unwrap(), &declared, 0_u64);
+        // The variant `DeleteMatching`, in an entry of version 5 without vectors.
+        let body = (3_u8, filter.unwrap(), &declared, 0_u64);
+        let entry = (5_u8, CollectionId::nil(), None::<RequestId>, body, 0_u8);
         let command = Command::decode(&postcard::to_vec(&entry).unwrap()).unwrap();
         declared.insert("at".to_owned(), FieldType::Keyword);
         assert!(
