@@ -19,7 +19,7 @@ use flotilla_proto::v1;
 use crate::connection::{ATTEMPTS_MAX, Bases, HeldCut, is_transient};
 use crate::create::{upload, uploads, write_backup};
 use crate::manifest::{is_same_collection, owned_keys};
-use crate::timeline::MarkerName;
+use crate::timeline::{MarkerName, Timeline};
 use crate::{BackupSummary, Connection, CreateOptions, Manifest, Omissions, Repository, TransferProgress};
 
 /// Time after which a marker stops waiting for a silent node, and takes another cut.
@@ -42,6 +42,14 @@ pub(crate) fn whole_server(before: &Omissions) -> v1::CutRequest {
         page_after: None,
         ..CreateOptions::default().cut_request()
     }
+}
+
+/// Returns the id of the server's cluster, or `None` if the repository has no backup to compare it with.
+pub(crate) async fn cluster_of(server: &Connection, timeline: &Timeline) -> anyhow::Result<Option<String>> {
+    let newest = timeline.backups.iter().rfind(|backup| !backup.is_partial).or(timeline.backups.last());
+    let Some(newest) = newest else { return Ok(None) };
+    let request = v1::CutRequest { page_after: Some(String::new()), ..whole_server(&newest.omitted) };
+    Ok(Some(HeldCut::take(server, request).await?.cut.cluster.clone()))
 }
 
 impl MarkerChain {

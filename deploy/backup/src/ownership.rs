@@ -1,6 +1,7 @@
 //! Keeps the backups of different clusters apart.
 //!
-//! A repository accepts a further cluster only if that one has restored one of its states. The backups of this
+//! A repository accepts a further cluster only if that one has restored one of its states. The backups of
+//! this
 //! *successor* record where those of its predecessors have ended, and continue them as one series. If a
 //! predecessor writes again, it still runs, and has a series of its own.
 
@@ -10,9 +11,7 @@ use anyhow::{bail, ensure};
 use flotilla_model::placement::PlacementMap;
 use flotilla_proto::v1;
 
-use crate::connection::HeldCut;
 use crate::manifest::name_of;
-use crate::marker_chain::whole_server;
 use crate::restore::restored_ids;
 use crate::{Connection, Repository, Timeline};
 
@@ -72,14 +71,6 @@ impl Timeline {
     }
 }
 
-/// Returns the id of the server's cluster, or `None` if the repository has no backup to compare it with.
-pub(crate) async fn cluster_of(server: &Connection, timeline: &Timeline) -> anyhow::Result<Option<String>> {
-    let newest = timeline.backups.iter().rfind(|backup| !backup.is_partial).or(timeline.backups.last());
-    let Some(newest) = newest else { return Ok(None) };
-    let request = v1::CutRequest { page_after: Some(String::new()), ..whole_server(&newest.omitted) };
-    Ok(Some(HeldCut::take(server, request).await?.cut.cluster.clone()))
-}
-
 /// Returns the refusal of a cluster that has no backups in the repository.
 pub(crate) fn foreign_repository(repository: &Repository) -> anyhow::Error {
     anyhow::anyhow!(
@@ -123,8 +114,8 @@ pub(crate) async fn admit(
     bail!(foreign_repository(repository))
 }
 
-/// Whether `map` has all collections of a backup, or of one of its markers. At least one of them must have the
-/// id that the restore of this state assigns.
+/// Whether `map` has all collections of a backup, or of one of its markers. At least one of them must have
+/// the id that the restore of this state assigns.
 async fn has_restored(
     map: &PlacementMap,
     repository: &Repository,

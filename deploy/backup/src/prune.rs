@@ -108,8 +108,8 @@ impl Retention {
     }
 }
 
-/// Deletes the backups and markers that `retention` does not keep. A schedule passes its `cluster`: the backups
-/// of unrelated clusters then stay, and so do the requested ones. A dry run only returns the ids.
+/// Deletes the backups and markers that `retention` does not keep. A schedule passes its `cluster`: the
+/// backups of unrelated clusters then stay, and so do the requested ones. A dry run only returns the ids.
 ///
 /// # Errors
 /// If a backup runs for longer than 70 s after the call, or if a manifest cannot be read. Nothing is deleted

@@ -24,8 +24,8 @@ use self::lag::MarkerLag;
 pub use self::metrics::ScheduleMetrics;
 use crate::connection::{HeldCut, is_transient};
 use crate::manifest::id_prefix;
-use crate::marker_chain::whole_server;
-use crate::ownership::{cluster_of, foreign_repository};
+use crate::marker_chain::{cluster_of, whole_server};
+use crate::ownership::foreign_repository;
 use crate::repository::BadObject;
 use crate::{
     BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Omissions,

@@ -2942,7 +2942,7 @@ pub struct Fusion {
     #[prost(uint32, tag = "4")]
     pub candidates: u32,
 }
-/// How to return passages that contain the words found. The server does not escape the text.
+/// How to return passages that contain the words found. If a mark is an HTML tag, the server escapes the text as HTML.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Highlight {
     /// passages per hit and field, at most: 1 to 100; 0: 1

@@ -333,7 +333,8 @@ impl Fork<'_> {
             });
         }
         for (start, partition) in partitions.iter_mut().zip(&self.source.partitions) {
-            // The other nodes keep their votes, so that their return protects against the loss of a further one.
+            // The other nodes keep their votes, so that their return protects against the loss of a further
+            // one.
             let absent =
                 self.voters(partition).map(|node| node.0).filter(|node| !start.voters.contains(node));
             let absent: Vec<u64> = absent.collect();

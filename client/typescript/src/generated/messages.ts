@@ -1733,7 +1733,7 @@ export type Grouping = {
   size?: number;
 };
 
-/** How to return passages that contain the words found. The server does not escape the text. */
+/** How to return passages that contain the words found. If a mark is an HTML tag, the server escapes the text as HTML. */
 export type Highlight = {
   /** text to insert after each word found, at most 64 bytes; absent: `</em>` */
   after?: string;
