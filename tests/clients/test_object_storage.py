@@ -18,7 +18,7 @@ import flotilla_db
 import numpy as np
 import pytest
 from conftest import BINARY, running_server
-from s3_proxy import Proxy, change_body, error, flip_bit, matching
+from s3_proxy import Proxy, change_body, error, first_attempt, flip_bit, matching
 from s3_servers import SERVERS
 from suite import free_port
 
@@ -155,7 +155,10 @@ def test_backup_into_the_same_bucket_copies_within_the_store(store):
     with store.server() as client:
         expected = client["docs"].get([0, 1_099], with_vectors=True)
         before = store.metric("object_bytes_total")
+        # In Azure, a copy is empty while it is pending.
+        store.proxy.inject(error(416, "InvalidRange"), first_attempt(matching("GET", "copies/")))
         assert store.run("backup", "create", "--into", repository).returncode == 0
+        assert len(store.proxy.disturbed) == len(stored("copies"))
         assert store.metric("object_bytes_total") - before < vectors.nbytes / 4, "the node has read the vectors"
         assert sum(item.size for item in stored("copies")) > vectors.nbytes > 4 * sum(item.size for item in stored("data"))
 

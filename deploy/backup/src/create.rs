@@ -17,6 +17,8 @@ use crate::{BackupSummary, Connection, Manifest, Repository, TransferProgress};
 
 /// Size of one read of files, in bytes. Nodes check blocks of this size.
 const READ_BYTES: u64 = 1 << 20;
+/// Number of concurrent checks of reused objects. Each reads one byte.
+const CHECKS_MAX: usize = 32;
 
 /// Settings of one backup.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +89,7 @@ pub(crate) async fn write_backup(
             ..cut.describe(None).await?
         };
         let mut stored = StoredObjects::list(repository, options).await?;
-        stored.copy_objects(&mut manifest).await;
+        stored.copy_objects(&mut manifest).await?;
         manifest.sent_bytes = upload(cut, repository, stored.missing(cut, &manifest), Some(progress)).await?;
         add_further_pages(cut, &mut stored, &mut manifest, progress).await?;
         manifest.carry_over_from_backups(repository).await?;
@@ -125,7 +127,7 @@ async fn add_further_pages(
         };
         let cut = HeldCut::take(&first.server, request).await?;
         let mut page = cut.describe(None).await?;
-        stored.copy_objects(&mut page).await;
+        stored.copy_objects(&mut page).await?;
         manifest.sent_bytes +=
             upload(&cut, stored.repository, stored.missing(&cut, &page), Some(progress)).await?;
         cut.release().await;
@@ -159,6 +161,8 @@ pub(crate) struct StoredObjects<'a> {
     /// See [`CreateOptions::sends_all`].
     pub sends_all: bool,
     sizes: BTreeMap<String, u64>,
+    /// The objects that [`StoredObjects::forget_unreadable`] has checked.
+    checked: BTreeSet<String>,
 }
 
 impl<'a> StoredObjects<'a> {
@@ -168,7 +172,7 @@ impl<'a> StoredObjects<'a> {
     ) -> anyhow::Result<StoredObjects<'a>> {
         let listed = if options.sends_all { Vec::new() } else { repository.list_chunks().await? };
         let sizes = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
-        Ok(StoredObjects { repository, sends_all: options.sends_all, sizes })
+        Ok(StoredObjects { repository, sends_all: options.sends_all, sizes, checked: BTreeSet::new() })
     }
 
     /// Returns the objects of a manifest that the repository needs.
@@ -176,6 +180,29 @@ impl<'a> StoredObjects<'a> {
         let mut missing = uploads(cut, self.repository, manifest, None);
         missing.retain(|(_, chunk)| !self.contains(chunk));
         missing
+    }
+
+    /// Lets the backup send those of the objects again that a restore could not read.
+    pub async fn forget_unreadable(&mut self, manifest: &Manifest) -> anyhow::Result<()> {
+        let repository = self.repository;
+        if repository.objects.folder.is_some() {
+            return Ok(());
+        }
+        let mut chunks: Vec<Chunk> = Vec::new();
+        for partition in manifest.partitions() {
+            chunks.extend(partition.chunks(repository, |_| true));
+        }
+        chunks.retain(|chunk| self.contains(chunk) && self.checked.insert(chunk.name.clone()));
+        let checks = futures::stream::iter(chunks).map(|chunk| async move {
+            let is_readable =
+                repository.objects.is_readable(&chunk.name, chunk.stored_len(repository)).await?;
+            anyhow::Ok((!is_readable).then_some(chunk.name))
+        });
+        let unreadable: Vec<_> = checks.buffer_unordered(CHECKS_MAX).try_collect().await?;
+        for name in unreadable.iter().flatten() {
+            self.sizes.remove(name);
+        }
+        Ok(())
     }
 
     pub fn contains(&self, chunk: &Chunk) -> bool {
@@ -188,7 +215,7 @@ impl<'a> StoredObjects<'a> {
 
     /// Returns the collections of the latest backup of the whole cluster by name, unless objects are missing.
     async fn complete_collections(
-        &self,
+        &mut self,
         cluster: &str,
     ) -> anyhow::Result<BTreeMap<String, v1::CutCollection>> {
         for id in self.repository.backup_ids().await?.iter().rev() {
@@ -197,6 +224,7 @@ impl<'a> StoredObjects<'a> {
                 Err(error) if !error.is::<BadObject>() => return Err(error),
                 _ => continue,
             };
+            self.forget_unreadable(&manifest).await?;
             let mut collections = std::mem::take(&mut manifest.cut.collections);
             collections.retain(|collection| {
                 let partitions = manifest.partitions_of(collection).into_iter();

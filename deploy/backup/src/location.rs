@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_env::names::path_of_url;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -126,7 +126,13 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
         };
     }
     let store = match scheme {
-        "s3" => build!(AmazonS3Builder::from_env().with_bucket_name(bucket)),
+        "s3" => {
+            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+            // Object Lock requires a checksum. The signature already needs this one.
+            let checksum = builder.get_config_value(&AmazonS3ConfigKey::Checksum);
+            let checksum = checksum.unwrap_or_else(|| Checksum::SHA256.to_string());
+            build!(builder.with_config(AmazonS3ConfigKey::Checksum, checksum))
+        }
         // Otherwise each delete would need the JSON API, although all other requests use the XML API.
         "gs" => build!(
             GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true)

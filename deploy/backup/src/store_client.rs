@@ -21,6 +21,10 @@ const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// Maximum size of an object, in bytes. Only the manifest of a very large backup approaches it.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
+/// The codes with which S3 and Azure refuse to read an object in an archive.
+const ARCHIVED: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
+const PENDING_COPY_PAUSE: Duration = Duration::from_millis(500);
+
 /// An object in a listing.
 #[derive(Clone, Debug)]
 pub(crate) struct ListedObject {
@@ -90,6 +94,8 @@ impl StoreClient {
         let mut reason = without_secrets(&(text + &cause));
         if reason.contains("UnknownIssuer") {
             reason += "; for a private CA, set --ca-file or backup.ca_file";
+        } else if ARCHIVED.iter().any(|code| reason.contains(code)) {
+            reason += "; the store has archived the object: retrieve it there, and exclude this path from that rule";
         }
         anyhow!("cannot {action} {}/{name}: {reason}", self.url)
     }
@@ -121,9 +127,35 @@ impl StoreClient {
             if size != bytes {
                 return Err(failure(format!("{from} has {size} bytes instead of {bytes}")));
             }
-            self.timed(bytes, self.store.copy(from, &path)).await
+            self.timed(bytes, async {
+                self.store.copy(from, &path).await?;
+                // Azure can accept a copy that is still pending. Until its end, the object is empty.
+                while !self.reads_last_byte(&path, bytes).await? {
+                    tokio::time::sleep(PENDING_COPY_PAUSE).await;
+                }
+                Ok(())
+            })
+            .await
         })
         .await
+    }
+
+    /// Whether a restore can read an object of this size. Listings also contain archived and incomplete ones.
+    pub async fn is_readable(&self, name: &str, bytes: u64) -> anyhow::Result<bool> {
+        let path = self.path(name);
+        self.retried("read", name, || self.timed(0, self.reads_last_byte(&path, bytes))).await
+    }
+
+    async fn reads_last_byte(&self, path: &Path, bytes: u64) -> Result<bool, Error> {
+        match self.store.get_range(path, bytes - 1..bytes).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound { .. }) => Ok(false),
+            Err(error) => {
+                let text = error.to_string();
+                let is_unreadable = ARCHIVED.iter().chain(&["InvalidRange"]).any(|code| text.contains(code));
+                if is_unreadable { Ok(false) } else { Err(error) }
+            }
+        }
     }
 
     /// Returns `None` if the object does not exist.

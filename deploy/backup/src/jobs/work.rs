@@ -11,7 +11,8 @@ use flotilla_proto::v1::backup_job::Kind;
 
 use super::plan::{omission_warnings, plan_backup, plan_restore, restore_warnings};
 use super::{NAMES_MAX, WARNINGS_MAX};
-use crate::ownership::{admit, cluster_of};
+use crate::marker_chain::cluster_of;
+use crate::ownership::admit;
 use crate::{
     Connection, CreateOptions, Repository, RestoreOptions, RestorePoint, Timeline, TransferProgress, create,
     restore, wait_for_replicas,
