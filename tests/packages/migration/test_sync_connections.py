@@ -9,13 +9,12 @@ import threading
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import flotilla_db
 import psycopg
 import pytest
+from servers import BINARY, TIMEOUT_S, wait_until
 from suite import free_port
 from syncs import PREFIX, Postgres, execute
-
-import flotilla_db
-from servers import BINARY, TIMEOUT_S, wait_until
 
 TABLE = """create table t (id int primary key, at timestamptz, amount float8);
     insert into t select id, '2026-03-01 12:00Z', 1234567 from generate_series(1, 50) id"""
@@ -54,7 +53,11 @@ def dropping_proxy(port, kept=(b"user", b"database", b"replication")):
             while (message := self.read()) == SSL_REQUEST:
                 self.request.sendall(b"N")
             words = message[4:].split(b"\0")
-            pairs = [name + b"\0" + value + b"\0" for name, value in zip(words[::2], words[1::2], strict=False) if name in kept]
+            pairs = [
+                name + b"\0" + value + b"\0"
+                for name, value in zip(words[::2], words[1::2], strict=False)
+                if name in kept
+            ]
             body = message[:4] + b"".join(pairs) + b"\0"
             with socket.create_connection(("127.0.0.1", port)) as server:
                 server.sendall(struct.pack("!i", len(body) + 4) + body)
@@ -75,10 +78,13 @@ def pgbouncer(postgres, folder, settings):
     port = free_port()
     (folder / "users").write_text('"postgres" ""\n')
     (folder / "pgbouncer.ini").write_text(
-        f"[databases]\n* = host=127.0.0.1 port={postgres.port}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n"
+        f"[databases]\n* = host=127.0.0.1 port={postgres.port}\n"
+        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n"
         f"unix_socket_dir =\nauth_type = trust\nauth_file = users\n{settings}\n"
     )
-    with subprocess.Popen([*PREFIX, "/usr/sbin/pgbouncer", "--quiet", "pgbouncer.ini"], cwd=folder) as process:
+    with subprocess.Popen(
+        [*PREFIX, "/usr/sbin/pgbouncer", "--quiet", "pgbouncer.ini"], cwd=folder
+    ) as process:
         try:
             command = ["pg_isready", "--quiet", "--host=127.0.0.1", f"--port={port}"]
             wait_until(lambda: subprocess.run(command, check=False).returncode == 0, "PgBouncer listens")
@@ -108,7 +114,10 @@ def test_proxy_that_drops_settings_changes_no_value_and_hides_no_row(sync, postg
 def test_migration_keeps_its_role_and_schema_behind_such_a_proxy(sync, postgres, db):
     prepare(sync.url)
     sync.sql("create schema shop; alter table t set schema shop; create table t (id int primary key)")
-    with dropping_proxy(postgres.port) as port, psycopg.connect(through(sync, postgres, port), autocommit=True) as client:
+    with (
+        dropping_proxy(postgres.port) as port,
+        psycopg.connect(through(sync, postgres, port), autocommit=True) as client,
+    ):
         client.execute("set search_path = shop")
         flotilla_db.migrate(client, "t", db)
     assert_right_rows(db["t"])
@@ -151,7 +160,9 @@ def test_verification_ignores_the_position_of_a_logical_message(sync):
     sync.sql(f"""{TABLE}; create schema aurora;
         create function aurora.pg_logical_emit_message(boolean, text, text) returns pg_lsn language sql
         as $$ select pg_catalog.pg_logical_emit_message($1, $2, $3); select 'B0234/7C794C04'::pg_lsn $$""")
-    sync.command(f"{sync.url}?options=-csearch_path%3Daurora,pg_catalog,public", "--table=public.t", "--store")
+    sync.command(
+        f"{sync.url}?options=-csearch_path%3Daurora,pg_catalog,public", "--table=public.t", "--store"
+    )
     sync.command("verify", "t")
     sync.command("remove", "t")
 
@@ -180,34 +191,74 @@ CERTIFICATES = {
 }
 # A certificate of the server, or none, with the parameters and variables of the clients that are tried.
 CONNECTIONS = {
-    None: [
-        *["", "sslmode=require", "PGSSLMODE=verify-full", "PGREQUIRESSL=1", "PGSSLMODE=require sslmode=disable"],
-        *["channel_binding=require", "PGCHANNELBINDING=require", "PGSSLROOTCERT=system", "PGGSSENCMODE=require"],
-        *["sslrootcert=system sslmode=disable", "require_auth=md5", "PGREQUIREAUTH=!scram-sha-256", "PGSERVICE=absent"],
-        *["require_auth=scram-sha-256,md5", "require_auth=!md5,!none", "user=postgres require_auth=scram-sha-256"],
-        *["sslmode=wrong", "require_auth=!wrong", "connect_timeout=30 application_name=shop"],
-    ],
-    "self": [
-        *["", "sslmode=require channel_binding=require", "user=postgres channel_binding=require", "user=plain"],
-        *["sslmode=verify-ca sslrootcert=self.crt", "PGSSLMODE=verify-full PGSSLROOTCERT=self.crt", "sslmode=verify-ca"],
-        *["sslmode=verify-full sslrootcert=self.crt host=127.0.0.1", "sslmode=require sslrootcert=root.crt"],
-        *["sslmode=require HOME=home", "sslmode=verify-full", "user=plain sslmode=require", "user=clear channel_binding=require"],
-    ],
-    "first": [
-        *["", "sslmode=require channel_binding=require", "sslmode=verify-full sslrootcert=root.crt"],
-        *["sslmode=verify-full HOME=home", "sslmode=verify-ca sslrootcert=other.crt", "sslmode=verify-ca sslrootcert=first.crt"],
-        *["user=localhost sslmode=require sslcert=first.crt sslkey=first.key", "user=localhost sslmode=require"],
-    ],
-    "modern": [
-        *[f"sslmode=verify-full sslrootcert=root.crt {host}" for host in ["", "host=127.0.0.1", "host=db.example hostaddr=127.0.0.1"]],
-        *["sslmode=verify-ca sslrootcert=root.crt", "sslmode=require ssl_min_protocol_version=TLSv1.3"],
-    ],
-    "chained": [f"sslmode=verify-full sslrootcert={file}.crt" for file in ["root", "middle", "both"]],
-    "client": ["sslmode=require", "sslmode=verify-ca sslrootcert=root.crt"],
-    "expired": ["sslmode=require", "sslmode=verify-ca sslrootcert=root.crt"],
+    None: """
+        default
+        sslmode=require
+        PGSSLMODE=verify-full
+        PGREQUIRESSL=1
+        PGSSLMODE=require sslmode=disable
+        channel_binding=require
+        PGCHANNELBINDING=require
+        PGSSLROOTCERT=system
+        PGGSSENCMODE=require
+        sslrootcert=system sslmode=disable
+        require_auth=md5
+        PGREQUIREAUTH=!scram-sha-256
+        PGSERVICE=absent
+        require_auth=scram-sha-256,md5
+        require_auth=!md5,!none
+        user=postgres require_auth=scram-sha-256
+        sslmode=wrong
+        require_auth=!wrong
+        connect_timeout=30 application_name=shop""",
+    "self": """
+        default
+        sslmode=require channel_binding=require
+        user=postgres channel_binding=require
+        user=plain
+        sslmode=verify-ca sslrootcert=self.crt
+        PGSSLMODE=verify-full PGSSLROOTCERT=self.crt
+        sslmode=verify-ca
+        sslmode=verify-full sslrootcert=self.crt host=127.0.0.1
+        sslmode=require sslrootcert=root.crt
+        sslmode=require HOME=home
+        sslmode=verify-full
+        user=plain sslmode=require
+        user=clear channel_binding=require""",
+    "first": """
+        default
+        sslmode=require channel_binding=require
+        sslmode=verify-full sslrootcert=root.crt
+        sslmode=verify-full HOME=home
+        sslmode=verify-ca sslrootcert=other.crt
+        sslmode=verify-ca sslrootcert=first.crt
+        user=localhost sslmode=require sslcert=first.crt sslkey=first.key
+        user=localhost sslmode=require""",
+    "modern": """
+        sslmode=verify-full sslrootcert=root.crt 
+        sslmode=verify-full sslrootcert=root.crt host=127.0.0.1
+        sslmode=verify-full sslrootcert=root.crt host=db.example hostaddr=127.0.0.1
+        sslmode=verify-ca sslrootcert=root.crt
+        sslmode=require ssl_min_protocol_version=TLSv1.3""",
+    "chained": """
+        sslmode=verify-full sslrootcert=root.crt
+        sslmode=verify-full sslrootcert=middle.crt
+        sslmode=verify-full sslrootcert=both.crt""",
+    "client": """
+        sslmode=require
+        sslmode=verify-ca sslrootcert=root.crt""",
+    "expired": """
+        sslmode=require
+        sslmode=verify-ca sslrootcert=root.crt""",
 }
-RULES = """local all all trust\nhost all postgres all trust\nhostnossl all plain all trust\nhost all clear all password
-hostssl all localhost all cert\nhost all app all scram-sha-256\n"""
+RULES = """
+    local all all trust
+    host all postgres all trust
+    hostnossl all plain all trust
+    host all clear all password
+    hostssl all localhost all cert
+    host all app all scram-sha-256
+"""
 
 
 def create_certificates(folder):
@@ -220,7 +271,8 @@ def create_certificates(folder):
         (folder / "extensions").write_text(extensions)
         signature = f"-key {name}.key" if signer == name else f"-CA {signer}.crt -CAkey {signer}.key"
         options = f"-days {-1 if name == 'expired' else 30} {'-extfile extensions' if extensions else ''}"
-        openssl(f"x509 -req -in request -out {name}.crt {signature} {options} {'-sha384' if name == 'self' else ''}")
+        digest = "-sha384" if name == "self" else "-sha256"
+        openssl(f"x509 -req -in request -out {name}.crt {signature} {options} {digest}")
     (folder / "both.crt").write_text((folder / "root.crt").read_text() + (folder / "middle.crt").read_text())
     (folder / "home/.postgresql").mkdir(parents=True)
     (folder / "home/.postgresql/root.crt").write_text((folder / "root.crt").read_text())
@@ -230,24 +282,40 @@ def test_connections_succeed_and_fail_as_with_psql(tmp_path):
     create_certificates(tmp_path)
     outcomes = {}
     with Postgres() as postgres:
-        roles = "".join(f"create role {name} login password 's3cret';" for name in ["app", "plain", "clear", "localhost"])
+        roles = "".join(
+            f"create role {name} login password 's3cret';" for name in ["app", "plain", "clear", "localhost"]
+        )
         postgres.execute(f"{roles} create table t (id int primary key); grant select on t to public")
         Path(postgres.folder, "pg_hba.conf").write_text(RULES)
         for certificate, cases in CONNECTIONS.items():
-            files = f"-c ssl_cert_file={tmp_path}/{certificate}.crt -c ssl_key_file={tmp_path}/{certificate}.key"
+            stem = tmp_path / str(certificate)
+            files = f"-c ssl_cert_file={stem}.crt -c ssl_key_file={stem}.key"
+            files += f" -c ssl_ca_file={tmp_path}/root.crt"
             version = "TLSv1.2" if certificate in ("first", "modern") else "TLSv1.3"
-            tls = f"-c ssl=on {files} -c ssl_ca_file={tmp_path}/root.crt -c ssl_max_protocol_version={version}"
+            tls = f"-c ssl=on {files} -c ssl_max_protocol_version={version}"
             postgres.crash()
             postgres.options = f"-F {tls}" if certificate else "-F"
             postgres.start()
-            for case in cases:
-                query = "&".join(word for word in case.split() if word[0].islower())
+            for case in cases.strip().splitlines():
+                words = [word for word in case.split() if word != "default"]
+                query = "&".join(word for word in words if word[0].islower())
                 url = f"postgres://app@localhost:{postgres.port}/postgres?{query}"
                 variables = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "PGPASSWORD": "s3cret"}
-                variables |= dict(word.split("=") for word in case.split() if word[0].isupper())
-                options = {"env": variables, "cwd": tmp_path, "input": "", "text": True, "capture_output": True, "timeout": TIMEOUT_S}
+                variables |= dict(word.split("=") for word in words if word[0].isupper())
+                options = {
+                    "env": variables,
+                    "cwd": tmp_path,
+                    "input": "",
+                    "text": True,
+                    "capture_output": True,
+                    "timeout": TIMEOUT_S,
+                }
                 theirs = subprocess.run(["psql", url, "-c", "select"], check=False, **options)
                 ours = subprocess.run([BINARY, "sync", "pages", url, "t"], check=False, **options)
-                outcomes[certificate, case] = (theirs.returncode == 0, ours.returncode == 0, theirs.stderr + ours.stderr)
+                outcomes[certificate, case] = (
+                    theirs.returncode == 0,
+                    ours.returncode == 0,
+                    theirs.stderr + ours.stderr,
+                )
     assert {case: outcome for case, outcome in outcomes.items() if outcome[0] != outcome[1]} == {}
     assert sum(outcome[0] for outcome in outcomes.values()) >= 20
