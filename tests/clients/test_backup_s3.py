@@ -258,7 +258,9 @@ def test_round_trip(repository, proxy, source, tmp_path, is_encrypted):
     # A second backup sends no data, and survives the deletion of the first one.
     proxy.reset()
     second = repository.create()
-    assert second["sent_bytes"] == 0 and proxy.data_objects("PUT") == proxy.data_objects("GET") == []
+    assert second["sent_bytes"] == 0 and proxy.data_objects("PUT") == []
+    ranges = [request.headers["range"] for request in proxy.forwarded if is_data_read(request)]
+    assert ranges and all(re.fullmatch(r"bytes=(\d+)-\1", text) for text in ranges), "it reads more than one byte of an object"
     assert repository.succeed(repository.command("delete", backup["id"]))["freed_bytes"] == 0
     assert repository.backup_ids() == [second["id"]]
     assert repository.succeed(repository.command("verify", "--deep"))["problems"] == []

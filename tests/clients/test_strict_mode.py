@@ -45,7 +45,7 @@ CASES = [
     (INDEXED, lambda key: where({"nested": {"key": "o", "filter": {"must_not": {"is_null": {"key": key}}}}}), "k", "n", "o.n"),
     (INDEXED, lambda key: query(prefetch={"query": [1, 0]}, query={"formula": {"sum": [TENANT, key]}}), "n", "y", "formula"),
     (INDEXED, lambda key: ("POST /facet", {"key": key}), "o[].k", "n", '"Integer"'),
-    ({"unindexed_filtering_update": False}, lambda test: where(test, path="delete"), TENANT, {"is_empty": {"key": "x"}}, '"x"'),
+    ({"unindexed_filtering_update": False}, lambda test: where(test, path="delete"), TENANT, {"is_empty": {"key": "y"}}, '"y"'),
     ({"filter_max_conditions": 2}, lambda n: where(TENANT, {"should": [TENANT] * n}, path="scroll"), 1, 2, "3 > 2"),
     ({"condition_max_size": 1}, lambda ids: where({"has_id": ids}, path="delete"), [7], [1, 7], "2 > 1"),
     ({"upsert_max_batchsize": 2}, lambda n: upsert(*range(n)), 2, 3, "upsert limit"),

@@ -357,7 +357,8 @@ pub(crate) async fn delete(
         let erased = erased.chain(removed.iter().copied());
         let selected: BTreeSet<_> = erased.flat_map(|other| snapshots::identities(&map, other)).collect();
         let snapshots = snapshots::containing(router, scope, |identity| selected.contains(identity)).await?;
-        if !response.holders.is_empty() || !snapshots.is_empty() {
+        // After an undo to a label, it and its collection hold each other's records, and one must go first.
+        if !response.holders.is_empty() && !is_hidden(name) || !snapshots.is_empty() {
             let reason = format!(
                 "the records would remain in `{}`: delete these first, or do not delete permanently; nothing has changed",
                 response.holders.iter().chain(&snapshots).take(20).join("`, `")
