@@ -74,13 +74,16 @@ async fn grpc_rejects_writes_with_unknown_fields() {
 fn undo_takes_back_exactly_an_import() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
-    let ok = |line: &str| {
+    let exit = |code, line: &str| {
         let mut command = command(crate::binary(), &line.split(' ').collect::<Vec<_>>());
         command.env("FLOTILLA_URL", server.url()).current_dir(dir.path());
         let finished = run(command).unwrap();
-        assert_eq!(finished.code, Some(0), "{line}: {finished:?}");
-        finished.stdout
+        assert_eq!(finished.code, Some(code), "{line}: {finished:?}");
+        finished
     };
+    let ok = |line: &str| exit(0, line).stdout;
+    let rows: String = (500..600).map(|n| format!("{{\"id\": {n}}}\n")).collect();
+    std::fs::write(dir.path().join("cut.jsonl"), rows + "{\"id\": 600, \"n\": \"text\"}\n").unwrap();
     for (file, keys) in [("first", 0..100), ("good", 100..150), ("wrong", 140..440)] {
         let rows: String = keys.map(|n| format!("{n},{n},{file}\n")).collect();
         std::fs::write(dir.path().join(format!("{file}.csv")), format!("id,n,file\n{rows}")).unwrap();
@@ -95,6 +98,9 @@ fn undo_takes_back_exactly_an_import() {
         let expected = ok(&format!("export --collection {name}"));
         ok(&format!("import --collection {name} --records wrong.csv --key id --batch 20"));
         assert!(ok(&format!("undo {name} --yes")).contains("0 added, 10 changed, 290 removed"));
+        let stopped = exit(1, &format!("import {name} --records cut.jsonl --key id --batch 10 --workers 1"));
+        assert!(stopped.stderr.contains(&format!("`flotilla undo {name}` takes back")), "{stopped:?}");
+        ok(&format!("undo {name} --yes"));
         assert_eq!(ok(&format!("export --collection {name}")), expected);
     }
 }

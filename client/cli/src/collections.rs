@@ -207,7 +207,7 @@ pub(crate) struct UpdateArgs {
     #[arg(long, value_name = "NAME", default_value = "default")]
     vector_name: String,
     /// Change the model of --vector-name. Searches use the former one until all records have the new vector
-    #[arg(long, value_name = "NAME", conflicts_with = "embed")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["embed", "model", "query_prefix", "passage_prefix", "replaces"])]
     change_model: Option<String>,
     /// Searches by text use this derived vector until the one of --embed is complete; '' for none [default:
     /// the one that they use now, if it has the same fields]

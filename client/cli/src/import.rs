@@ -346,9 +346,11 @@ impl ImportArgs {
         let started = Instant::now();
         let outcome = send::send_all(batches, Arc::clone(&sink), self.workers as usize).await;
         let written = sink.close()?;
-        outcome
-            .context(name)
-            .with_context(|| format!("stopped after {} acknowledged records", written.records))?;
+        outcome.context(name).with_context(|| {
+            let undo = self.target.command("undo", Some(self.collection.get()), "");
+            let advice = (written.records > 0).then(|| format!(", which `{undo}` takes back"));
+            format!("stopped after {} acknowledged records{}", written.records, advice.unwrap_or_default())
+        })?;
         written.print(without_vector(), started.elapsed().as_secs_f64())?;
         let ImportSummary { records, rejected, skipped, conflicts, .. } = written;
         ensure!(rejected == 0 || records + skipped + conflicts > 0, "all {rejected} rows were rejected");

@@ -56,7 +56,7 @@ pub struct PatchArgs {
     #[arg(long, value_name = "PATH=LIST", value_parser = assignment, conflicts_with = "filter")]
     remove: Vec<(String, Value)>,
     /// Change only records with this version
-    #[arg(long, value_name = "N", requires = "key")]
+    #[arg(long, value_name = "N", conflicts_with = "filter")]
     if_version: Option<u64>,
     /// Output format
     #[arg(long, value_enum, default_value = "json")]

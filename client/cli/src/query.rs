@@ -72,7 +72,7 @@ pub struct QueryArgs {
     #[command(flatten)]
     csv: CsvWriter,
     /// Print the number of matching records instead of the records
-    #[arg(long, conflicts_with = "order_by")]
+    #[arg(long, conflicts_with_all = ["order_by", "descending"])]
     count: bool,
     /// Show on standard error which partitions responded, and at which log index
     #[arg(long)]

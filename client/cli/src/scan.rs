@@ -41,7 +41,7 @@ pub struct ScanArgs {
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Only records with this key prefix
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with = "order_by")]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with_all = ["order_by", "descending"])]
     key_prefix: Option<String>,
     /// Page size, 1 to 10,000 [default: 100]
     #[arg(long, value_name = "N", conflicts_with = "all")]

@@ -114,7 +114,7 @@ pub struct SearchArgs {
     #[arg(long, value_name = "N")]
     passages: Option<u32>,
     /// Each hit is one passage, so a record can occur several times
-    #[arg(long, conflicts_with = "group_by")]
+    #[arg(long, conflicts_with_all = ["group_by", "group_size"])]
     passages_as_hits: bool,
     /// Also count all records that would be hits without the limit
     #[arg(long)]
@@ -175,7 +175,7 @@ struct SearchQueryArgs {
     #[arg(long, value_name = "FILE", requires = "row", conflicts_with_all = ["key", "positive"])]
     vector_file: Option<PathBuf>,
     /// Row of --vector-file, starting at 0
-    #[arg(long, value_name = "N", requires = "vector_file")]
+    #[arg(long, value_name = "N", requires = "vector_file", conflicts_with_all = ["vector", "key", "positive", "near_text"])]
     row: Option<u64>,
     /// Use the vector of the record with this key
     #[arg(long, value_name = "KEY", allow_hyphen_values = true, conflicts_with = "positive")]
@@ -185,7 +185,7 @@ struct SearchQueryArgs {
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     positive: Vec<String>,
     /// Find records dissimilar to this one; repeatable
-    #[arg(long, value_name = "KEY", allow_hyphen_values = true, requires = "positive")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true, requires = "positive", conflicts_with_all = ["vector_file", "key", "near_text"])]
     negative: Vec<String>,
     /// Full-text query. Combined with a vector, this is a hybrid search
     #[arg(long, value_name = "WORDS", allow_hyphen_values = true)]

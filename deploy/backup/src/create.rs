@@ -29,6 +29,8 @@ pub struct CreateOptions {
     pub sends_all: bool,
     /// See [`Manifest::is_requested`].
     pub is_requested: bool,
+    /// Whether a restored cluster may continue the backups of its original.
+    pub takes_over: bool,
 }
 
 impl CreateOptions {
@@ -79,7 +81,7 @@ pub(crate) async fn write_backup(
     options: &CreateOptions,
     progress: &TransferProgress,
 ) -> anyhow::Result<BackupSummary> {
-    let predecessors = admit(&cut.server, repository, &cut.cut.cluster).await?;
+    let predecessors = admit(&cut.server, repository, &cut.cut.cluster, options.takes_over).await?;
     let lock = Lock::take(repository, LockKind::Shared).await?;
     lock.hold(async {
         let mut manifest = Manifest {

@@ -1,9 +1,8 @@
 //! Keeps the backups of different clusters apart.
 //!
-//! A repository accepts a further cluster only if that one has restored one of its states. The backups of
-//! this
-//! *successor* record where those of its predecessors have ended, and continue them as one series. If a
-//! predecessor writes again, it still runs, and has a series of its own.
+//! A repository accepts a further cluster only if that one has restored one of its states, and the user lets
+//! it take over. The backups of this *successor* record where those of its predecessors have ended, and
+//! continue them as one series. If a predecessor writes again, it still runs, and has a series of its own.
 
 use std::collections::BTreeMap;
 
@@ -74,8 +73,8 @@ impl Timeline {
 /// Returns the refusal of a cluster that has no backups in the repository.
 pub(crate) fn foreign_repository(repository: &Repository) -> anyhow::Error {
     anyhow::anyhow!(
-        "{} contains the backups of another cluster. Use another path in --into or backup.to. To continue these backups \
-         with this cluster, restore all their collections, and then run `flotilla backup create` once",
+        "{} contains the backups of another cluster. Use another path in --into or backup.to. If this cluster replaces \
+         the other one, restore all their collections, and then run `flotilla backup create --take-over` once",
         repository.url()
     )
 }
@@ -83,11 +82,13 @@ pub(crate) fn foreign_repository(repository: &Repository) -> anyhow::Error {
 /// Returns the [predecessors](crate::Manifest::predecessors) for the next backup of `cluster`.
 ///
 /// # Errors
-/// If the repository belongs to other clusters, and this one has restored none of their states.
+/// If the repository belongs to other clusters, unless this one `takes_over` and has restored one of their
+/// states.
 pub(crate) async fn admit(
     server: &Connection,
     repository: &Repository,
     cluster: &str,
+    takes_over: bool,
 ) -> anyhow::Result<BTreeMap<String, u64>> {
     let Some(newest) = repository.backup_ids().await?.pop() else { return Ok(BTreeMap::new()) };
     // The usual case needs no other manifest.
@@ -101,6 +102,7 @@ pub(crate) async fn admit(
     if own.is_some() || timeline.backups.is_empty() {
         return Ok(own.map(|own| own.predecessors.clone()).unwrap_or_default());
     }
+    ensure!(takes_over, foreign_repository(repository));
     let map = server.short.describe_with_hidden().await?;
     let has_complete = timeline.backups.iter().any(|backup| !backup.is_partial);
     for (index, backup) in timeline.backups.iter().enumerate().rev() {

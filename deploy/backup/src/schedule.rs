@@ -190,8 +190,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Only a requested backup makes a cluster the successor of another one. A restored copy for tests often
-    /// has the settings of the original.
+    /// Fails for the backups of another cluster: a restored copy for tests often has the settings of the
+    /// original.
     async fn read_own_timeline(&self) -> anyhow::Result<Timeline> {
         let mut timeline = Timeline::read(&self.repository).await?;
         if let Some(cluster) = cluster_of(&self.server, &timeline).await? {

@@ -56,6 +56,10 @@ of all collections contains the others and the last stored state of this one, an
         /// Also send the data that the repository has. This replaces damaged objects
         #[arg(long)]
         resend: bool,
+        /// Continue the backups of the server that this restored one replaces. Restores then return the data
+        /// of this server
+        #[arg(long)]
+        take_over: bool,
         #[command(flatten)]
         repository: RepositoryArgs,
     },
@@ -195,12 +199,16 @@ impl BackupArgs {
 impl BackupAction {
     async fn run(self) -> anyhow::Result<()> {
         match self {
-            BackupAction::Create { destination, collection, resend, repository: args } => {
+            BackupAction::Create { destination, collection, resend, take_over, repository: args } => {
                 let location = destination.location()?;
                 let server = destination.connect(args.timeout).await?;
                 let repository = args.open("--into", location, true).await?;
-                let options =
-                    CreateOptions { collections: collection.names(), sends_all: resend, is_requested: true };
+                let options = CreateOptions {
+                    collections: collection.names(),
+                    sends_all: resend,
+                    is_requested: true,
+                    takes_over: take_over,
+                };
                 let backup = with_progress("backup", async |progress| {
                     flotilla_backup::create(&server, &repository, &options, progress).await
                 })

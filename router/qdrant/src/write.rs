@@ -148,8 +148,14 @@ impl PointWrite {
         });
         let mut backend = backend.clone();
         backend.undo_step = if is_step { backend.api.new_undo_step() } else { 0 };
-        for write in writes {
-            write.apply(&backend, collection).await?;
+        for (index, write) in writes.into_iter().enumerate() {
+            write.apply(&backend, collection).await.map_err(|mut failure| {
+                if index > 0 {
+                    failure.text +=
+                        &format!(" (in operations[{index}]; the earlier operations have been applied)");
+                }
+                failure
+            })?;
         }
         Ok(())
     }

@@ -9,7 +9,8 @@ use flotilla_model::Violation;
 use flotilla_model::action::{Change, PatchBatch};
 use flotilla_model::filter::Filter;
 use flotilla_model::json_path::JsonPath;
-use flotilla_model::record::{Payload, visit_values};
+use flotilla_model::payload_change::PayloadChange;
+use flotilla_model::record::{Payload, Value, visit_values};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use tonic::{Code, Status};
@@ -46,11 +47,11 @@ impl FilterWrite<'_> {
             fields.insert(path.to_owned());
             false
         });
-        self.remove_changed(&mut fields);
         let mut unknown: UnknownFields = fields.into_iter().map(|field| (field, None)).collect();
         for name in names {
             unknown = self.unknown_in(router, name, unknown, deadline).await?;
         }
+        self.remove_changed(&mut unknown);
         let Some((field, similar)) = unknown.first_key_value() else { return Ok(()) };
         self.exclude_absent(&mut certain, false, &mut |path| unknown.contains_key(path));
         let doubtful = Arc::new(Filter::All(vec![self.filter.clone(), Filter::Not(Box::new(certain))]));
@@ -64,7 +65,7 @@ impl FilterWrite<'_> {
             let hint = similar.as_ref().map(|name| format!(" (did you mean `{name}`?)")).unwrap_or_default();
             let reason = format!(
                 "matches records only because it negates the unknown field `{field}`{hint}, which no record has: \
-                 correct the name, remove the condition, or declare the field; no record has changed"
+                 correct the name, remove the condition, or declare the field; this filter has changed no record"
             );
             return Err(invalid(Violation::new("filter", reason)));
         }
@@ -107,19 +108,25 @@ impl FilterWrite<'_> {
         }
     }
 
-    /// A patch can introduce a field, and exclude the records that already have it.
-    fn remove_changed(&self, fields: &mut BTreeSet<String>) {
+    /// A patch can introduce a field, and exclude the records that already have it. This does not apply to a
+    /// patch that removes data.
+    fn remove_changed(&self, fields: &mut UnknownFields) {
         let mut payload = Payload::new();
         match self.change {
-            Some(Change::PatchMatching(edit)) => {
+            Some(Change::PatchMatching(edit)) if edit.unset.iter().all(|path| fields.contains_key(path)) => {
                 // The first attempt of this request can have removed the field from all records.
-                fields.retain(|field| !edit.unset.contains(field));
+                fields.retain(|field, _| !edit.unset.contains(field));
                 _ = edit.apply(&mut payload);
             }
-            Some(Change::Patch(PatchBatch { change: Some(change), .. })) => _ = change.apply(&mut payload),
+            Some(Change::Patch(PatchBatch {
+                change: Some(change @ PayloadChange::Merge { entries, .. }),
+                ..
+            })) if !entries.values().any(|value| matches!(value, Value::Null)) => {
+                _ = change.apply(&mut payload)
+            }
             _ => return,
         }
-        fields.retain(|field| {
+        fields.retain(|field, _| {
             !visit_values(&payload, &Vec::from_iter(field.split('.').map(str::to_owned)), &mut |_| true)
         });
     }

@@ -28,7 +28,9 @@ async fn only_a_restored_server_continues_the_backups_of_another() {
     let (second, client) = start(dir.path(), "second", "").await;
     repository.run(&second.url(), "restore --collection docs --partitions 2");
     for server in [&stranger, &second] {
-        for line in ["backup create", "backup create --collection docs"] {
+        for line in
+            ["backup create", "backup create --take-over", "backup create --take-over --collection docs"]
+        {
             repository.fail(&server.url(), line, "contains the backups of another cluster");
         }
     }
@@ -36,7 +38,9 @@ async fn only_a_restored_server_continues_the_backups_of_another() {
 
     repository.run(&second.url(), "restore --collection more");
     client.upsert("docs", vec![record(3)]).await.unwrap();
-    let continued = repository.run(&second.url(), "backup create");
+    repository.fail(&second.url(), "backup create", "--take-over");
+    assert_eq!(objects(), before);
+    let continued = repository.run(&second.url(), "backup create --take-over");
     repository.run(&second.url(), "backup create");
     assert_eq!(
         repository.run("", "backup prune --keep-last 1")["deleted"],
@@ -74,7 +78,7 @@ async fn schedule_continues_after_the_restore_of_a_marker() {
 
     let (second, client) = start(dir.path(), "second", &continuous(&repository)).await;
     repository.run(&second.url(), "restore");
-    repository.run(&second.url(), "backup create");
+    repository.run(&second.url(), "backup create --take-over");
     client.upsert("docs", vec![record(2)]).await.unwrap();
     repository.wait_for_marker().await;
     assert_eq!(restored_records(&repository, &second, "--as copy"), 2);

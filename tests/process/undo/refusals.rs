@@ -142,13 +142,23 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
         );
         refuse("collections/undo", json!({"name": "docs", "to": moment, "filter": filter}));
     }
+    for filter in ["txet != 'a'", "txet != 'a' and n != 1"] {
+        let matching = json!({"filter": filter, "set": {"txet": "b"}, "unset": ["n"]});
+        refuse("records/patch", json!({"collection": "docs", "matching": matching}));
+    }
     let negated = json!({"must_not": [{"key": "txet", "match": {"value": "a"}}]});
     let empty = json!({"must": [{"is_empty": {"key": "txet"}}]});
     let few = json!({"must": [{"key": "txet", "values_count": {"lt": 2}}]});
     for filter in [&negated, &empty, &few] {
-        for route in ["delete", "payload", "payload/clear", "vectors/delete"] {
-            let body = json!({"filter": filter, "payload": {"a": 1}, "vector": ["v"]});
-            refuse(&format!("POST /collections/docs/points/{route}"), body);
+        for (method, route, body) in [
+            ("POST", "delete", json!({"filter": filter})),
+            ("POST", "payload", json!({"filter": filter, "payload": {"a": 1}})),
+            ("POST", "payload", json!({"filter": filter, "payload": {"txet": "b", "n": null}})),
+            ("PUT", "payload", json!({"filter": filter, "payload": {"txet": "b"}})),
+            ("POST", "payload/clear", json!({"filter": filter})),
+            ("POST", "vectors/delete", json!({"filter": filter, "vector": ["v"]})),
+        ] {
+            refuse(&format!("{method} /collections/docs/points/{route}"), body);
         }
     }
     assert_eq!(database.dump("docs"), before);
@@ -169,4 +179,40 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
     database
         .call("POST /collections/docs/points/payload", json!({"filter": negated, "payload": {"txet": "a"}}));
     assert_eq!(delete("txet = 'a'"), 5);
+}
+
+#[test]
+fn qdrant_write_fails_instead_of_ignoring_a_condition() {
+    let database = with_records(1);
+    let before = database.dump("docs");
+    for (route, mut body) in [
+        ("delete", json!({})),
+        ("payload", json!({"payload": {"a": 1}})),
+        ("payload/delete", json!({"keys": ["n"]})),
+        ("payload/clear", json!({})),
+        ("vectors/delete", json!({"vector": ["v"]})),
+    ] {
+        body["points"] = json!([1]);
+        for (member, reason) in
+            [("filter", "both `points` and `filter`"), ("fliter", "unknown field `fliter`")]
+        {
+            let mut body = body.clone();
+            body[member] = json!({"must": [{"has_id": [2]}]});
+            database.refusal(ADMIN, &format!("POST /collections/docs/points/{route}"), body, reason);
+        }
+    }
+    let batch = |second, reason| {
+        let first = json!({"delete": {"points": [1], "filter": null}});
+        let body = json!({"operations": [first, {"delete": second}]});
+        database.refusal(ADMIN, "POST /collections/docs/points/batch", body, reason);
+    };
+    batch(json!({"points": [2], "if_version": 9}), "unknown field `if_version`");
+    assert_eq!(database.dump("docs"), before);
+
+    let negated = json!({"filter": {"must_not": [{"key": "txet", "match": {"value": "a"}}]}});
+    batch(
+        negated,
+        "this filter has changed no record (in operations[1]; the earlier operations have been applied)",
+    );
+    assert_eq!(database.call("records/count", json!({"collection": "docs"}))["count"], 9);
 }

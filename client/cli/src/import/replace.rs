@@ -18,21 +18,22 @@ use crate::{filter_arg, record_selector};
 
 /// Maximum number of batches to read ahead.
 const BATCHES_AHEAD: usize = 2;
+/// The options of an import that a replacement does not support.
+const EXCLUDED: [&str; 4] = ["mode", "ttl", "rejects", "resume"];
 
 /// Options of a replacement.
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
     /// Atomically replace all records that match this filter with the records of the file. Each new record
     /// must match the filter
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse, allow_hyphen_values = true,
-          conflicts_with_all = ["mode", "ttl", "rejects", "resume"])]
+    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse, allow_hyphen_values = true, conflicts_with_all = EXCLUDED)]
     pub replace: Option<Filter>,
     /// With --replace: accept a filter on fields that neither the schema nor any record has
-    #[arg(long, requires = "replace")]
+    #[arg(long, requires = "replace", conflicts_with_all = EXCLUDED)]
     allow_unknown_fields: bool,
     /// With --replace: confirm that the file is complete, although it is empty or has less than half as many
     /// records as match the filter
-    #[arg(long, requires = "replace")]
+    #[arg(long, requires = "replace", conflicts_with_all = EXCLUDED)]
     yes: bool,
 }
 

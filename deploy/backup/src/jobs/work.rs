@@ -60,7 +60,7 @@ impl JobWork {
             return Err(ApiError::NotFound("collection", name.clone()).into());
         }
         if let Some(cluster) = cluster_of(server, &Timeline::read(repository).await?).await? {
-            admit(server, repository, &cluster).await?;
+            admit(server, repository, &cluster, options.takes_over).await?;
         }
         Ok(())
     }

@@ -184,6 +184,31 @@ fn collection_is_an_argument_or_an_option() {
     }
 }
 
+/// Clap ignores `requires` if the required option conflicts with a present one.
+#[test]
+fn option_without_an_effect_is_rejected() {
+    for (line, options) in [
+        ("patch c --filter n<3 --set n=7", &["--if-version 9"][..]),
+        ("search c --vector [1]", &["--row 1"]),
+        ("search c --key 1", &["--row 1", "--negative 2"]),
+        ("search c --near-text a", &["--row 1", "--negative 2"]),
+        ("search c --text a --passages-as-hits", &["--group-size 2"]),
+        ("query c --count", &["--descending"]),
+        ("scan c --key-prefix a", &["--descending"]),
+        ("import c --records a.csv --mode insert", &["--yes", "--allow-unknown-fields"]),
+        (
+            "collections update c --change-model m",
+            &["--model n", "--query-prefix a", "--passage-prefix a", "--replaces v"],
+        ),
+    ] {
+        parse(&format!("flotilla {line}"));
+        for option in options {
+            let error = Cli::try_parse_from(words(&format!("flotilla {line} {option}"))).expect_err(option);
+            assert_eq!(error.kind(), clap::error::ErrorKind::ArgumentConflict, "{line} {option}");
+        }
+    }
+}
+
 #[test]
 fn usage_lists_the_arguments_in_their_order() {
     let mut root = Cli::command();

@@ -1,4 +1,5 @@
-//! Changes of points in JSON, alone or in a list of operations.
+//! Changes of points in JSON, alone or in a list of operations. An unknown member is an error, because it
+//! could be a misspelled condition.
 
 use flotilla_meter as meter;
 use flotilla_model::parse_memory::with_temporary_copies;
@@ -26,6 +27,7 @@ use crate::write::{PointDocument, PointWrite, Target};
 
 /// The points to change: a list of ids, or a filter.
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct PointSelector {
     points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
@@ -34,6 +36,7 @@ pub(super) struct PointSelector {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct SetPayloadJson {
     #[serde(deserialize_with = "changed_payload")]
     payload: PayloadJson,
@@ -46,6 +49,7 @@ pub(super) struct SetPayloadJson {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct DeletePayloadJson {
     keys: Vec<JsonPath>,
     points: Option<Vec<PointId>>,
@@ -55,6 +59,7 @@ pub(super) struct DeletePayloadJson {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct DeleteVectorsJson {
     /// Names of vectors.
     #[serde(alias = "vectors")]
@@ -66,6 +71,7 @@ pub(super) struct DeleteVectorsJson {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct UpdateVectorsJson {
     points: Vec<PointVectors>,
     update_filter: Option<FilterJson>,
@@ -91,8 +97,11 @@ fn target(
     collection: &TargetCollection,
 ) -> Result<Target, Failure> {
     match (points, filter) {
-        (Some(ids), _) if ids.is_empty() => Err(Failure::empty_update()),
-        (Some(ids), _) => Ok(Target::Ids(ids)),
+        (Some(_), Some(_)) => Err(Failure::bad_input(
+            "the request has both `points` and `filter`: put the ids into the filter, as `has_id`",
+        )),
+        (Some(ids), None) if ids.is_empty() => Err(Failure::empty_update()),
+        (Some(ids), None) => Ok(Target::Ids(ids)),
         (None, Some(filter)) => {
             collection.strict_mode.check_write(collection, &filter)?;
             Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()).into())))
