@@ -94,7 +94,7 @@ def test_all_inputs_use_small_batches(db, notes, monkeypatch):
 
 def test_slow_model_receives_one_batch_at_a_time(db, notes, endpoint, monkeypatch):
     impatient = db.with_options(timeout=0.5)[notes.name]
-    impatient._inner._cached_spec = notes.info().spec
+    impatient._inner._schema.spec = notes.info().spec
     monkeypatch.setattr(endpoint, "fault", "slow")
     with pytest.raises(flotilla_db.UnavailableError) as raised:
         impatient.upsert({"key": range(100), "text": "word"})

@@ -50,6 +50,7 @@ from ._results import Hits, Records, aggregations_from_json, default_vector_name
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
 from ._schema import derived_models, fields_to_json, has_embedding, spec_from_json, vector_params
+from ._schema_cache import SchemaCache
 from ._values import Key, Vector, keys_to_json, present, reject_mask, show, vector_to_json
 from ._writes import patch_message, replace_input, write_input
 from .agg import Aggregations
@@ -76,7 +77,7 @@ class AsyncCollection:
         self.name = name
         """The name of the collection, or an alias."""
         self._caller = caller
-        self._cached_spec = spec
+        self._schema = SchemaCache(caller, name, spec)
 
     def __repr__(self) -> str:
         return f"AsyncCollection({self.name!r})"
@@ -85,7 +86,7 @@ class AsyncCollection:
         return present(collection=self.name, **fields)
 
     async def _spec(self) -> CollectionSpec:
-        return self._cached_spec or (await self.info()).spec
+        return self._schema.spec or (await self.info()).spec
 
     async def _spec_for_new_records(self) -> CollectionSpec:
         with contextlib.suppress(NotFoundError):
@@ -97,8 +98,8 @@ class AsyncCollection:
     async def info(self) -> CollectionInfo:
         """Returns the schema, the size and the progress of the indexes."""
         response = await self._caller.call("collections/get", {"name": self.name})
-        self._cached_spec = spec_from_json(response["collection"])
-        fields = {**response["status"], **response["collection"], "spec": self._cached_spec}
+        self._schema.spec = spec_from_json(response["collection"])
+        fields = {**response["status"], **response["collection"], "spec": self._schema.spec}
         return msgspec.convert(fields, CollectionInfo)
 
     async def alter(
@@ -143,8 +144,8 @@ class AsyncCollection:
         )
         caller = self._caller.with_long_timeout() if has_embedding(added) else self._caller
         response = await caller.call("collections/update", request)
-        self._cached_spec = spec_from_json(response["collection"])
-        return self._cached_spec
+        self._schema.spec = spec_from_json(response["collection"])
+        return self._schema.spec
 
     async def wait_for_embeddings(
         self, *, timeout: float | None = None, progress: bool | None = None
@@ -154,7 +155,7 @@ class AsyncCollection:
         The server retries after a failure of a model, so such a failure is only a `FlotillaWarning`.
         Raises `UnavailableError` after `timeout` seconds; the server continues its work.
         """
-        self._cached_spec = await wait_for_fill(self._caller, self.name, timeout, progress)
+        self._schema.spec = await wait_for_fill(self._caller, self.name, timeout, progress)
 
     async def change_model(
         self,
@@ -336,7 +337,7 @@ class AsyncCollection:
 
         `fields` selects dotted paths of the payload; an empty list omits the payload.
         """
-        records: Records[Record] = Records()
+        records = records_from_json([], None, self._schema)
         for batch in key_batches(keys_to_json(keys)):
             request = self._request(keys=batch.encoded, **_selection(fields, with_vectors))
             response = await self._caller.call("records/get", request, has_binary_vectors=with_vectors)
@@ -364,7 +365,7 @@ class AsyncCollection:
         """
         request = self._request(filter=filter, key_prefix=key_prefix, from_key=from_key)
         request |= order_to_json(order_by, descending, order_from) | _selection(fields, with_vectors)
-        return AsyncScan(self._caller, request, limit, page_size)
+        return AsyncScan(self._caller, self._schema, request, limit, page_size)
 
     async def count(self, filter: FilterLike | None = None) -> int:
         """Returns the exact number of records that match."""
@@ -382,7 +383,7 @@ class AsyncCollection:
 
     async def _query_vector(self, vector: Any, name: str | None) -> Message:
         if isinstance(vector, str):
-            is_doubtful = self._cached_spec and not has_embedding(self._cached_spec.vectors)
+            is_doubtful = self._schema.spec and not has_embedding(self._schema.spec.vectors)
             if is_doubtful and not has_embedding((await self.info()).spec.vectors):
                 raise invalid("vector", "a text requires a vector with an Embedding; pass words as text=")
         elif getattr(vector, "ndim", 1) == 2:
@@ -478,9 +479,8 @@ class AsyncCollection:
             explain=explain,
         )
         request |= _selection(fields, with_vectors)
-        return Hits(
-            await self._caller.call("search/search", request, has_binary_vectors=with_vectors), fields
-        )
+        response = await self._caller.call("search/search", request, has_binary_vectors=with_vectors)
+        return Hits(response, fields, self._schema)
 
     async def search_batch(
         self,
@@ -522,7 +522,7 @@ class AsyncCollection:
             except FlotillaError as error:
                 locate_row(error, start)
                 raise
-            results.extend(Hits(each, fields) for each in response["responses"])
+            results.extend(Hits(each, fields, self._schema) for each in response["responses"])
         return results
 
     async def query(
@@ -555,7 +555,8 @@ class AsyncCollection:
             explain=explain,
             **_selection(fields, with_vectors),
         )
-        return Hits(await self._caller.call("search/query", request, has_binary_vectors=with_vectors), fields)
+        response = await self._caller.call("search/query", request, has_binary_vectors=with_vectors)
+        return Hits(response, fields, self._schema)
 
 
 class Collection:

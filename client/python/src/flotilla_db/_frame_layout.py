@@ -13,7 +13,16 @@ from typing import Any
 
 import msgspec
 
-from ._columns import drop_nulls, kinds_of, map_column, validity
+from ._columns import (
+    drop_nulls,
+    flatten,
+    kinds_of,
+    map_column,
+    restore_nulls,
+    set_column,
+    transpose,
+    validity,
+)
 from ._errors import invalid
 from ._typed_columns import datetime_texts
 
@@ -30,6 +39,7 @@ NULL = msgspec.Raw(b"null")
 """A stored null, in a column in which `None` is a missing field."""
 
 _ENCODER = msgspec.json.Encoder(order="sorted")
+_EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 _DATETIME = re.compile(
     r"(\d{4})(?:[-/](\d\d)(?:[-/](\d\d)(?:.(\d\d):(\d\d)(?::(\d\d)(?:\.(\d+))?)?"
     r" ?(?:[Zz]|UTC|([+-])(\d\d):?(\d\d)?)?)?)?)?"
@@ -89,13 +99,33 @@ def _restore_cell(cell: Any, original: Any) -> Any:
         return {name: _restore_cell(item, original.get(name)) for name, item in members}
     if kinds == (list, list):
         return [_restore_element(item, position, original) for position, item in enumerate(cell)]
-    if cell.__class__ is str and cell.endswith("Z") and cell == _timestamp_text(original):
-        return original
+    if cell.__class__ is str and cell.endswith("Z") and (time := _timestamp(original)):
+        return original if [cell] == datetime_texts([time]) else cell
     return original if cell == original and cell.__class__ is not bool else cell
 
 
-def _timestamp_text(value: object) -> str | None:
-    """Returns the text that a write stores for the timestamp of this value of a `datetime` field."""
+def timestamps(values: list[Any], path: str, datetime_fields: list[str]) -> list[Any]:
+    """Converts the values of `datetime` fields at and below `path`, where all of them are datetimes."""
+    if not any(f"{field}.".startswith(f"{path}.") for field in datetime_fields):
+        return values
+    present = drop_nulls(values)
+    kinds = kinds_of(present)
+    if kinds == {list}:
+        items = iter(timestamps(flatten(present), path, datetime_fields))
+        return restore_nulls([list(itertools.islice(items, len(each))) for each in present], values)
+    if kinds == {dict}:
+        maps = [dict(each) for each in present]
+        for name, members in transpose(maps).items():
+            converted = timestamps(members, f"{path}.{name}", datetime_fields)
+            set_column(maps, name, itertools.compress(converted, [name in each for each in maps]))
+        return restore_nulls(maps, values)
+    if path in datetime_fields and kinds <= {str, int} and all(times := list(map(_timestamp, present))):
+        return restore_nulls(times, values)
+    return values
+
+
+def _timestamp(value: object) -> datetime.datetime | None:
+    """Returns the time that this value has in a `datetime` field."""
     match = _DATETIME.fullmatch(re.sub(r"^(\d\d)\.(\d\d)\.(\d{4})", r"\3-\2-\1", str(value)))
     try:
         if match:
@@ -104,9 +134,11 @@ def _timestamp_text(value: object) -> str | None:
             # A leap second is the last microsecond of its minute.
             micros = min(int(second + fraction[:6].ljust(6, "0")), 59_999_999)
             offset = int(sign + hours) * 60 + int(sign + minutes)
-            return datetime_texts([time + datetime.timedelta(microseconds=micros, minutes=-offset)])[0]
+            return time.replace(tzinfo=_EPOCH.tzinfo) + datetime.timedelta(
+                microseconds=micros, minutes=-offset
+            )
         if type(value) is int:
-            return datetime_texts([datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value)])[0]
+            return _EPOCH + datetime.timedelta(milliseconds=value)
     except (OverflowError, ValueError):
         pass
     return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import datetime
 import html
 import importlib.util
 import itertools
@@ -30,11 +31,13 @@ from ._frame_layout import (
     json_texts,
     originals,
     restore,
+    timestamps,
 )
 from ._models import Bucket, Cardinality, Hit, Percentiles, Record, Stats
 from ._schema import NEXT_SUFFIX
+from ._schema_cache import SchemaCache
 from ._typed_columns import plain_list
-from ._values import PassageVectors, vectors_from_json
+from ._values import PassageVectors, to_json, vectors_from_json
 
 if TYPE_CHECKING:
     import pandas
@@ -43,7 +46,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Record)
-_Converter = Callable[[str, list[Any]], Any]
+# Takes the name of a column, its values, and the same with timestamps if it has any.
+_Converter = Callable[[str, list[Any], list[Any] | None], Any]
 
 _ROWS_SHOWN_MAX = 20
 _CELL_CHARACTERS_MAX = 60
@@ -85,8 +89,11 @@ def _is_unsigned(values: list[Any]) -> bool:
     return kinds_of(values) == {int} and max(drop_nulls(values)) >= 2**63
 
 
-def _pandas_column(name: str, values: list[Any]) -> Any:
+def _pandas_column(name: str, values: list[Any], times: list[Any] | None) -> Any:
     pandas = optional_module("pandas")
+    if times:
+        is_flat = kinds_of(times) == {datetime.datetime}
+        return pandas.Series(times, dtype="datetime64[us, UTC]" if is_flat else object)
     kinds = kinds_of(values)
     if kinds == {int} and None in values:
         return pandas.Series(values, dtype=object if _is_unsigned(values) else "Int64")
@@ -94,7 +101,7 @@ def _pandas_column(name: str, values: list[Any]) -> Any:
     return pandas.Series(values, dtype=object if is_rounded else None)
 
 
-def _arrow_column(name: str, values: list[Any]) -> Any:
+def _arrow_column(name: str, values: list[Any], times: list[Any] | None) -> Any:
     pyarrow = optional_module("pyarrow")
     if (matrix := _join_vectors(values)) is not None:
         return pyarrow.FixedSizeListArray.from_arrays(matrix.ravel(), matrix.shape[1])
@@ -104,6 +111,10 @@ def _arrow_column(name: str, values: list[Any]) -> Any:
         values = map_column(_as_passage_vectors, values)
     builtins = msgspec.to_builtins(values, enc_hook=operator.methodcaller("tolist"))
     with contextlib.suppress(TypeError, ValueError, OverflowError):
+        if times:
+            column = pyarrow.array(times)
+            if _are_restorable(msgspec.to_builtins(column.to_pylist()), msgspec.to_builtins(times)):
+                return column
         column = pyarrow.array(builtins, type=pyarrow.uint64() if _is_unsigned(values) else None)
         # Arrow converts some values instead of rejecting them, such as a text among lists.
         if _has_one_type(values) or _are_restorable(column.to_pylist(), builtins):
@@ -158,13 +169,13 @@ def _contains_passage(value: object, hit: Hit) -> bool:
 
 
 class Table(list[T], abc.ABC):
-    """A list that displays as a table, and converts to data frames. Datetimes stay text."""
+    """A list that displays as a table, and converts to data frames."""
 
     @abc.abstractmethod
     def _columns(self, rows: list[T]) -> Columns: ...
 
     def _frame_columns(self, convert: _Converter) -> dict[str, Any]:
-        return {name: convert(name, values) for name, values in self._columns(self).items()}
+        return {name: convert(name, values, None) for name, values in self._columns(self).items()}
 
     def to_pandas(self) -> pandas.DataFrame:
         """Integer columns with missing values get a nullable type, so that no value is rounded."""
@@ -212,6 +223,7 @@ class Table(list[T], abc.ABC):
 class Records(Table[R]):
     """Records with the columns `key`, the vectors, and the payload fields. `upsert` accepts their frames.
 
+    In frames, `datetime` fields have timestamps in UTC.
     The vector `default` is the column `vector`. The names of all other columns start with `$`:
 
     - `$score`, `$highlights` and `$passages` for hits.
@@ -219,6 +231,8 @@ class Records(Table[R]):
     - `$payload.key` for a field with a reserved name, and `$vectors.NAME` for a vector named like a field.
     - `$original.NAME` with the JSON of values that their column changes, such as null or 5 among floats.
     """
+
+    _schema: SchemaCache | None = None
 
     def _score_columns(self, rows: list[R]) -> Columns:
         return {}
@@ -239,14 +253,32 @@ class Records(Table[R]):
             columns[VECTOR_PREFIX + name if is_ambiguous else name] = values
         return columns | {field_column(name): values for name, values in fields.items()}
 
+    def _timestamps(self, fields: Columns) -> Columns:
+        """Returns the columns that contain values of `datetime` fields."""
+        paths = self._schema.datetime_fields() if self._schema and fields else []
+        if paths is None and re.search(rb'"\d{4}-\d\d-\d\d', msgspec.json.encode(fields)):
+            warn("datetimes stay text, because the schema is unavailable; convert before the server stops")
+        converted = {name: timestamps(values, name, paths or []) for name, values in fields.items()}
+        return {field_column(name): values for name, values in converted.items() if values != fields[name]}
+
     def _frame_columns(self, convert: _Converter) -> dict[str, Any]:
-        columns = super()._frame_columns(convert)
         payloads = attribute(self, "payload")
+        fields = transpose(payloads)
+        times = self._timestamps(fields)
+        columns = {
+            name: convert(name, values, times.get(name)) for name, values in self._columns(self).items()
+        }
         added = {EXPIRY: attribute(self, "expires_at_ms"), FIELDS: attribute(self, "fields")}
-        for name, values in transpose(payloads).items():
-            cells = values if _has_one_type(values) else plain_list(columns[field_column(name)])
+        for name, values in fields.items():
+            column = field_column(name)
+            if column in times:
+                cells = to_json(plain_list(columns[column]), name)
+            else:
+                cells = values if _has_one_type(values) else plain_list(columns[column])
             added[ORIGINAL_PREFIX + name] = originals(payloads, name, values, cells)
-        return columns | {name: convert(name, values) for name, values in added.items() if kinds_of(values)}
+        return columns | {
+            name: convert(name, values, None) for name, values in added.items() if kinds_of(values)
+        }
 
     def to_numpy(self, vector_name: str | None = None) -> NDArray[numpy.float32]:
         """Returns a dense vector of all records, in the shape (rows, dims). Default: the only vector.
@@ -268,13 +300,19 @@ class Records(Table[R]):
 class Hits(Records[Hit]):
     """The hits of a search, best first. With `group_by`, the hits of all groups, one group after another."""
 
-    def __init__(self, response: Mapping[str, Any], fields: Sequence[str] | None = None) -> None:
+    def __init__(
+        self,
+        response: Mapping[str, Any],
+        fields: Sequence[str] | None = None,
+        schema: SchemaCache | None = None,
+    ) -> None:
+        self._schema = schema
         records = map(operator.itemgetter("record"), response["hits"])
         flat: list[Any] = list(map(cast(Any, operator).or_, response["hits"], records))
         # A score that is not finite arrives as text, which the strict mode rejects.
         super().__init__(_finish(msgspec.convert(flat, list[Hit], strict=False), fields))
         self.groups: list[tuple[Any, Hits]] = [
-            (group["value"], Hits(group, fields)) for group in response.get("groups", ())
+            (group["value"], Hits(group, fields, schema)) for group in response.get("groups", ())
         ]
         """With `group_by`: the value and the hits of each group."""
         for _, hits in self.groups:
@@ -353,8 +391,12 @@ def _finish(records: list[R], fields: Sequence[str] | None) -> list[R]:
     return records
 
 
-def records_from_json(records: Iterable[Mapping[str, Any]], fields: Sequence[str] | None) -> Records[Record]:
-    return Records(_finish(msgspec.convert(records, list[Record]), fields))
+def records_from_json(
+    records: Iterable[Mapping[str, Any]], fields: Sequence[str] | None, schema: SchemaCache | None = None
+) -> Records[Record]:
+    result = Records(_finish(msgspec.convert(records, list[Record]), fields))
+    result._schema = schema  # pyright: ignore[reportPrivateUsage]
+    return result
 
 
 def _aggregation_from_json(result: Mapping[str, Any]) -> Any:

@@ -17,6 +17,7 @@ from ._errors import InvalidArgumentError, error_with_code, invalid
 from ._models import Record
 from ._results import Records, has_pyarrow, optional_module, records_from_json, warn_of_json
 from ._runtime import blocking, iterate
+from ._schema_cache import SchemaCache
 from ._values import present
 
 if TYPE_CHECKING:
@@ -45,12 +46,15 @@ def order_to_json(
 class AsyncScan:
     """`Scan` for asyncio, with `async for`."""
 
-    def __init__(self, caller: Caller, request: Message, limit: int | None, page_size: int) -> None:
+    def __init__(
+        self, caller: Caller, schema: SchemaCache, request: Message, limit: int | None, page_size: int
+    ) -> None:
         if limit is not None and limit < 0:
             raise invalid("limit", f"must be at least 0, got {limit}")
         if not 1 <= page_size <= 10_000:
             raise invalid("page_size", f"must be 1 to 10000, got {page_size}")
         self._caller = caller
+        self._schema = schema
         self._request = request
         self._limit = limit
         self._page_size = page_size
@@ -66,7 +70,7 @@ class AsyncScan:
                 raise error_with_code("aborted", _STATE_CHANGED)
             remaining -= len(response["records"])
             if response["records"]:
-                yield records_from_json(response["records"], self._request.get("fields"))
+                yield records_from_json(response["records"], self._request.get("fields"), self._schema)
             if not (token := response["next"]):
                 return
 
@@ -77,7 +81,7 @@ class AsyncScan:
 
     async def to_list(self) -> Records[Record]:
         """Reads all pages into memory."""
-        records: Records[Record] = Records()
+        records = records_from_json([], None, self._schema)
         async for page in self.pages():
             records.extend(page)
         return records
@@ -135,7 +139,7 @@ class AsyncScan:
     async def to_numpy(self, vector_name: str | None = None) -> NDArray[numpy.float32]:
         """Reads the vectors of all records. See `Records.to_numpy`."""
         request = {**self._request, "with_payload": False, "fields": None}
-        vectors = AsyncScan(self._caller, present(**request), self._limit, self._page_size)
+        vectors = AsyncScan(self._caller, self._schema, present(**request), self._limit, self._page_size)
         matrix = _arrow_results.to_numpy(await vectors._table(), vector_name) if has_pyarrow() else None
         # The records also show the row and the cause of an error.
         return (await vectors.to_list()).to_numpy(vector_name) if matrix is None else matrix

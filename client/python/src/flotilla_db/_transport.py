@@ -1,12 +1,13 @@
 """Sends encoded requests: failover between hosts, retries, and the state that `fork` must not share."""
 
+import contextlib
 import functools
 import itertools
 import os
 import random
 import time
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
@@ -14,7 +15,7 @@ from ._connection import Connection, seconds_until
 from ._errors import FlotillaError, InvalidArgumentError, OverloadedError, error_with_code, invalid, warn
 from ._hosts import FilePath, Host, ReadPreference
 from ._local_server import LocalServer
-from ._runtime import Runtime, T
+from ._runtime import BlockingRuntime, Runtime, T
 
 _BACKOFF_S_MIN = 0.02
 _BACKOFF_S_MAX = 1.0
@@ -110,6 +111,19 @@ class Transport:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client cannot be pickled; call open() or connect() in each process")
+
+    @contextlib.contextmanager
+    def blocking(self) -> Generator["Transport", None, None]:
+        """Yields a transport for blocking calls, also if this one is async or closed."""
+        if isinstance(self.runtime, BlockingRuntime) and not self._is_closed:
+            yield self
+            return
+        hosts = [Host(host.address, host.is_master) for host in self.hosts]
+        try:
+            yield Transport(BlockingRuntime(), hosts, self.api_key, self.server)
+        finally:
+            for host in hosts:
+                host.close()
 
     def reserve_request_id(self) -> dict[str, int]:
         """Writes with one client id must not overtake each other, so each running write has its own."""
