@@ -28,7 +28,7 @@ mod fingerprint;
 #[doc(hidden)]
 pub mod generator;
 mod glob;
-mod instants;
+pub(crate) mod instants;
 mod key_slice;
 mod operand;
 mod predicate;

@@ -13,10 +13,6 @@ use crate::schema::sortable_datetime;
 impl Filter {
     /// Returns the field, if this single condition compares it with a text that has a date and a time.
     pub fn field_compared_with_time(&self) -> Option<&str> {
-        let is_time = |value: &Value| {
-            meter::charge(5);
-            matches!(value, Value::Text(text) if text.contains(':') && sortable_datetime(text).is_some())
-        };
         let has_time = match self {
             Filter::Equal(_, value) => is_time(value),
             Filter::In(_, values) | Filter::Except(_, values) => values.iter().any(is_time),
@@ -25,6 +21,12 @@ impl Filter {
         };
         self.field().filter(|_| has_time)
     }
+}
+
+/// Returns whether an operand is a text with a date and a time.
+pub(crate) fn is_time(value: &Value) -> bool {
+    meter::charge(5);
+    matches!(value, Value::Text(text) if text.contains(':') && sortable_datetime(text).is_some())
 }
 
 /// Changes the tests of one compiled condition.

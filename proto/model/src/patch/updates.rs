@@ -8,10 +8,11 @@ use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
 use super::{set, splits};
+use crate::filter::instants::is_time;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::record::{Payload, Value};
 use crate::scalar::{Scalar, to_integer_exact};
-use crate::schema::{FieldType, check_max, check_path, check_values};
+use crate::schema::{FieldType, check_max, check_path, check_values, sortable_datetime};
 use crate::{Violation, geo};
 
 type FieldTypes = BTreeMap<String, FieldType>;
@@ -73,7 +74,9 @@ impl ValueUpdates {
                 None if stored.is_none() && !self.add.contains_key(path) => continue,
                 None => {
                     let [added, removed] = [&self.add, &self.remove].map(|lists| elements(lists.get(path)));
-                    changed_list(stored, added, removed, |element| identity(element, path, fields))
+                    changed_list(stored, added, removed, |element, by_time| {
+                        identity(element, path, fields, by_time)
+                    })
                 }
             };
             let value = value.map_err(|reason| Violation::new(path, reason))?;
@@ -120,7 +123,7 @@ fn changed_list(
     stored: Option<&Value>,
     added: &[Value],
     removed: &[Value],
-    identity: impl Fn(&Value) -> Vec<u8>,
+    identity: impl Fn(&Value, bool) -> Vec<u8>,
 ) -> Result<Value, String> {
     if let Some(other) = stored.filter(|value| !matches!(value, Value::List(_))) {
         return Err(format!(
@@ -128,24 +131,40 @@ fn changed_list(
             other.type_name()
         ));
     }
-    let removed: BTreeSet<Vec<u8>> = removed.iter().map(&identity).collect();
+    let [adds_time, removes_time] = [added, removed].map(|operands| operands.iter().any(contains_time));
+    let removed: BTreeSet<Vec<u8>> = removed.iter().map(|element| identity(element, removes_time)).collect();
     let mut present = BTreeSet::new();
     let mut list = Vec::new();
     for element in elements(stored) {
-        let identity = identity(element);
-        if !removed.contains(&identity) {
-            present.insert(identity);
+        let own = identity(element, adds_time);
+        let is_removed = !removed.is_empty()
+            && if adds_time == removes_time {
+                removed.contains(&own)
+            } else {
+                removed.contains(&identity(element, removes_time))
+            };
+        if !is_removed {
+            present.insert(own);
             list.push(element.clone());
         }
     }
-    list.extend(added.iter().filter(|element| present.insert(identity(element))).cloned());
+    list.extend(added.iter().filter(|element| present.insert(identity(element, adds_time))).cloned());
     Ok(Value::List(list))
 }
 
-/// Returns bytes that are equal for equal elements of the list at `path`.
-fn identity(element: &Value, path: &str, fields: Option<&FieldTypes>) -> Vec<u8> {
+fn contains_time(value: &Value) -> bool {
+    match value {
+        Value::List(items) => items.iter().any(contains_time),
+        Value::Map(members) => members.values().any(contains_time),
+        _ => is_time(value),
+    }
+}
+
+/// Returns bytes that are equal for equal elements of the list at `path`. As in a filter, the texts of
+/// undeclared fields compare `by_time` if an operand has a date and a time.
+fn identity(element: &Value, path: &str, fields: Option<&FieldTypes>, by_time: bool) -> Vec<u8> {
     let canonical =
-        fields.map_or_else(|| as_integer(element), |fields| Some(canonical(element, path, fields)));
+        fields.map_or_else(|| as_integer(element), |fields| Some(canonical(element, path, fields, by_time)));
     let bytes = postcard::to_vec(canonical.as_ref().unwrap_or(element)).unwrap_or_default();
     meter::charge(200 + bytes.len());
     bytes
@@ -156,7 +175,7 @@ fn as_integer(value: &Value) -> Option<Value> {
 }
 
 /// Returns one value for all notations that are equal in a filter on `path`.
-fn canonical(value: &Value, path: &str, fields: &FieldTypes) -> Value {
+fn canonical(value: &Value, path: &str, fields: &FieldTypes, by_time: bool) -> Value {
     meter::charge(100 + path.len());
     // Payloads contain no NaN, so no other value equals this list.
     let marked = |parts: &[Value]| Value::List([&[Value::Float(f64::NAN)], parts].concat());
@@ -168,14 +187,17 @@ fn canonical(value: &Value, path: &str, fields: &FieldTypes) -> Value {
         return marked(&[Value::Float(point.lat() + 0.0), Value::Float(point.lon() + 0.0)]);
     }
     match (value, Scalar::of(value, kind)) {
+        (_, Some(Scalar::Text(text))) if by_time && kind.is_none() => {
+            Value::Text(sortable_datetime(&text).unwrap_or(text))
+        }
         (_, Some(Scalar::Text(text))) => Value::Text(text),
         (_, Some(Scalar::Time(micros))) => marked(&[Value::Int(micros)]),
         (Value::List(items), _) => {
-            Value::List(items.iter().map(|item| canonical(item, path, fields)).collect())
+            Value::List(items.iter().map(|item| canonical(item, path, fields, by_time)).collect())
         }
         (Value::Map(inner), _) => {
             let each = |(name, value): (&String, _)| {
-                (name.clone(), canonical(value, &format!("{path}.{name}"), fields))
+                (name.clone(), canonical(value, &format!("{path}.{name}"), fields, by_time))
             };
             Value::Map(inner.iter().map(each).collect())
         }
@@ -186,6 +208,7 @@ fn canonical(value: &Value, path: &str, fields: &FieldTypes) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filter::{CompiledFilter, Filter};
     use crate::patch::Patch;
     use crate::schema::CollectionSpec;
 
@@ -259,6 +282,43 @@ mod tests {
         }
         let texts = list(&[upper.into()]);
         assert_eq!(applied(Some(texts.clone()), patch().remove("a", [lower])), Ok(Some(texts)), "undeclared");
+    }
+
+    #[test]
+    fn lists_and_filters_agree_on_times() {
+        let texts = [
+            "2026-03-01T13:00:00+01:00",
+            "2026-03-01T12:00:00Z",
+            "2026-03-01 12:00",
+            "2026-03-01T12:00:00.000000001Z",
+            "2026-03-01T00:00:00Z",
+            "2026-03-01",
+            "01.03.2026",
+            "12:00",
+        ];
+        let keywords = FieldTypes::from(["a", "a.t"].map(|path| (path.to_owned(), FieldType::Keyword)));
+        for (fields, path) in [FieldTypes::new(), keywords].iter().flat_map(|f| [(f, "a"), (f, "a.t")]) {
+            let spec = CollectionSpec { fields: fields.clone(), ..CollectionSpec::default() };
+            let element = |text: &str| match path {
+                "a" => Value::from(text),
+                _ => Value::Map(Payload::from([("t".to_owned(), text.into())])),
+            };
+            for (stored, operand) in texts.into_iter().flat_map(|a| texts.map(|b| (a, b))) {
+                let payload = Payload::from([("a".to_owned(), list(&[element(stored)]))]);
+                let filter =
+                    CompiledFilter::new(&Filter::Equal(path.to_owned(), operand.into()), &spec).unwrap();
+                let equal = usize::from(filter.matches(&"key".into(), &payload));
+                let length_after = |patch: Patch| {
+                    let mut payload = payload.clone();
+                    patch.updates.apply(&mut payload, Some(fields)).unwrap();
+                    elements(payload.get("a")).len()
+                };
+                let remove = || patch().remove("a", [element(operand)]);
+                let also_add = remove().add("a", [element("2020-01-01T08:00:00Z")]);
+                let lengths = [remove(), patch().add("a", [element(operand)]), also_add].map(length_after);
+                assert_eq!(lengths, [1 - equal, 2 - equal, 2 - equal], "{path}: {stored} and {operand}");
+            }
+        }
     }
 
     #[test]
