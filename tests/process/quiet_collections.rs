@@ -61,3 +61,35 @@ async fn collections_without_requests_have_no_files() {
     assert_eq!(client.count_matching("c8", None).await.unwrap(), 1);
     server.terminate().unwrap();
 }
+
+#[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
+fn idle_server_returns_the_memory_of_its_patches() {
+    use std::time::Duration;
+
+    use flotilla_tests::wait::eventually_blocking;
+    use serde_json::{Value, json};
+
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = crate::qdrant::Rest(server.address());
+    let memory_kb = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
+    };
+    let patch = |change: Value| {
+        let request = json!({"collection": "c", "patches": {"patches": [change]}});
+        let (status, response) = rest.send("POST /v1/records/patch", &request.to_string());
+        assert_eq!(status, 200, "{response}");
+    };
+    rest.result("PUT /collections/c", json!({"vectors": {"size": 2, "distance": "Dot"}}));
+    rest.write("PUT /collections/c/points", json!({"points": [{"id": 1, "vector": [1, 2]}]}));
+    let before = memory_kb();
+    (0..300).for_each(|n| patch(json!({"key": 1, "add": {"list": [format!("{n:01000}")]}})));
+    println!("{before} kB before the patches, {} kB after them", memory_kb());
+    let is_returned = || (memory_kb() < before + 30_000).then_some(());
+    eventually_blocking("the memory is returned", Duration::from_secs(300), is_returned).unwrap();
+    println!("{} kB when idle", memory_kb());
+}

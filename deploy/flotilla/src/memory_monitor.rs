@@ -27,6 +27,8 @@ const IDLE_PERIOD: Duration = Duration::from_secs(15);
 /// An idle process with more memory releases the unused part, on up to this number of blocking threads.
 const IDLE_BYTES_MAX: u64 = 128 << 20;
 const IDLE_THREADS_MAX: usize = 16;
+/// So does one that has grown by this since its last release. Each thread that seals keeps about 10 MiB.
+const IDLE_GROWTH_BYTES_MAX: u64 = 16 << 20;
 /// A pause that makes the runtime give the next task to another thread.
 const HANDOVER_TIME: Duration = Duration::from_millis(1);
 
@@ -51,6 +53,7 @@ pub(crate) fn start(config: &Config) -> io::Result<()> {
 fn run(mut limit: u64, is_system_limit: bool, runtime: &Handle) {
     let mut period = (Instant::now(), memory::cpu_seconds());
     let mut limit_read_at = Instant::now();
+    let mut idle_bytes_max = 0;
     loop {
         let previous_limit = limit;
         if is_system_limit && limit_read_at.elapsed() >= LIMIT_INTERVAL {
@@ -59,8 +62,9 @@ fn run(mut limit: u64, is_system_limit: bool, runtime: &Handle) {
         }
         if period.0.elapsed() >= IDLE_PERIOD {
             let (_, cpu_seconds) = std::mem::replace(&mut period, (Instant::now(), memory::cpu_seconds()));
-            if period.1 - cpu_seconds < IDLE_CPU_SECONDS_MAX && memory::used() > Some(IDLE_BYTES_MAX) {
+            if period.1 - cpu_seconds < IDLE_CPU_SECONDS_MAX && memory::used() > Some(idle_bytes_max) {
                 release_all(runtime);
+                idle_bytes_max = IDLE_BYTES_MAX.min(memory::used().unwrap_or(0) + IDLE_GROWTH_BYTES_MAX);
             }
         }
         let mut used = memory::used().unwrap_or(0);
