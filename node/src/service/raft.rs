@@ -2,18 +2,19 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::task;
+use flotilla_env::{clock, fs, task};
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, raft_server};
 use flotilla_raft::handler::{self, OfferDecision, RaftHandler};
-use flotilla_raft::snapshot_receiver::SnapshotReceiver;
+use flotilla_raft::snapshot_receiver::{SnapshotReceiver, staging_folder};
 use futures::StreamExt as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{RwLock, Semaphore};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::RpcResult;
@@ -24,25 +25,77 @@ use super::node_handles::{NodeHandles, check_target};
 const INCOMING_SNAPSHOTS_MAX: usize = 4;
 /// Maximum time between two pieces of a snapshot.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval of the checks whether the files of an unfinished snapshot are still needed.
+const STAGING_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The service: see the module.
 pub struct RaftService {
     groups: Arc<NodeHandles>,
     permits: Semaphore,
-    offered: parking_lot::Mutex<HashMap<PartitionId, AcceptedOffer>>,
+    offers: Arc<SnapshotOffers>,
+}
+
+struct SnapshotOffers {
+    groups: Arc<NodeHandles>,
+    /// The last one of each group.
+    accepted: parking_lot::Mutex<HashMap<PartitionId, AcceptedOffer>>,
+    /// Shared by all work in staging folders, except for their removal.
+    staging: Arc<RwLock<()>>,
 }
 
 /// An accepted offer of a snapshot.
 struct AcceptedOffer {
-    inbox: SnapshotReceiver,
+    /// `None` from the first piece on.
+    inbox: Option<SnapshotReceiver>,
     head: Bytes,
+}
+
+/// Removes the files of an offer that its sender abandons, once the replica has caught up without it or has
+/// another leader. Their hard links would keep replaced segments on the disk.
+async fn remove_if_abandoned(
+    offers: Weak<SnapshotOffers>,
+    group: PartitionId,
+    head: Bytes,
+    staging: PathBuf,
+) {
+    loop {
+        clock::sleep(STAGING_CHECK_INTERVAL).await;
+        let Some(offers) = offers.upgrade() else { return };
+        let is_last = || offers.accepted.lock().get(&group).is_some_and(|last| last.head == head);
+        let is_obsolete = !fs::exists(&staging).unwrap_or(true)
+            || is_last()
+                && offers.groups.group(group).await.is_ok_and(|handler| {
+                    handler
+                        .decide_offer(&head)
+                        .is_ok_and(|decision| !matches!(decision, OfferDecision::Accept(_)))
+                });
+        let Ok(exclusive) = offers.staging.clone().try_write_owned() else { continue };
+        if !is_last() {
+            return;
+        }
+        if is_obsolete {
+            offers.accepted.lock().remove(&group);
+            drop(offers);
+            let removal = on_disk(move || {
+                let _exclusive = exclusive;
+                fs::remove_dir_if_exists(&staging)
+            });
+            if let Err(error) = removal.await {
+                tracing::warn!(group = group.0, %error, "could not remove an abandoned Raft snapshot");
+            }
+            return;
+        }
+    }
 }
 
 impl RaftService {
     /// Creates the service for this node's groups.
     pub(crate) fn new(node: NodeHandles) -> RaftService {
         let permits = Semaphore::new(INCOMING_SNAPSHOTS_MAX);
-        RaftService { groups: Arc::new(node), permits, offered: parking_lot::Mutex::default() }
+        let groups = Arc::new(node);
+        let offers =
+            SnapshotOffers { groups: groups.clone(), accepted: Default::default(), staging: Arc::default() };
+        RaftService { groups, permits, offers: Arc::new(offers) }
     }
 
     async fn handler(&self, to: Option<&peer::To>) -> Result<(PartitionId, Arc<dyn RaftHandler>), ApiError> {
@@ -50,7 +103,7 @@ impl RaftService {
         Ok((group, self.groups.group(group).await?))
     }
 
-    fn folder(&self, group: PartitionId) -> std::path::PathBuf {
+    fn folder(&self, group: PartitionId) -> PathBuf {
         let NodeHandles { registry, meta, .. } = &*self.groups;
         if group == META_GROUP { meta.folder().to_owned() } else { registry.folder_of(group) }
     }
@@ -65,8 +118,10 @@ impl RaftService {
             .await?
             .ok_or_else(|| Status::invalid_argument("the stream contains no piece of a snapshot"))?;
         let (group, _) = self.handler(first.to.as_ref()).await?;
-        let offered = self.offered.lock().remove(&group);
-        let AcceptedOffer { mut inbox, head } = offered.ok_or_else(|| {
+        let shared = self.offers.staging.clone().read_owned().await;
+        let take = |offer: &mut AcceptedOffer| Some((offer.inbox.take()?, offer.head.clone()));
+        let offered = self.offers.accepted.lock().get_mut(&group).and_then(take);
+        let (mut inbox, head) = offered.ok_or_else(|| {
             ApiError::Unavailable("the snapshot was not offered before it was sent: retry".to_owned())
         })?;
         let mut piece = Some(first);
@@ -80,6 +135,7 @@ impl RaftService {
         // Runs in its own task: the installation must complete even if the sender cancels the call.
         let groups = self.groups.clone();
         let installing = task::spawn(async move {
+            let _shared = shared;
             if group == META_GROUP {
                 groups.meta.install(inbox, end).await.map_err(|error| ApiError::Internal(error.to_string()))
             } else {
@@ -136,8 +192,17 @@ impl raft_server::Raft for RaftService {
             }
         }
         let folder = self.folder(group);
+        let _shared = self.offers.staging.read().await;
+        // The sender can cancel this call while it creates the files.
+        self.offers.accepted.lock().insert(group, AcceptedOffer { inbox: None, head: head.clone() });
+        task::spawn(remove_if_abandoned(
+            Arc::downgrade(&self.offers),
+            group,
+            head.clone(),
+            staging_folder(&folder),
+        ));
         let (inbox, from) = on_disk(move || SnapshotReceiver::open(&folder, files)).await?;
-        self.offered.lock().insert(group, AcceptedOffer { inbox, head });
+        self.offers.accepted.lock().insert(group, AcceptedOffer { inbox: Some(inbox), head });
         Ok(Response::new(peer::SnapshotWanted { from, refused: Bytes::new() }))
     }
 
