@@ -236,8 +236,8 @@ fn repeated_imports_keep_vectors() {
 
     // A second file with other columns.
     files.write("names.csv", "id,owner.name\n2,Ada\n3,Bob\n3,Eve\n");
-    let names = [&again[..], &["--records", "names.csv", "--key", "id"]].concat();
-    let merged = files.run(&[&names[..], &["--mode", "merge", "--allow-repeated-keys"]].concat()).stdout;
+    let names = [&again[..], &["--records", "names.csv", "--key", "id", "--allow-repeated-keys"]].concat();
+    let merged = files.run(&[&names[..], &["--mode", "merge"]].concat()).stdout;
     assert!(merged.contains("\"inserted\":1,\"records\":3,"), "{merged}");
     let expected = [
         serde_json::json!({"key": 1, "payload": {"id": 1, "n": 5}, "vectors": {"default": [1.0, 2.0]}}),

@@ -4,7 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use flotilla_client::{ApiKeySpec, Client, CollectionSpec, ErrorKind, Filter, Record, Scan, TokenScope};
+use flotilla_client::{
+    ApiKeySpec, Client, CollectionSpec, ErrorKind, Filter, Record, RecordParts, Scan, TokenScope,
+};
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_client::ClusterClient;
 use flotilla_tests::api::Api;
@@ -91,7 +93,7 @@ async fn key_with_a_list_as_one_hidden_field_reads_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_and_replacement_end_with_their_key() {
-    const RECORDS: u64 = 4_000;
+    const RECORDS: u64 = 5_000;
     let dir = crate::folder();
     let (server, ops) = protected_server(dir.path()).await;
     // Much more than the buffers of a connection can contain.
@@ -112,13 +114,13 @@ async fn scan_and_replacement_end_with_their_key() {
         running.iter().any(|request| request.operation == "replace").then_some(())
     };
     flotilla_tests::wait::eventually("the replacement", Duration::from_secs(60), has_started).await.unwrap();
-    let mut records = reader.scan_all("docs", Scan::new()).await.unwrap().boxed();
+    let mut records = reader.scan_all("docs", Scan::new().with(RecordParts::PAYLOAD)).await.unwrap().boxed();
     records.try_next().await.unwrap().unwrap();
 
     ops.revoke_key(&id).await.unwrap();
     drop(sender);
-    for error in [records.try_collect::<Vec<_>>().await.map(drop), replacement.await.unwrap().map(drop)] {
-        let error = error.unwrap_err();
+    let scanned = records.try_collect::<Vec<_>>().await.map(|rest| rest.len());
+    for error in [replacement.await.unwrap().unwrap_err(), scanned.unwrap_err()] {
         assert!(*error.kind() == ErrorKind::Denied && error.to_string().contains("revoked"), "{error}");
     }
     assert_eq!(ops.count("docs", None).await.unwrap().count, RECORDS);

@@ -4,9 +4,11 @@ use itertools::Itertools as _;
 
 /// Returns the text as one word of a POSIX shell.
 pub fn word(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "_-.,:/@+=".contains(c) || c == std::path::MAIN_SEPARATOR;
-    // zsh replaces `=NAME` by the path of a program.
-    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+    let is_plain =
+        |c: char| c.is_alphanumeric() || "_-.,:/@+=~".contains(c) || c == std::path::MAIN_SEPARATOR;
+    // zsh replaces `=NAME` by the path of a program. In these places, `~` is a home folder.
+    let is_expanded = text.starts_with(['=', '~']) || text.contains("=~") || text.contains(":~");
+    if !text.is_empty() && !is_expanded && text.chars().all(is_plain) {
         return text.to_owned();
     }
     let mut word = String::from("'");

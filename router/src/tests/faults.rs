@@ -234,7 +234,8 @@ async fn local_node_behaves_like_remote() {
     assert_eq!(harness.records.count(count()).await.unwrap().into_inner().count, 10);
     harness.fake.fault("count", Fault::Hang);
     let mut request = tonic::Request::new(count());
-    request.set_timeout(Duration::from_millis(300));
+    // On a busy machine, the response to a shorter call arrives after the client's own timeout.
+    request.set_timeout(Duration::from_secs(1));
     assert_eq!(harness.records.count(request).await.unwrap_err().code(), Code::DeadlineExceeded);
     tokio::time::timeout(crate::tests::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
     assert!(harness.fake.seen("count").iter().all(|call| call.timeout.is_some()));

@@ -79,9 +79,13 @@ impl OldInstallation {
         // The fixtures with an object store contain them.
         let has_branches = data == self.path("data") && self.path("objects").exists();
         let names: &[&str] = if has_branches { &[" documents", " vectors", " many"] } else { &[""] };
+        // It also fails while the server has a snapshot, from which it cannot erase them.
+        let snapshots = Some([data.join("snapshots"), self.path("kept")]).filter(|[own, _]| own.exists());
+        snapshots.iter().for_each(|[own, kept]| std::fs::rename(own, kept).unwrap());
         for name in names {
             self.run(&server, &format!("collections compact{name} --wait"));
         }
+        snapshots.iter().for_each(|[own, kept]| std::fs::rename(kept, own).unwrap());
         server.terminate().unwrap();
         let server = self.start(&data);
         self.playback(&server).assert_responses("later-reads", Versions::Ignored);
