@@ -132,7 +132,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Applies the settings of `options` and then the own ones, and reads them in a second transaction.
+    /// Applies the settings of `options` and Flotilla's, which win, and reads them in a second transaction.
     async fn apply_settings(&mut self, address: &Address, is_replication: bool) -> anyhow::Result<()> {
         let (options, _) = address.options();
         let first = [("application_name", "flotilla"), ("client_encoding", "UTF8")];
