@@ -46,15 +46,18 @@ const PARAMETERS: [(&str, &str, Option<&[&str]>); 23] = [
 #[derive(Debug)]
 pub(crate) struct Address(BTreeMap<&'static str, String>);
 
-/// Returns the URL with the parameters that it takes from this process: from its variables, and from the
-/// default file of authorities. So another process that uses it is as strict.
+/// Returns the URL with the parameters that it takes from this process: its variables, and the default file
+/// of authorities if `sslmode` relies on that. So another process that uses it is as strict. That process has
+/// its own default certificate, like its own password.
 ///
 /// # Errors
 /// If the URL is invalid.
 pub fn complete_url(url: &str) -> anyhow::Result<String> {
     let stated = stated_parameters(url)?;
-    let inherited = inherited_parameters().filter(|(name, _)| !stated.contains_key(name));
-    Ok(inherited.fold(url.to_owned(), |url, (name, value)| {
+    let address = Address::parse(url)?;
+    let requires_tls = !matches!(address.get("sslmode"), "disable" | "allow" | "prefer");
+    let inherited = inherited_parameters(|name| requires_tls && name == "sslrootcert");
+    Ok(inherited.filter(|(name, _)| !stated.contains_key(name)).fold(url.to_owned(), |url, (name, value)| {
         let separator = if url.contains('?') { '&' } else { '?' };
         format!("{url}{separator}{name}={}", utf8_percent_encode(&value, NON_ALPHANUMERIC))
     }))
@@ -69,11 +72,14 @@ pub(crate) fn default_file(name: &str) -> Option<String> {
     Some(folder.join(name)).filter(|path| path.exists())?.into_os_string().into_string().ok()
 }
 
-fn inherited_parameters() -> impl Iterator<Item = (&'static str, String)> {
+fn inherited_parameters(
+    has_default_file: impl Fn(&str) -> bool,
+) -> impl Iterator<Item = (&'static str, String)> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     PARAMETERS.into_iter().filter_map(move |(name, variable_name, _)| {
         let default = || match name {
             "sslmode" => variable("PGREQUIRESSL").filter(|on| on.starts_with('1')).map(|_| "require".into()),
+            _ if !has_default_file(name) => None,
             "sslrootcert" => default_file("root.crt"),
             "sslcert" => default_file("postgresql.crt"),
             "sslkey" => default_file("postgresql.key"),
@@ -108,7 +114,7 @@ fn stated_parameters(url: &str) -> anyhow::Result<BTreeMap<&'static str, String>
 
 impl Address {
     pub fn parse(url: &str) -> anyhow::Result<Address> {
-        let mut address = Address(inherited_parameters().chain(stated_parameters(url)?).collect());
+        let mut address = Address(inherited_parameters(|_| true).chain(stated_parameters(url)?).collect());
         let trusts_system = address.get("sslrootcert") == "system";
         let defaults = [
             ("host", address.0.get("hostaddr").map_or("localhost", String::as_str).to_owned()),

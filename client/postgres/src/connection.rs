@@ -111,6 +111,15 @@ trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Needs a second connection for a moment, if it has to find the mode of a pooler.
+    First,
+    /// An earlier connection has checked the address.
+    Further,
+    Replication,
+}
+
 enum Received {
     Message(Message),
     CopyBoth,

@@ -123,6 +123,14 @@ def test_migration_keeps_its_role_and_schema_behind_such_a_proxy(sync, postgres,
     assert_right_rows(db["t"])
 
 
+def test_migration_reads_the_server_of_its_connection(sync, db):
+    prepare(sync.url)
+    # As through a tunnel, the host is only the name in the certificate.
+    with psycopg.connect(sync.url, host="db.invalid", hostaddr="127.0.0.1") as client:
+        flotilla_db.migrate(client, "t", db)
+    assert_right_rows(db["t"])
+
+
 def test_proxy_without_replication_is_refused_before_any_write(sync, postgres):
     prepare(sync.url)
     with dropping_proxy(postgres.port, kept=(b"user", b"database")) as port:
@@ -155,6 +163,61 @@ def test_pgbouncer_in_transaction_mode_is_refused_and_keeps_its_settings(sync, p
         assert [execute(url, "show row_security") for _ in range(3)] == [[("on",)]] * 3
 
 
+def test_busy_pool_in_transaction_mode_is_always_refused(sync, postgres, tmp_path):
+    prepare(sync.url)
+    (tmp_path / "load.sql").write_text("select pg_sleep(0.002)")
+    with pgbouncer(postgres, tmp_path, "pool_mode = transaction\ndefault_pool_size = 3") as port:
+        url = through(sync, postgres, port)
+        load = ["pgbench", "-n", "--client=3", "--rate=300", f"--time={TIMEOUT_S}", "--file=load.sql", url]
+        with subprocess.Popen(load, cwd=tmp_path) as application:
+            try:
+                for _ in range(60):
+                    assert "transaction mode" in sync.command("pages", url, "t", succeeds=False)
+            finally:
+                application.kill()
+
+
+@pytest.mark.parametrize("limit", ["default_pool_size = 4", "max_client_conn = 4"])
+def test_tables_share_a_small_pool(sync, postgres, tmp_path, limit):
+    names = [f"t{number}" for number in range(6)]
+    for name in names:
+        sync.sql(
+            f"create table {name} (id int primary key); insert into {name} select generate_series(1, 50)"
+        )
+    with pgbouncer(postgres, tmp_path, f"pool_mode = session\n{limit}") as port:
+        sync.command(through(sync, postgres, port), "--table=public.*", "--store", "--every=1s")
+        wait_until(lambda: len(sync.db.collections()) == len(names), "each table has its collection")
+        for name in names:
+            sync.assert_equal(name, name)
+        assert "cannot connect" not in sync.server._log.read_text()
+        sync.server.kill()
+
+
+def test_limits_of_the_database_hide_no_row_and_end_no_snapshot(sync, db):
+    sync.sql("""create table tagged (id int primary key, tags int[]); create index on tagged using gin (tags);
+        insert into tagged select id, '{1}' from generate_series(1, 500) id;
+        create view t as select * from tagged where tags @> '{1}' and (select pg_sleep(0.5)) is not null""")
+    with psycopg.connect(sync.url, autocommit=True) as client:
+        for setting in ["gin_fuzzy_search_limit = 5", "enable_seqscan = off", "transaction_timeout = 400"]:
+            client.execute(f"alter database {client.info.dbname} set {setting}")
+        flotilla_db.migrate(client, "t", db, key="id")
+    assert db["t"].count() == 500
+
+
+@pytest.mark.parametrize("mode", ["disable", "prefer"])
+@pytest.mark.parametrize("answer", ["HTTP/1.1 400 Bad Request", "SSH-2.0-OpenSSH_9.2"])
+def test_error_has_the_answer_of_another_program(mode, answer):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"postgres://127.0.0.1:{listener.getsockname()[1]}/shop?sslmode={mode}"
+        command = [BINARY, "sync", "pages", url, "t"]
+        with (
+            subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process,
+            listener.accept()[0] as peer,
+        ):
+            peer.sendall(f"{answer}\r\n".encode())
+            assert answer in process.communicate(timeout=TIMEOUT_S)[1]
+
+
 def test_verification_ignores_the_position_of_a_logical_message(sync):
     # Aurora can return an unrelated position: github.com/powersync-ja/powersync-service/pull/135.
     sync.sql(f"""{TABLE}; create schema aurora;
@@ -167,9 +230,14 @@ def test_verification_ignores_the_position_of_a_logical_message(sync):
     sync.command("remove", "t")
 
 
-def test_stored_sync_keeps_the_variables_of_its_command(sync):
+def test_stored_sync_keeps_the_variables_of_its_command(sync, tmp_path):
     sync.sql(TABLE)
     sync.environment["PGREQUIREAUTH"] = "none"
+    # The server can lack these files, and `prefer` does not rely on them.
+    (tmp_path / ".postgresql").mkdir()
+    for name in ["root.crt", "postgresql.crt", "postgresql.key"]:
+        (tmp_path / ".postgresql" / name).touch()
+    sync.environment["HOME"] = str(tmp_path)
     for _ in range(2):
         sync.command(sync.url, "--table=t", "--store")
     assert sync.db.syncs()[0]["spec"]["source"] == f"{sync.url}?require_auth=none"

@@ -17,11 +17,15 @@ use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{Connection, LOCK_WAIT_MAX, Received, ServerError, Socket, has_sqlstate};
+use super::{Connection, LOCK_WAIT_MAX, Purpose, Received, ServerError, Socket, has_sqlstate};
 use crate::address::Address;
 use crate::tls;
 
 const CONNECT_SECONDS_DEFAULT: u64 = 10;
+/// In a busy pool, a connection can get the same process a few times by chance.
+const SESSION_CHECKS: usize = 8;
+/// The part of an unknown answer that an error contains.
+const ANSWER_BYTES: usize = 100;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Among other causes, pg_hba.conf has no line for a connection with or without TLS.
 const NOT_AUTHORIZED: &str = "28000";
@@ -33,7 +37,7 @@ const NO_REPLICATION: &str = "the address leads to a pooler without replication:
 
 /// Override the defaults of the server, the database and the role. Proxies drop or refuse them in the first
 /// message, so a query sets them.
-const SETTINGS: [(&str, &str); 14] = [
+const SETTINGS: [(&str, &str); 15] = [
     // A value has one text, in queries and in the stream.
     ("DateStyle", "ISO"),
     ("IntervalStyle", "postgres"),
@@ -42,6 +46,8 @@ const SETTINGS: [(&str, &str); 14] = [
     ("extra_float_digits", "3"),
     // A policy that hides rows causes an error.
     ("row_security", "off"),
+    // A limit would hide rows from a condition.
+    ("gin_fuzzy_search_limit", "0"),
     ("default_transaction_isolation", "read committed"),
     ("plan_cache_mode", "force_generic_plan"),
     ("jit", "off"),
@@ -60,27 +66,35 @@ const REPLICATION_SETTINGS: [(&str, &str); 2] = [("idle_session_timeout", "60s")
 impl Connection {
     /// Connects to a URL such as `postgres://USER@HOST/DATABASE`.
     pub async fn open(url: &str) -> anyhow::Result<Connection> {
-        let mut connection = Connection::start(url, false).await?;
+        Connection::open_as(url, Purpose::First).await
+    }
+
+    pub(crate) async fn open_as(url: &str, purpose: Purpose) -> anyhow::Result<Connection> {
+        let mut connection = Connection::start(url, purpose).await?;
         // A key with the type of an extension, such as `citext`, needs the operators of its index.
         let sql =
             "select set_config('search_path', concat_ws(',', nullif(current_setting('search_path'), ''),
             string_agg(distinct opcnamespace::regnamespace::text, ',')), false)
             from pg_opclass where opcnamespace <> 'pg_catalog'::regnamespace";
-        connection.query(sql).await?;
+        // The limit would end a long snapshot. It exists since PostgreSQL 17.
+        let timeout =
+            "select set_config(name, '0', false) from pg_settings where name = 'transaction_timeout'";
+        connection.query(&format!("{sql}; {timeout}")).await?;
         connection.query(include_str!("../table/fingerprint.sql")).await?;
         Ok(connection)
     }
 
     /// Connects for replication.
     pub async fn open_for_replication(url: &str) -> anyhow::Result<Connection> {
-        let mut connection = Connection::start(url, true).await?;
+        let mut connection = Connection::start(url, Purpose::Replication).await?;
         // Such a database can contain any bytes, and their conversion would fail the stream forever.
         let sql = "select set_config('client_encoding', 'SQL_ASCII', false) where getdatabaseencoding() = 'SQL_ASCII'";
         connection.query(sql).await?;
         Ok(connection)
     }
 
-    async fn start(url: &str, is_replication: bool) -> anyhow::Result<Connection> {
+    async fn start(url: &str, purpose: Purpose) -> anyhow::Result<Connection> {
+        let is_replication = purpose == Purpose::Replication;
         let address = Address::parse(url)?;
         let seconds = match address.get("connect_timeout") {
             "" => CONNECT_SECONDS_DEFAULT,
@@ -98,7 +112,7 @@ impl Connection {
                 let sql = "select backend_type from pg_stat_activity where pid = pg_backend_pid()";
                 let kind = connection.query_text(&format!("{READ_COMMITTED}; {sql}")).await?;
                 ensure!(kind.as_deref() == Some("walsender"), NO_REPLICATION);
-            } else {
+            } else if purpose == Purpose::First {
                 connection.require_own_session(&address).await?;
             }
             connection.apply_settings(&address, is_replication).await?;
@@ -106,7 +120,7 @@ impl Connection {
         });
         Box::pin(started)
             .await
-            .context("no response")
+            .context("no response from the server, or no free connection in its pooler")
             .flatten()
             .with_context(|| format!("cannot connect to {url}"))
     }
@@ -120,15 +134,17 @@ impl Connection {
         }
         // Such a pooler gives the idle process to the next client, or uses its processes in turns.
         let mut other = Connection::log_in(address, false).await?;
-        let mut is_own = other.query_text(&sql).await? != first;
-        for _ in 0..2 {
-            is_own &= self.query_text(&sql).await? == first;
+        let second = other.query_text(&sql).await?;
+        for _ in 0..SESSION_CHECKS {
+            let own = [self.query_text(&sql).await?, self.query_text(&sql).await?];
+            ensure!(
+                own.iter().all(|id| *id == first)
+                    && first != second
+                    && other.query_text(&sql).await? == second,
+                "the address leads to a pooler in transaction mode: connect directly, or in session mode. With \
+                 Neon, remove `-pooler` from the host. With Supabase, use the port 5432"
+            );
         }
-        ensure!(
-            is_own,
-            "the address leads to a pooler in transaction mode: connect directly, or in session mode. With Neon, \
-             remove `-pooler` from the host. With Supabase, use the port 5432"
-        );
         Ok(())
     }
 
@@ -197,6 +213,12 @@ impl Connection {
         let mut end_point = end_point.filter(|_| address.get("channel_binding") != "disable");
         let mut scram = None;
         let mut was_asked = false;
+        self.flush().await?;
+        self.socket.read_buf(&mut self.input).await.context("cannot read from PostgreSQL")?;
+        // A request for authentication, or an error. Its length starts with a zero.
+        if !matches!(self.input[..], [] | [b'R' | b'E'] | [b'R' | b'E', 0, ..]) {
+            bail!(not_postgres(&self.input));
+        }
         loop {
             self.flush().await?;
             let Received::Message(message) = self.receive().await? else {
@@ -250,6 +272,11 @@ impl Connection {
     }
 }
 
+fn not_postgres(answer: &[u8]) -> String {
+    let start = String::from_utf8_lossy(&answer[..answer.len().min(ANSWER_BYTES)]);
+    format!("the server is not PostgreSQL, or refuses all connections; it has answered {start:?}")
+}
+
 /// Also returns the data for a channel binding.
 async fn open_socket(
     address: &Address,
@@ -270,7 +297,10 @@ async fn open_socket(
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         socket.write_all(&request).await?;
-        if socket.read_u8().await? == b'S' {
+        let mut answer = Vec::with_capacity(ANSWER_BYTES);
+        socket.read_buf(&mut answer).await?;
+        ensure!(answer == b"S" || answer == b"N", not_postgres(&answer));
+        if answer == b"S" {
             let connector = tokio_rustls::TlsConnector::from(tls::client_config(address)?);
             let stream = connector.connect(host.to_owned().try_into()?, socket).await.context(tls::REMEDY)?;
             let end_point =

@@ -61,7 +61,8 @@ class PgvectorSource(Source):
         info = self.client.info
         settings = [f"-csearch_path={search_path}", f"-crole={role}"]
         parameters = {name: info.get_parameters().get(name, "") for name in _SECURITY_PARAMETERS}
-        parameters.update(host=info.host, port=info.port, user=info.user, dbname=info.dbname)
+        parameters.update(host=info.host, hostaddr=info.hostaddr, port=info.port)
+        parameters.update(user=info.user, dbname=info.dbname)
         escaped = [re.sub(r"[\\\s]", r"\\\g<0>", setting) for setting in settings]
         parameters["options"] = " ".join([info.options, *escaped])
         return "postgres://?" + urllib.parse.urlencode(parameters, quote_via=urllib.parse.quote)
