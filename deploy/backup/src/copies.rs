@@ -39,12 +39,16 @@ impl StoredObjects<'_> {
     /// Copies the selected objects. After a failure, removes the remaining ones from the manifest, because
     /// the caches of the nodes may have them.
     pub async fn copy_objects(&mut self, manifest: &mut Manifest) -> anyhow::Result<()> {
-        // A blob has other chunks if the nodes send it.
-        let mut sent = manifest.clone();
-        blobs_with_objects(&mut sent).for_each(|(_, blob)| blob.object = None);
-        self.forget_unreadable(&sent).await?;
+        let mut sent = Vec::new();
+        for (place, blob) in blobs_with_objects(manifest) {
+            // A blob has other chunks if the nodes send it.
+            let object = blob.object.take();
+            sent.extend(chunks_of(self.repository, DATA, &place, blob));
+            blob.object = object;
+        }
+        self.forget_unreadable(sent).await?;
         self.select_objects(manifest);
-        self.forget_unreadable(manifest).await?;
+        self.forget_unreadable(manifest.chunks(self.repository)).await?;
         let mut has_failed = false;
         for (place, blob) in blobs_with_objects(manifest).collect::<Vec<_>>() {
             if !has_failed && let Err(error) = self.copy_blob(&place, blob).await {

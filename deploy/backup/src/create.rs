@@ -185,14 +185,10 @@ impl<'a> StoredObjects<'a> {
     }
 
     /// Lets the backup send those of the objects again that a restore could not read.
-    pub async fn forget_unreadable(&mut self, manifest: &Manifest) -> anyhow::Result<()> {
+    pub async fn forget_unreadable(&mut self, mut chunks: Vec<Chunk>) -> anyhow::Result<()> {
         let repository = self.repository;
         if repository.objects.folder.is_some() {
             return Ok(());
-        }
-        let mut chunks: Vec<Chunk> = Vec::new();
-        for partition in manifest.partitions() {
-            chunks.extend(partition.chunks(repository, |_| true));
         }
         chunks.retain(|chunk| self.contains(chunk) && self.checked.insert(chunk.name.clone()));
         let checks = futures::stream::iter(chunks).map(|chunk| async move {
@@ -226,7 +222,7 @@ impl<'a> StoredObjects<'a> {
                 Err(error) if !error.is::<BadObject>() => return Err(error),
                 _ => continue,
             };
-            self.forget_unreadable(&manifest).await?;
+            self.forget_unreadable(manifest.chunks(self.repository)).await?;
             let mut collections = std::mem::take(&mut manifest.cut.collections);
             collections.retain(|collection| {
                 let partitions = manifest.partitions_of(collection).into_iter();
