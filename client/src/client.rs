@@ -21,6 +21,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::attempts::CallAttempts;
 use crate::credentials::Credentials;
+use crate::error::TICKET;
 use crate::hosts::{HostChannels, Hosts};
 use crate::pipeline::{PipelinedRead, ReadPipelines};
 use crate::request_id::RequestIdPool;
@@ -69,6 +70,8 @@ pub struct Client {
     bulk: Option<Arc<CallWindow>>,
     /// Parent trace set by [`Client::with_traceparent`].
     trace: Option<Hop>,
+    /// Only in the retry after the pause of a model.
+    ticket: Option<Box<str>>,
     pub(crate) deletes_permanently: bool,
     pub(crate) sync_term: u64,
     pub(crate) undo_step: u64,
@@ -165,6 +168,7 @@ impl Client {
             windows: Arc::default(),
             bulk: None,
             trace: None,
+            ticket: None,
             deletes_permanently: false,
             sync_term: 0,
             undo_step: 0,
@@ -376,9 +380,11 @@ impl Client {
         let began = Instant::now();
         let mut batch_timeout = timeout;
         let mut refused_by = None;
+        let mut resumed = None;
         loop {
+            let client = resumed.as_deref().unwrap_or(self);
             let result = match &self.bulk {
-                None => self.call_in_window(collection, &message, ReadPreference::Master, send).await,
+                None => client.call_in_window(collection, &message, ReadPreference::Master, send).await,
                 Some(window) => {
                     let call = window.enter().await;
                     let mut attempts = CallAttempts::new(
@@ -388,7 +394,7 @@ impl Client {
                         self.options.try_timeout,
                     );
                     attempts.prefer(refused_by);
-                    let result = self.send_until_answered(&message, &mut attempts, send).await;
+                    let result = client.send_until_answered(&message, &mut attempts, send).await;
                     let is_refused = matches!(result.as_ref().map_err(Error::kind), Err(ErrorKind::Wait(_)));
                     refused_by = is_refused.then(|| attempts.host());
                     call.finish_batch(result.as_ref().err(), timeout);
@@ -396,6 +402,8 @@ impl Client {
                 }
             };
             let Err(error) = result else { return result };
+            resumed =
+                error.ticket.clone().map(|ticket| Box::new(Client { ticket: Some(ticket), ..self.clone() }));
             let succeeded_at = self.bulk.as_ref().map(|window| window.succeeded_at());
             let idle = succeeded_at.map(|at| at.unwrap_or(began).max(began).elapsed());
             let has_begun = succeeded_at.flatten().is_some();
@@ -450,6 +458,9 @@ impl Client {
         let mut request = Request::new(message);
         if let Some(timeout) = timeout {
             request.set_timeout(timeout);
+        }
+        if let Some(ticket) = self.ticket.as_ref().and_then(|ticket| ticket.parse().ok()) {
+            request.metadata_mut().insert(TICKET, ticket);
         }
         let call = send(self.channels.channel(host), request);
         let response = match &self.trace {

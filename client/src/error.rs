@@ -41,6 +41,8 @@ pub struct Error {
     tenant_limit: Option<String>,
     is_cancelled: bool,
     is_model_pause: bool,
+    /// Leads the retry after a pause to the router with the finished vectors.
+    pub(crate) ticket: Option<Box<str>>,
     pub(crate) is_timeout: bool,
     pub(crate) is_quorum_lost: bool,
 }
@@ -55,6 +57,7 @@ impl Error {
             tenant_limit: None,
             is_cancelled: false,
             is_model_pause: false,
+            ticket: None,
             is_timeout: false,
             is_quorum_lost: false,
         }
@@ -92,6 +95,8 @@ impl Error {
     }
 }
 
+/// The key of a ticket in the metadata of an error, and its header in the retry.
+pub(crate) const TICKET: &str = "flotilla-resume";
 /// Wait time if the server does not send one.
 const WAIT_DEFAULT: Duration = Duration::from_millis(500);
 
@@ -117,13 +122,15 @@ impl From<Status> for Error {
             bad_request.field_violations.into_iter().map(|v| Violation::new(v.field, v.description)).collect()
         });
         let is_cancelled = status.code() == Code::Cancelled && is_from_server(&status);
+        let pause = status.get_details_error_info().filter(|info| info.reason == "MODEL_PAUSE");
         Error {
             kind,
             message: status_text(&status),
             violations,
             tenant_limit: tenant_limit(&status),
             is_cancelled,
-            is_model_pause: status.get_details_error_info().is_some_and(|info| info.reason == "MODEL_PAUSE"),
+            is_model_pause: pause.is_some(),
+            ticket: pause.and_then(|mut info| info.metadata.remove(TICKET)).map(Into::into),
             is_timeout: status.code() == Code::DeadlineExceeded || is_timeout(&status),
             is_quorum_lost: is_quorum_lost(&status),
         }

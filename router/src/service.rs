@@ -7,6 +7,7 @@ mod collections;
 pub(crate) mod decode;
 pub mod documents;
 mod history;
+mod paused_writes;
 mod pipeline;
 mod queries;
 mod records;
@@ -55,10 +56,9 @@ impl PublicApi {
     {
         let deadline = self.0.deadline(request.metadata());
         let scope = self.0.identify(operation, request.extensions()).await?;
-        self.0
-            .run_as(operation, &scope, request.into_inner(), deadline, accept, work)
-            .await
-            .map(Response::new)
+        paused_writes::check_ticket(&self.0, request.metadata())?;
+        let result = self.0.run_as(operation, &scope, request.into_inner(), deadline, accept, work).await;
+        result.map(Response::new).map_err(|status| paused_writes::add_ticket(&self.0, status))
     }
 
     /// Returns a new value for [`Write::undo_step`](crate::Write::undo_step).

@@ -1,5 +1,6 @@
 """Runs the clients through nginx, with the configuration of the manual."""
 
+import json
 import re
 import signal
 import socket
@@ -9,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import flotilla_db
 import pytest
@@ -18,6 +20,7 @@ from runner import Runner
 from servers import ROOT, TIMEOUT_S, Server, started_cluster, wait_until
 from suite import free_port
 from test_failover import Writer, wait_for_progress
+from test_model_quota import command
 
 
 def is_listening(port: int) -> bool:
@@ -85,6 +88,15 @@ def test_calls_and_a_watch_outlast_a_rolling_restart(runners: dict[str, Runner],
             f"{urls['python']}/v1/cluster/nodes", json={}, headers=browser, timeout=TIMEOUT_S
         )
         assert call.ok, call.text
+
+
+def test_import_halves_batches_that_are_too_large_for_the_proxy(tmp_path: Path, server: Server) -> None:
+    file = tmp_path / "rows.jsonl"
+    file.write_text("\n".join(json.dumps({"id": key, "text": "x" * 10_000}) for key in range(100)))
+    with nginx(tmp_path, [server, server], "100k") as urls:
+        proxy = SimpleNamespace(url=urls["rust"])
+        command(proxy, "import", "--collection=large", "--create", f"--records={file}", "--key=id")
+    assert server.call("records/count", {"collection": "large"})["count"] == 100
 
 
 @pytest.mark.parametrize("client", ["rust", "python", "typescript"])

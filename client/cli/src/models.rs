@@ -11,12 +11,6 @@ use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
 
-/// Returns whether an error of the server passes on the pause of a model's provider. The work continues after
-/// it.
-pub(crate) fn is_model_pause(message: &str) -> bool {
-    message.contains("the provider asks for a pause")
-}
-
 /// Arguments of `flotilla models`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  flotilla models\n  flotilla models --output json")]

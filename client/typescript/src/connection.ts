@@ -1,10 +1,28 @@
 // Sends encoded calls to the hosts, with timeouts, failover and retries.
 
-import { aborted, FlotillaError, fromResponse, fromWire, invalid, NOT_SENT } from "./error.js";
+import { aborted, FlotillaError, fromResponse, invalid, NOT_SENT } from "./error.js";
 import { Host } from "./hosts.js";
 import type { ReadPreference } from "./options.js";
 import type { HttpResponse, Transport } from "./transport.js";
 
+/** A field that each result of the method has, unlike the JSON of a gateway or of another program. */
+const RESULT_FIELDS: Record<string, string | undefined> = {
+  "records/get": "records",
+  "records/scan": "records",
+  "records/scan_stream": "records",
+  "records/count": "count",
+  "records/aggregate": "count",
+  "records/upsert": "upserted",
+  "records/upsert_stream": "upserted",
+  "records/patch": "patched",
+  "records/delete": "deleted",
+  "records/replace": "written",
+  "search/search": "hits",
+  "search/query": "hits",
+  "search/search_batch": "responses",
+  "collections/list": "collections",
+};
+const TICKET = "flotilla-resume";
 const BACKOFF_MS_MIN = 20;
 const BACKOFF_MS_MAX = 1_000;
 /** The client waits this much longer than the server, because the server's error contains the reason. */
@@ -80,7 +98,7 @@ export class Connection {
           throw reported;
         }
         await this.sleep(delayMs, call.signal);
-        backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);
+        backoffMs = failures.ticket ? BACKOFF_MS_MIN : Math.min(backoffMs * 2, BACKOFF_MS_MAX);
       }
     } catch (error) {
       if (error instanceof FlotillaError) {
@@ -108,7 +126,7 @@ export class Connection {
       const timeoutMs = Math.max(deadline - started, 1);
       const scope = this.#enter(call.signal);
       try {
-        yield* this.#attempt(host, call, Math.ceil(timeoutMs), scope.controller);
+        yield* this.#attempt(host, call, Math.ceil(timeoutMs), scope.controller, failures.ticket);
         if (call.silenceMs !== undefined) {
           host.recordSuccess(performance.now() - started);
         }
@@ -119,6 +137,7 @@ export class Connection {
         }
         failures.mayBeApplied ||= error.mayBeApplied;
         failures.pausedHost = error.reason === "MODEL_PAUSE" ? host : undefined;
+        failures.ticket = error.metadata[TICKET];
         const isNotSent = error.reason === NOT_SENT;
         if (!isNotSent && !isTransient(error)) {
           return error;
@@ -141,6 +160,7 @@ export class Connection {
     call: Call,
     timeoutMs: number,
     controller: AbortController,
+    ticket?: string,
   ): AsyncGenerator<unknown> {
     const { signal } = controller;
     let url = `${host.url}/v1/${call.method}`;
@@ -160,10 +180,12 @@ export class Connection {
     const stopWatch = mayLeave ? this.#watch(host, call.silenceMs!, controller) : undefined;
     const body = typeof call.body === "string" ? call.body : abortOnError(call.body, controller);
     const contentType = typeof body === "string" ? "application/json" : "application/x-ndjson";
-    const headers = { ...this.#headers, "content-type": contentType };
+    const headers = { ...this.#headers, "content-type": contentType, ...(ticket && { [TICKET]: ticket }) };
     try {
       const { silenceMs, isResponseStream } = call;
-      const request = { url, headers, body, signal, isRetryable: silenceMs !== undefined, isResponseStream };
+      // A ticket needs a new connection, because an idle one can lead to the wrong router each time.
+      const isRetryable = silenceMs !== undefined && !ticket;
+      const request = { url, headers, body, signal, isRetryable, isResponseStream };
       const response = await Promise.race([this.#transport.send(request), whenAborted(signal)]);
       for await (const message of readMessages(response, call)) {
         signal.throwIfAborted();
@@ -269,6 +291,8 @@ interface Failures {
   mayBeApplied: boolean;
   /** The host with the finished vectors of a paused write. */
   pausedHost?: Host;
+  /** Leads the retry to that router through a load balancer. */
+  ticket?: string;
 }
 
 function closed(message: string): FlotillaError {
@@ -320,31 +344,33 @@ async function* abortOnError(
 async function* readMessages({ status, chunks }: HttpResponse, call: Call): AsyncGenerator<unknown> {
   const hasLines = call.isResponseStream && status === 200;
   let pending = "";
+  let needsMessage = !hasLines || call.method in RESULT_FIELDS;
   for await (const chunk of chunks) {
     const [first, ...rest] = hasLines ? chunk.split("\n") : [chunk];
     pending += first;
     for (const next of rest) {
       yield parseMessage(pending, call);
       pending = next;
+      needsMessage = false;
     }
   }
   if (status !== 200) {
     throw fromResponse(status, pending);
   }
-  if (pending || !hasLines) {
+  if (pending || needsMessage) {
     yield parseMessage(pending, call);
   }
 }
 
-function parseMessage(text: string, { parse }: Call): unknown {
-  let message;
+function parseMessage(text: string, { method, parse }: Call): unknown {
   try {
-    message = parse(text) as { error?: Parameters<typeof fromWire>[0] };
+    const message = parse(text) as { error?: { code?: unknown } };
+    const field = RESULT_FIELDS[method];
+    if (!message.error?.code && (!field || field in message)) {
+      return message;
+    }
   } catch {
-    throw fromResponse(200, text);
+    // The text is no JSON object.
   }
-  if (message.error?.code) {
-    throw fromWire(message.error);
-  }
-  return message;
+  throw fromResponse(200, text);
 }

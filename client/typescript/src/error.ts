@@ -119,7 +119,7 @@ export function describe(value: unknown): string {
 }
 
 /** Converts the `error` object of a response. */
-export function fromWire(
+function fromWire(
   error: ErrorDetails & { code: ErrorCode; message: string; retry_after_ms?: number },
 ): FlotillaError {
   return new FlotillaError(error.code, error.message, { ...error, retryAfterMs: error.retry_after_ms });
@@ -141,7 +141,7 @@ const PROXY_CODES: Record<number, ErrorCode> = {
 export function fromResponse(status: number, body: string): FlotillaError {
   try {
     const { error } = JSON.parse(body);
-    if (typeof error.code === "string") {
+    if (Object.hasOwn(KINDS, error.code)) {
       return fromWire(error);
     }
   } catch {

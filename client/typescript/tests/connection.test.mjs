@@ -10,6 +10,8 @@ import { connect } from "flotilla-db";
 
 import { collect, freePort, serve } from "./support.mjs";
 
+const EMPTY = { upserted: 0, deleted: 0, written: 0, count: 0 };
+
 /** Answers each request with the next step: a message or a function. The last step repeats. */
 async function scripted(t, ...steps) {
   const requests = [];
@@ -18,7 +20,7 @@ async function scripted(t, ...steps) {
     if (typeof step === "function") {
       step(response);
     } else {
-      response.writeHead(step.error ? 400 : 200).end(JSON.stringify(step));
+      response.writeHead(step.error ? 400 : 200).end(JSON.stringify({ ...EMPTY, ...step }));
     }
   });
   return { url, requests, items: connect(url).collection("items") };
@@ -62,7 +64,7 @@ test("concurrent calls share few connections", async (t) => {
   const sockets = new Set();
   const url = await serve(t, (request, response) => {
     sockets.add(request.socket);
-    request.resume().on("end", () => response.end('{"hits":[],"groups":[]}'));
+    request.resume().on("end", () => response.end('{"hits":[],"groups":[],"written":0}'));
   });
   const items = connect(url, { timeoutMs: 120_000 }).collection("items");
   for (const call of [() => items.search([1, 0]), () => items.replace("n = 1", [{ key: 1, payload: {} }])]) {
@@ -96,7 +98,7 @@ test("slow batches halve the next ones", async (t) => {
   t.mock.method(performance, "now", () => now() + delayMs);
   const slow = (response) => {
     delayMs += 5_000;
-    response.end("{}");
+    response.end(JSON.stringify(EMPTY));
   };
   const { items, requests } = await scripted(t, slow, slow, {});
   await items.delete(Array.from({ length: 1_751 }, (_, key) => key));

@@ -1,5 +1,6 @@
 //! The interface that each provider implements.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use futures::future::BoxFuture;
@@ -106,6 +107,8 @@ pub struct Outcome<T> {
     pub results: Vec<Result<Output<T>, String>>,
     /// The failure that has left the remaining texts without a result. No text is its cause.
     pub outage: Option<Error>,
+    /// The finished results after the end of `results`, by the position of their text.
+    pub later: BTreeMap<usize, Output<T>>,
 }
 
 impl<T> Outcome<T> {

@@ -77,6 +77,11 @@ impl Models {
         self.by_name.iter().map(|(name, allowed)| (name.as_str(), allowed.model.provider()))
     }
 
+    /// Returns a random number that identifies the cache of paid vectors, and so this process.
+    pub fn cache_id(&self) -> u64 {
+        self.paid.key("", "", "")[0]
+    }
+
     /// Returns [`Error::Rejected`] if the operator has not allowed the model.
     pub fn check_name(&self, name: &str) -> Result<(), Error> {
         self.find(name).map(drop)
@@ -163,13 +168,18 @@ impl Models {
             })
         };
         schedule::prepare(3 * text_bytes(&texts)).await;
-        let kept: Vec<_> = texts.iter().map(|text| self.paid.get(&key(text)?)).collect();
+        let keys: Vec<_> = texts.iter().map(key).collect();
+        let kept: Vec<_> = keys.iter().map(|key| self.paid.get(key.as_ref()?)).collect();
         let missing = texts.into_iter().zip(&kept).filter(|(_, kept)| kept.is_none()).map(|(text, _)| text);
         let batches = model.batches(missing.collect(), priority);
-        let Outcome { results, outage } = self.run(name, batches, priority, after_rejection, send).await?;
+        let Outcome { results, outage, .. } =
+            self.run(name, batches, priority, after_rejection, send).await?;
         let mut results = results.into_iter();
-        let results = kept.into_iter().map_while(|kept| kept.map(Ok).or_else(|| results.next())).collect();
-        Ok(Outcome { results, outage })
+        let results: Vec<_> =
+            kept.into_iter().map_while(|kept| kept.map(Ok).or_else(|| results.next())).collect();
+        let rest = keys.iter().enumerate().skip(results.len());
+        let later = rest.filter_map(|(position, key)| Some((position, self.paid.get(key.as_ref()?)?)));
+        Ok(Outcome { results, outage, later: later.collect() })
     }
 
     /// Returns the finite scores of the texts.
@@ -221,7 +231,7 @@ impl Models {
         let mut batches = stream::iter(batches)
             .map(|batch| send_in_parts(batch, limit, after_rejection, &send))
             .buffered(model.concurrency(priority));
-        while let Some(Outcome { results, outage }) = batches.next().await {
+        while let Some(Outcome { results, outage, .. }) = batches.next().await {
             let has_rejection = results.iter().any(Result::is_err);
             outcome.results.extend(results);
             outcome.outage = outage;

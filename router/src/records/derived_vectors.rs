@@ -14,6 +14,7 @@ use flotilla_model::patch::{Patch, PayloadEdit};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::{CollectionSpec, Embedding, squared_length, text_hash};
+use flotilla_models::Output;
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -152,7 +153,7 @@ impl Derivation {
                     None => self.warn_without_text(name, embedding, key),
                 }
             }
-            for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
+            for (new, vector) in self.embed_or_defer(context, name, &new_texts).await? {
                 records[new.position].vectors.insert(name.clone(), vector);
             }
         }
@@ -230,7 +231,7 @@ impl Derivation {
             record.payload = payload;
         }
         for (name, new_texts) in new_texts {
-            for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
+            for (new, vector) in self.embed_or_defer(context, name, &new_texts).await? {
                 charge_pass(new.text.len()).await;
                 patches[new.position].vectors.insert(name.clone(), vector);
                 text_hashes
@@ -282,67 +283,69 @@ impl Derivation {
         Ok(stored)
     }
 
-    /// Returns one vector for each text, or none if the texts are left to the background fill.
-    async fn embed_or_defer(
+    /// Returns the texts with their vectors, except those that are left to the background fill.
+    async fn embed_or_defer<'a>(
         &mut self,
         context: ReadContext<'_>,
         name: &str,
-        new_texts: &[NewText],
-    ) -> Result<Vec<Vector>, Status> {
+        new_texts: &'a [NewText],
+    ) -> Result<Vec<(&'a NewText, Vector)>, Status> {
         // The other half of the time remains for the write.
         let time = |until: Instant| {
             until.saturating_duration_since(Instant::now()).min(context.deadline.remaining() / 2)
         };
+        let mut outputs = BTreeMap::new();
         let cause = match self.embed_until.map(time) {
-            None => match self.embed(context, name, new_texts).await {
+            None => match self.embed(context, name, new_texts, &mut outputs).await {
                 // A client cannot repeat a single message of a stream.
                 Err(status) if embedding::model_pause(&status).is_some() && is_in_stream() => {
                     "the provider of the model asks for a pause".to_owned()
                 }
-                result => return result,
+                result => result.map(|()| String::new())?,
             },
             Some(Duration::ZERO) => "the request does not wait for the model".to_owned(),
             Some(time) => {
-                let deadline = context.deadline.capped(time);
-                match self.embed(ReadContext { deadline, ..context }, name, new_texts).await {
-                    Ok(vectors) => return Ok(vectors),
-                    Err(status) => status.message().to_owned(),
-                }
+                let context = ReadContext { deadline: context.deadline.capped(time), ..context };
+                let result = self.embed(context, name, new_texts, &mut outputs).await;
+                result.err().map_or_default(|status| status.message().to_owned())
             }
         };
-        let problem =
-            format!("{cause}; these records lack vector `{name}` until the cluster has embedded them");
-        for new in new_texts {
-            self.warnings.add(problem.clone(), &new.key);
+        let model = &context.placement.spec.embeddings[name].model;
+        let mut vectors = Vec::with_capacity(outputs.len());
+        for (position, new) in new_texts.iter().enumerate() {
+            let Some(output) = outputs.remove(&position) else {
+                let problem = format!(
+                    "{cause}; these records lack vector `{name}` until the cluster has embedded them"
+                );
+                self.warnings.add(problem, &new.key);
+                continue;
+            };
+            if output.is_truncated {
+                self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
+            }
+            vectors.push((new, output.value));
         }
-        Ok(Vec::new())
+        Ok(vectors)
     }
 
-    /// Returns one vector for each text. The model reads equal texts once.
+    /// Fills `outputs` by the positions of the texts. After an error, it has the finished ones, because the
+    /// fill of another process would pay for them again. The model reads equal texts once.
     async fn embed(
         &mut self,
         context: ReadContext<'_>,
         name: &str,
         new_texts: &[NewText],
-    ) -> Result<Vec<Vector>, Status> {
-        let spec = &context.placement.spec;
+        outputs: &mut BTreeMap<usize, Output<Vector>>,
+    ) -> Result<(), Status> {
         let request = VectorRequest::of_write(context, name);
         let texts: Vec<&str> = new_texts.iter().map(|new| new.text.as_str()).collect();
         let mut cache = self.former.remove(name).unwrap_or_default();
-        let outputs = cache
-            .embed(request, &texts, &mut self.memory)
-            .await?
-            .into_outputs(|position| format!("record `{}`", new_texts[position].key))
-            .map_err(embedding::model_status)?;
-        let model = &spec.embeddings[name].model;
-        let mut vectors = Vec::with_capacity(new_texts.len());
-        for (new, output) in new_texts.iter().zip(outputs) {
-            if output.is_truncated {
-                self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
-            }
-            vectors.push(output.value);
-        }
-        Ok(vectors)
+        let mut outcome = cache.embed(request, &texts, &mut self.memory).await?;
+        let outage = outcome.outage.take();
+        *outputs = std::mem::take(&mut outcome.later);
+        let first = outcome.into_outputs(|position| format!("record `{}`", new_texts[position].key));
+        outputs.extend(first.map_err(embedding::model_status)?.into_iter().enumerate());
+        outage.map_or(Ok(()), |error| Err(embedding::model_status(error)))
     }
 
     /// A caller that returns the stored vector needs no warning.

@@ -85,24 +85,27 @@ impl PassageCache {
             missing.extend(new.map(str::to_owned));
         }
         let copies = embedding::copy_texts(&missing);
-        let Outcome { results, outage } = embedding::embed(context, name, copies, priority).await?;
-        for (passage, result) in missing.into_iter().zip(results) {
-            charge_pass(passage.len()).await;
-            self.0.insert(passage, result);
+        let Outcome { results, outage, later } = embedding::embed(context, name, copies, priority).await?;
+        let later = later.into_iter().map(|(position, output)| (position, Ok(output)));
+        for (position, result) in results.into_iter().enumerate().chain(later) {
+            charge_pass(missing[position].len()).await;
+            self.0.insert(std::mem::take(&mut missing[position]), result);
         }
 
         let mut known = std::mem::take(self);
-        let mut results = Vec::with_capacity(texts.len());
-        for (text, spans) in texts.iter().zip(&split) {
+        let mut outcome = Outcome { outage, ..Outcome::default() };
+        for (position, (text, spans)) in texts.iter().zip(&split).enumerate() {
             charge_pass(text.len() + spans.value.len() * spec.vectors[name].dims as usize).await;
-            let Some(result) = known.vector(text, spans) else {
-                self.0
-                    .extend(spans.value.iter().filter_map(|span| known.0.remove_entry(&text[span.clone()])));
-                break;
-            };
-            results.push(result);
+            match (known.vector(text, spans), position == outcome.results.len()) {
+                (Some(result), true) => outcome.results.push(result),
+                (Some(result), false) => outcome.later.extend(result.map(|output| (position, output))),
+                (None, true) => self
+                    .0
+                    .extend(spans.value.iter().filter_map(|span| known.0.remove_entry(&text[span.clone()]))),
+                (None, false) => {}
+            }
         }
-        Ok(Outcome { results, outage })
+        Ok(outcome)
     }
 
     /// Returns `None` if a passage has no result.

@@ -161,7 +161,7 @@ pub(crate) async fn embed(
         if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
     let prefix = prefix.as_deref().unwrap_or_default();
     let outcome = Box::pin(embed_with_prefix(context, name, model, prefix, texts, priority)).await?;
-    for output in outcome.results.iter().flatten() {
+    for output in outcome.results.iter().flatten().chain(outcome.later.values()) {
         charge_pass(output.value.len()).await;
         let checked = vector.check_vector("returned an invalid vector", &output.value.clone().into());
         checked.map_err(|error| Status::failed_precondition(format!("model `{model}`: {error}")))?;

@@ -51,9 +51,11 @@ pub struct Batch {
     pub byte_vectors: usize,
 }
 
-/// Whether the server has too little memory for a request of this size.
+/// Whether a request of this size exceeds the memory of the server, or the limit of a proxy.
 pub fn is_too_large(error: &flotilla_client::Error) -> bool {
-    [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS].iter().any(|text| error.to_string().contains(text))
+    [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS, "with HTTP 413"]
+        .iter()
+        .any(|text| error.to_string().contains(text))
 }
 
 impl Batch {

@@ -22,7 +22,6 @@ use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
 use super::rejects::RejectsFile;
 use super::resume::ImportProgress;
-use crate::models::is_model_pause;
 use crate::progress::Progress;
 use crate::terminal;
 
@@ -249,10 +248,10 @@ impl ImportSink {
     /// Returns whether a batch waits for the server after this error. `started` is the time of its first
     /// attempt. Prints each reason once.
     fn waits(&self, error: &Error, started: Instant) -> bool {
-        let message = error.to_string();
-        if started.elapsed() >= OVERLOAD_TIMEOUT && !is_model_pause(&message) {
+        if started.elapsed() >= OVERLOAD_TIMEOUT && !error.is_model_pause() {
             return false;
         }
+        let message = error.to_string();
         // Each message can contain other numbers, such as the delay.
         let reason = message.chars().filter(|c| !c.is_ascii_digit()).collect();
         if self.counts.wait_reasons.lock().unwrap_or_else(PoisonError::into_inner).insert(reason) {

@@ -16,7 +16,6 @@ use super::fields::Fields;
 use super::listing::FolderListing;
 use super::pass::{IngestPass, IngestReport, NO_TEXT, ParserFailures, SkippedFile};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
-use crate::models::is_model_pause;
 use crate::output::{self, OutputFormat};
 use crate::progress::Progress;
 
@@ -111,7 +110,8 @@ impl IngestSession {
             if last_change.0 == 0 {
                 progress.print("all files can be searched by words; waiting for the model");
             }
-            let is_paused = is_model_pause(&fill.error);
+            // The status of a fill has only the text of its error.
+            let is_paused = fill.error.contains("the provider asks for a pause");
             if is_paused && !was_paused {
                 progress.print(&format!("waiting for the server: {}", fill.error));
             }

@@ -17,11 +17,24 @@ _DECODER = msgspec.json.Decoder(dict[str, Any])
 _CODES = {
     401: "unauthenticated",
     403: "permission_denied",
+    404: "unimplemented",
     413: "out_of_range",
     429: "resource_exhausted",
     502: "unavailable",
     503: "unavailable",
     504: "deadline_exceeded",
+}
+# A field that each result of the method has, unlike the JSON of a gateway or of another program.
+_RESULT_FIELDS = {
+    **dict.fromkeys(["records/get", "records/scan", "records/scan_stream"], "records"),
+    **dict.fromkeys(["records/count", "records/aggregate"], "count"),
+    **dict.fromkeys(["records/upsert", "records/upsert_stream"], "upserted"),
+    **dict.fromkeys(["search/search", "search/query"], "hits"),
+    "records/patch": "patched",
+    "records/delete": "deleted",
+    "records/replace": "written",
+    "search/search_batch": "responses",
+    "collections/list": "collections",
 }
 
 
@@ -46,6 +59,7 @@ class _Response:
         self.on_body = self.body.extend
         self.is_complete = False
         self.is_last = False
+        self.has_message = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == b"connection" and value.lower() == b"close":
@@ -61,6 +75,8 @@ class Connection:
     def __init__(self, url: str, socket: Socket) -> None:
         self._url = url
         self._socket = socket
+        self.method = ""
+        """That of the running call."""
         self._expect_response()
 
     def _expect_response(self) -> None:
@@ -112,6 +128,9 @@ class Connection:
         except OSError as error:
             raise network_error(self._url, error) from error
         if not data:
+            if self._parser.get_status_code() >= 300 and not self._response.body.startswith(b"{"):
+                # The page of a proxy can end with its connection.
+                self._decode(self._response.body)
             raise error_with_code("unavailable", f"{self._url} closed the connection during the call")
         self._parse(data)
 
@@ -119,7 +138,9 @@ class Connection:
         status = self._parser.get_status_code()
         try:
             message = _DECODER.decode(body)
-            if status == 200 and "error" not in message:
+            field = _RESULT_FIELDS.get(self.method)
+            if status == 200 and "error" not in message and (not field or field in message):
+                self._response.has_message = True
                 return message
             error = error_from_json(message["error"])
         except (msgspec.DecodeError, KeyError, TypeError):
@@ -167,7 +188,8 @@ class Connection:
         searched = 0
         while (end := body.find(b"\n", searched)) < 0:
             if self._response.is_complete:
-                if not body and self._parser.get_status_code() == 200:
+                may_end = self._response.has_message or self.method not in _RESULT_FIELDS
+                if not body and may_end and self._parser.get_status_code() == 200:
                     return None
                 end = len(body)
                 break

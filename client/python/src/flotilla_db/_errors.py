@@ -110,6 +110,9 @@ def error_with_code(code: str, message: str) -> FlotillaError:
 
 
 def error_from_json(body: Mapping[str, Any]) -> FlotillaError:
+    """Raises `KeyError` for the error of another program."""
+    if body["code"] not in (*_CLASSES, "internal", "unknown", "data_loss"):
+        raise KeyError("code")
     error = error_with_code(body["code"], body["message"])
     if isinstance(error, OverloadedError) and "retry_after_ms" not in body:
         # Waiting does not resolve this limit.

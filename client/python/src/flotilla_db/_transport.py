@@ -42,6 +42,7 @@ _CALLS_PER_TURN = 8
 _CALLS_AHEAD_MAX = 32
 # A write with a shorter timeout than the default does not wait beyond it for the provider of a model.
 _PAUSE_TIMEOUT_S_MIN = 30
+_TICKET = "flotilla-resume"
 _SEND_BYTES = 256 * 1024
 _ARROW = "application/vnd.apache.arrow.stream"
 # Independent of `random.seed` and of `fork`.
@@ -70,6 +71,8 @@ class Call:
     in_flight: tuple[Host, Connection] | None = None
     # The host with the finished vectors of a paused write.
     paused_host: Host | None = None
+    # Leads the retry to that router through a load balancer.
+    ticket: str = ""
     # The number of attempts that reached a connection, and that the server has not rejected.
     possible_effects: int = 0
 
@@ -180,6 +183,8 @@ class Transport:
             content = f"content-type: {kind}\r\ntransfer-encoding: chunked"
         if call.reads_table:
             content += f"\r\naccept: {_ARROW}"
+        if call.ticket:
+            content += f"\r\n{_TICKET}: {call.ticket}"
         target = f"/v1/{call.method}?{'&'.join(parameters)}".removesuffix("?")
         headers = f"host: {host.address.authority}\r\n{self._authorization}{content}"
         return f"POST {target} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
@@ -192,6 +197,7 @@ class Transport:
             self.server.check_running()
         pause_max = min(timeout, call.silence_max) if self._may_leave(call) else timeout
         connection = await host.acquire(self.runtime, pause_max)
+        connection.method = call.method
         call.in_flight = host, connection
         call.possible_effects += 1
         head = self._head(call, host, timeout)
@@ -251,6 +257,7 @@ class Transport:
                 return await self._attempt(call, host, seconds_until(deadline))
             except FlotillaError as error:
                 call.paused_host = host if error.reason == "MODEL_PAUSE" else None
+                call.ticket = error.metadata.get(_TICKET, "")
                 if not call.may_fail_over(error):
                     raise
                 host.record_failure()
