@@ -4,7 +4,8 @@ use flotilla_proto::convert::filter_to_wire;
 use flotilla_proto::v1;
 
 use crate::{
-    Aggregate, Aggregation, Count, Filter, Get, Highlight, Query, ReadOptions, RecordParts, Scan, Search,
+    Aggregate, Aggregation, Count, Filter, Get, Highlight, Neighbors, Query, ReadOptions, RecordParts, Scan,
+    Search,
 };
 
 macro_rules! impl_for_each {
@@ -12,7 +13,7 @@ macro_rules! impl_for_each {
 }
 
 impl_for_each! {
-    Aggregate, Count, Get, Query, Scan, Search => {
+    Aggregate, Count, Get, Neighbors, Query, Scan, Search => {
         /// Sets read options; unset ones use the client's defaults.
         pub fn read(mut self, read: ReadOptions) -> Self {
             self.read = read;
@@ -20,7 +21,7 @@ impl_for_each! {
         }
     }
 
-    Aggregate, Scan, Search => {
+    Aggregate, Neighbors, Scan, Search => {
         /// Reads only records that match `filter`.
         pub fn filter(mut self, filter: Filter) -> Self {
             self.wire.filter = Some(filter_to_wire(&filter));

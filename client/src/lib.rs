@@ -54,6 +54,7 @@ mod error;
 mod history;
 mod hosts;
 mod keys;
+mod neighbors;
 mod pipeline;
 mod query;
 mod read_options;
@@ -88,8 +89,10 @@ pub use flotilla_proto::v1::{
 };
 pub use flotilla_security::Secret;
 pub use flotilla_security::derived_token::TokenScope;
+pub use flotilla_table::Pair;
 pub use history::{ChangePage, Changes, RecordChange, Undo};
 pub use hosts::Hosts;
+pub use neighbors::{NeighborPage, Neighbors};
 pub use query::{Query, Source, Stage};
 pub use read_options::{Consistency, ReadOptions, ReadPreference, Tokens};
 pub use records::{

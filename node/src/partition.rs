@@ -27,6 +27,7 @@ pub mod hibernation;
 pub mod history;
 pub mod lag;
 pub mod move_endpoints;
+mod neighbors;
 mod ownership;
 mod patch_steps;
 mod pending;

@@ -11,6 +11,7 @@ mod history;
 mod joining;
 mod meta;
 mod moves;
+mod neighbors;
 mod node_handles;
 pub(crate) mod node_status;
 mod peer;

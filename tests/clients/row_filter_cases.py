@@ -82,6 +82,12 @@ STAGES = [
     *cases(lambda name: {"diversify": {"input": SOURCE, "vector_name": name}}, ["v"], ["private"]),
     *cases(lambda key: {"source": {"examples": {"vector_name": "s", "recommend": example(key) | {"strategy": "best_score"}}}}, [1], [900001]),
 ]
+NEIGHBORS = [
+    *filtered(lambda condition: {"vector_name": "v", "filter": condition, "exact": True}),
+    *filtered(lambda condition: {"vector_name": "v", "among": {"filter": condition}, "score_threshold": 0, "table": {}}),
+    *cases(lambda name: {"vector_name": name}, ["v"], ["private", "s"]),
+    *cases(lambda name: {"vector_name": "v", "among": {"vector_name": name}}, ["v"], ["private"]),
+]
 BATCHES = within(named(SEARCHES[::4]), lambda search: {"searches": [search, search]})
 READS = {"get": named(GETS), "scan": named(SCANS), "count": named(COUNTS), "aggregate": named(AGGREGATES), "search": named(SEARCHES[::4])}
 EDITS = cases(dict, [{"set": {"tag": "new"}}, {"set": {"org": "acme"}}], [{"set": {"salary": 1}}, {"unset": ["meta"]}, {"unset": ["org", "groups"]}])
@@ -112,6 +118,7 @@ METHODS = {
     "Records/Pipeline": [type(read)({kind: read}) for kind, reads in (READS | {"search_batch": BATCHES}).items() for read in reads[::2]],
     "Search/Search": named(SEARCHES),
     "Search/SearchBatch": BATCHES,
+    "Search/Neighbors": named(NEIGHBORS),
     "Search/Query": named(within(STAGES, lambda stage: {"stage": stage, "with_total": True, "explain": True, **ALL})),
 }
 WRITE_METHODS = {

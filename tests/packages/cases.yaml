@@ -155,6 +155,12 @@ cases:
         with:
           searches: [{collection: $vms, vector: [0, 1], limit: 1}, {collection: $vms, vector: [1, 0], limit: 1}]
         returns: [{hits: [{record: {key: 3}}]}, {hits: [{record: {key: 1}}]}]
+    neighbors of all records:
+      - call: search/neighbors
+        with: {collection: $vms, limit: 1}
+        returns: [[1, 2, 0.5], [2, 1, 0.5], [3, 2, 0.5]]
+      - {call: search/neighbors, with: {collection: $vms, score_threshold: 0.5}, returns: [[1, 2, 0.5], [2, 3, 0.5]]}
+      - {call: search/neighbors, with: {collection: $vms, limit: 5001}, fails: {kind: fix_request}}
     query with stages:
       - call: search/query
         with:

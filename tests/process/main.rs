@@ -50,6 +50,7 @@ mod large_replacement;
 mod large_results;
 mod logs;
 mod monitoring;
+mod neighbors;
 mod open;
 mod parquet_files;
 mod pasted_text;

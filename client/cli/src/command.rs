@@ -4,7 +4,8 @@ use clap::Subcommand;
 
 use crate::{
     aggregate, aliases, analyze, branches, changes, collections, ctl, delete, export, grow, history, import,
-    ingest, keys, models, patch, plan, query, scan, search, status, sync, target, tenants, top, verify,
+    ingest, keys, models, neighbors, patch, plan, query, scan, search, status, sync, target, tenants, top,
+    verify,
 };
 
 /// A user command.
@@ -30,6 +31,10 @@ pub enum Command {
     Delete(Box<delete::DeleteArgs>),
     /// Finds records by meaning, by vector, by example or by words
     Search(Box<search::SearchArgs>),
+    /// Lists the nearest records of each record, or all pairs above a score
+    Neighbors(Box<neighbors::NeighborsArgs>),
+    /// Lists groups of records with similar vectors
+    Duplicates(Box<neighbors::DuplicatesArgs>),
     /// Shows how a text field splits a text into words
     Analyze(analyze::AnalyzeArgs),
     /// Finds the records that match a filter
@@ -85,6 +90,8 @@ impl Command {
             Command::Patch(args) => target::run(0, args.run()),
             Command::Delete(args) => target::run(0, args.run()),
             Command::Search(args) => target::run(0, args.run()),
+            Command::Neighbors(args) => target::run(0, args.run()),
+            Command::Duplicates(args) => target::run(0, args.run()),
             Command::Analyze(args) => target::run(0, args.run()),
             Command::Query(args) => target::run(0, args.run()),
             Command::Scan(args) => target::run(0, args.run()),

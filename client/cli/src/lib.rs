@@ -32,6 +32,7 @@ pub mod ingest;
 pub mod keys;
 pub mod models;
 mod moves;
+pub mod neighbors;
 mod order_args;
 pub mod output;
 pub mod patch;

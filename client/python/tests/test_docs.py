@@ -10,7 +10,7 @@ import pytest
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.parametrize("page", ["docs/src/python.md", "client/python/README.md"])
+@pytest.mark.parametrize("page", ["docs/src/python.md", "docs/src/neighbors.md", "client/python/README.md"])
 def test_examples_print_the_shown_output(page, tmp_path):
     # This section needs a local model. tests/packages/test_tutorials.py runs it.
     text = re.sub(r"(?ms)^## Search by meaning.*?(?=^## )", "", (ROOT / page).read_text("utf-8"))

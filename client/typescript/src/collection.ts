@@ -395,6 +395,17 @@ export class Collection<P extends object = Payload> {
     return responses.map((response) => searchResult(response));
   }
 
+  /**
+   * Yields the nearest records of each record, or all pairs that reach `score_threshold`, with the progress.
+   * With `table: {}`, the responses contain the parts of an Arrow IPC stream as base64 instead of `pairs`.
+   */
+  async *neighbors(
+    options: Omit<v1.NeighborsRequest, "collection"> & CallOptions = {},
+  ): AsyncGenerator<v1.NeighborsResponse, void> {
+    const [request, callOptions] = splitOptions({ ...options, collection: this.name });
+    yield* this.#dispatcher.stream("search/neighbors", request, callOptions);
+  }
+
   /** Runs a tree of stages that find, fuse, rescore, rerank and diversify hits. */
   async query<F extends string = string>(
     request: Read<v1.QueryRequest, F> & CallOptions,

@@ -81,6 +81,7 @@ export const RULES: Record<Method, "read" | "write" | "idempotent" | "once"> = {
   "records/scan_stream": "read",
   "records/upsert": "write",
   "records/upsert_stream": "write",
+  "search/neighbors": "read",
   "search/query": "read",
   "search/search": "read",
   "search/search_batch": "read",

@@ -37,7 +37,7 @@ fn group_to_wire(group: &Group) -> shard::PartialGroup {
     }
 }
 
-fn hit_to_wire(hit: &PartialHit) -> shard::PartialHit {
+pub(super) fn hit_to_wire(hit: &PartialHit) -> shard::PartialHit {
     shard::PartialHit { key: Some(key_to_wire(&hit.key)), distance: hit.distance, version: hit.version }
 }
 

@@ -57,7 +57,7 @@ pub struct ShardService {
 
 impl ShardService {
     /// Converts the required freshness. `timeout` is the remaining time of the call.
-    fn freshness_from_wire(
+    pub(super) fn freshness_from_wire(
         &self,
         target: Option<&shard::Target>,
         timeout: Duration,
@@ -355,6 +355,14 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let responses = with_timeout(timeout, self.search_partitions(request.into_inner(), timeout)).await?;
         Ok(Response::new(shard::SearchBatchResponse { responses }))
+    }
+
+    async fn neighbors(
+        &self,
+        request: Request<shard::NeighborsRequest>,
+    ) -> RpcResult<shard::SearchBatchResponse> {
+        let timeout = time_left(&request);
+        respond(timeout, self.find_neighbors(request.into_inner(), timeout)).await
     }
 
     async fn text_stats(

@@ -156,6 +156,12 @@ impl EncodeShared for shard::SearchBatchRequest {
     }
 }
 
+impl EncodeShared for shard::NeighborsRequest {
+    fn encode_shared(&mut self) {
+        self.search.iter_mut().for_each(EncodeShared::encode_shared);
+    }
+}
+
 impl EncodeShared for shard::DigestsRequest {}
 impl EncodeShared for shard::ForkRequest {}
 impl EncodeShared for shard::GetRequest {}

@@ -691,6 +691,22 @@ pub struct SearchBatchResponse {
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<SearchResponse>,
 }
+/// Runs one search with each of up to 64 vectors, in the views of a scan. It fails with ABORTED if the node has lost one of them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NeighborsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<Target>,
+    /// up to 63 further partitions. The caller requests each one alone after an error
+    #[prost(message, repeated, tag = "2")]
+    pub other_targets: ::prost::alloc::vec::Vec<Target>,
+    /// the log index for each of these partitions
+    #[prost(uint64, repeated, tag = "3")]
+    pub views: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub search: ::core::option::Option<SearchRequest>,
+    #[prost(message, repeated, tag = "5")]
+    pub vectors: ::prost::alloc::vec::Vec<crate::vector_message::VectorMessage>,
+}
 /// An analyzed full-text query. The type of the same name in the crate flotilla-model describes the parts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TermQuery {
@@ -1667,6 +1683,15 @@ pub mod shard_client {
                 .unary("/flotilla.shard.v2.Shard/SearchBatch", request.into_request())
                 .await
         }
+        ///Returns one response for each vector, with the hits of all partitions.
+        pub async fn neighbors(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NeighborsRequest>,
+        ) -> CallResult<super::SearchBatchResponse> {
+            self.0
+                .unary("/flotilla.shard.v2.Shard/Neighbors", request.into_request())
+                .await
+        }
         ///Returns text statistics of the partition: the first phase of a full-text search.
         pub async fn text_stats(
             &mut self,
@@ -1766,6 +1791,11 @@ pub mod shard_server {
             &self,
             request: tonic::Request<super::SearchBatchRequest>,
         ) -> CallResult<super::SearchBatchResponse>;
+        ///Returns one response for each vector, with the hits of all partitions.
+        async fn neighbors(
+            &self,
+            request: tonic::Request<super::NeighborsRequest>,
+        ) -> CallResult<super::SearchBatchResponse>;
         ///Returns text statistics of the partition: the first phase of a full-text search.
         async fn text_stats(
             &self,
@@ -1852,6 +1882,9 @@ pub mod shard_server {
                 }
                 "/flotilla.shard.v2.Shard/SearchBatch" => {
                     call.unary(service, |service, request| service.search_batch(request))
+                }
+                "/flotilla.shard.v2.Shard/Neighbors" => {
+                    call.unary(service, |service, request| service.neighbors(request))
                 }
                 "/flotilla.shard.v2.Shard/TextStats" => {
                     call.unary(service, |service, request| service.text_stats(request))

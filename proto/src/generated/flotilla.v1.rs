@@ -3518,6 +3518,87 @@ pub struct Grouping {
     #[prost(uint32, tag = "4")]
     pub offset: u32,
 }
+/// Requests the neighbors of all records. Within one collection, a record is never its own neighbor. With a threshold, but without
+/// `limit` and `among`, each pair of dense or sparse vectors appears once, with the smaller key first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NeighborsRequest {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// empty: the only vector of the collection, or "default"
+    #[prost(string, tag = "2")]
+    pub vector_name: ::prost::alloc::string::String,
+    /// only the neighbors of the records that match
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// absent: the same records
+    #[prost(message, optional, tag = "4")]
+    pub among: ::core::option::Option<neighbors_request::Among>,
+    /// Neighbors of each record: 1 to 5,000. Absent: 10, or all that reach score_threshold; more than 5,000 are then an error.
+    #[prost(uint32, optional, tag = "5")]
+    pub limit: ::core::option::Option<u32>,
+    /// return only neighbors with at least this score
+    #[prost(float, optional, tag = "6")]
+    pub score_threshold: ::core::option::Option<f32>,
+    /// compare all vectors instead of searching the index
+    #[prost(bool, tag = "7")]
+    pub exact: bool,
+    /// share of the true neighbors to find, above 0 and at most 1; absent: 0.99. Not with exact
+    #[prost(float, optional, tag = "8")]
+    pub target_recall: ::core::option::Option<f32>,
+    #[prost(message, optional, tag = "9")]
+    pub read: ::core::option::Option<ReadOptions>,
+    /// return a table instead of pairs
+    #[prost(message, optional, tag = "10")]
+    pub table: ::core::option::Option<neighbors_request::Table>,
+}
+/// Nested message and enum types in `NeighborsRequest`.
+pub mod neighbors_request {
+    /// The records that can be neighbors.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Among {
+        /// empty: that of the request
+        #[prost(string, tag = "1")]
+        pub collection: ::prost::alloc::string::String,
+        /// empty: that of the request. The dimensions, the distance and the model must be the same
+        #[prost(string, tag = "2")]
+        pub vector_name: ::prost::alloc::string::String,
+        /// absent: all records
+        #[prost(message, optional, tag = "3")]
+        pub filter: ::core::option::Option<super::Filter>,
+    }
+    /// Selects an Arrow IPC stream with the columns key, neighbor and score.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Table {}
+}
+/// A record and one of its neighbors.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NeighborPair {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<Key>,
+    #[prost(message, optional, tag = "2")]
+    pub neighbor: ::core::option::Option<Key>,
+    /// larger is better: see Distance
+    #[prost(float, tag = "3")]
+    pub score: f32,
+}
+/// All neighbors of some records.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NeighborsResponse {
+    /// those of a record are adjacent, by descending score and then by key
+    #[prost(message, repeated, tag = "1")]
+    pub pairs: ::prost::alloc::vec::Vec<NeighborPair>,
+    /// with NeighborsRequest.table, instead of pairs: the next whole messages of the IPC stream
+    #[prost(bytes = "vec", tag = "2")]
+    pub table: ::prost::alloc::vec::Vec<u8>,
+    /// records that are complete with this response
+    #[prost(uint64, tag = "3")]
+    pub records_done: u64,
+    /// records that match the filter
+    #[prost(uint64, tag = "4")]
+    pub records_total: u64,
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// A record is a match of a query if it would be a hit without any limit. A search by dense vector matches all records with that
 /// vector that pass the filter and the score threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -3741,6 +3822,19 @@ pub mod search_client {
         ) -> CallResult<super::SearchResponse> {
             self.0.unary("/flotilla.v1.Search/Query", request.into_request()).await
         }
+        ///Streams the nearest records of each record, or all pairs above a score, from the state at the start of the call. Returns
+        ///ABORTED if it loses that state, like a scan of a table.
+        pub async fn neighbors(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NeighborsRequest>,
+        ) -> CallResult<tonic::Streaming<super::NeighborsResponse>> {
+            self.0
+                .server_streaming(
+                    "/flotilla.v1.Search/Neighbors",
+                    request.into_request(),
+                )
+                .await
+        }
     }
 }
 /// The server of `flotilla.v1.Search`.
@@ -3765,6 +3859,17 @@ pub mod search_server {
             &self,
             request: tonic::Request<super::QueryRequest>,
         ) -> CallResult<super::SearchResponse>;
+        type NeighborsStream: tokio_stream::Stream<
+                Item = Result<super::NeighborsResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        ///Streams the nearest records of each record, or all pairs above a score, from the state at the start of the call. Returns
+        ///ABORTED if it loses that state, like a scan of a table.
+        async fn neighbors(
+            &self,
+            request: tonic::Request<super::NeighborsRequest>,
+        ) -> CallResult<Self::NeighborsStream>;
     }
     #[derive(Debug)]
     pub struct SearchServer<T> {
@@ -3805,6 +3910,12 @@ pub mod search_server {
                 }
                 "/flotilla.v1.Search/Query" => {
                     call.unary(service, |service, request| service.query(request))
+                }
+                "/flotilla.v1.Search/Neighbors" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.neighbors(request),
+                    )
                 }
                 _ => call.reject(),
             }

@@ -18,6 +18,7 @@ pub mod json;
 pub mod layout;
 mod original;
 mod page_builder;
+mod pairs;
 mod rows;
 pub mod scalars;
 mod shape;
@@ -29,6 +30,7 @@ mod write_columns;
 
 pub use decoder::{Decoder, read_schema};
 pub use page_builder::PageBuilder;
+pub use pairs::{Pair, PairTable};
 pub use rows::TableRows;
 pub use shape::{Selection, TableShape};
 pub use vectors::tensor_width;

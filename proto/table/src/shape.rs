@@ -343,12 +343,7 @@ impl TableShape {
             }
             fields.insert(name, data_type);
         }
-        let key_type = match self.key_kinds {
-            kinds if kinds & TEXT != 0 => DataType::Utf8,
-            kinds if kinds & UNSIGNED != 0 => DataType::UInt64,
-            _ => DataType::Int64,
-        };
-        let mut columns = vec![Field::new(KEY, key_type, true)];
+        let mut columns = vec![Field::new(KEY, self.key_type(), true)];
         for (name, vector) in spec.vectors.iter().filter(|_| with_vectors) {
             if !restriction.is_some_and(|hidden| hidden.hides_vector(name, spec)) {
                 let column = layout::vector_column(name, fields.contains_key(name.as_str()), spec);
@@ -364,6 +359,14 @@ impl TableShape {
         columns.extend(self.has_expiry.then(|| Field::new(EXPIRY, DataType::Int64, true)));
         columns.extend(originals);
         Schema::new(columns)
+    }
+
+    pub(crate) fn key_type(&self) -> DataType {
+        match self.key_kinds {
+            kinds if kinds & TEXT != 0 => DataType::Utf8,
+            kinds if kinds & UNSIGNED != 0 => DataType::UInt64,
+            _ => DataType::Int64,
+        }
     }
 
     fn vector_type(&self, name: &str, spec: &VectorSpec) -> DataType {

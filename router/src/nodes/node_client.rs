@@ -215,6 +215,7 @@ calls!(
     fork: ForkRequest -> ForkResponse,
     get [Get if |get| get.keys.len() <= BATCHED_RECORDS_MAX]:
         GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
+    neighbors: NeighborsRequest -> SearchBatchResponse,
     scan: ScanRequest -> ScanResponse => |response| match &mut response.table {
         Some(page) => reserve_records(std::slice::from_mut(&mut page.data)),
         None => reserve_records(&mut response.records),

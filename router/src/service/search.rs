@@ -1,9 +1,12 @@
 //! `flotilla.v1.Search`, and the searches of other APIs.
 
+mod neighbors;
+
 use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::{passed, v1};
 use futures::future::BoxFuture;
-use tonic::{Request, Response};
+use futures::stream::BoxStream;
+use tonic::{Request, Response, Status};
 
 use super::decode::{QueryMessage, SearchMessage};
 use super::queries::search;
@@ -54,5 +57,15 @@ impl Search for PublicApi {
     ) -> Reply<passed::SearchBatchResponse> {
         let (metadata, extensions, batch) = request.into_parts();
         self.run_batch(Request::from_parts(metadata, extensions, searches_of(batch)?)).await
+    }
+
+    type NeighborsStream = BoxStream<'static, Result<v1::NeighborsResponse, Status>>;
+
+    async fn neighbors(&self, request: Request<v1::NeighborsRequest>) -> Reply<Self::NeighborsStream> {
+        let scope = self.0.scope(&request)?;
+        let deadline = self.0.deadline(request.metadata());
+        let work = neighbors::start(&self.0, &scope, request.into_inner(), deadline);
+        let result = self.0.metrics.measure("neighbors", work).await;
+        result.map(Response::new).map_err(|status| self.0.status_for_caller(&scope, status))
     }
 }

@@ -339,12 +339,11 @@ impl FakeNode {
     }
 }
 
+type Reply<T> = Result<Response<T>, Status>;
+
 #[flotilla_proto::async_service]
 impl Shard for FakeNode {
-    async fn digests(
-        &self,
-        r: Request<shard::DigestsRequest>,
-    ) -> Result<Response<shard::DigestsResponse>, Status> {
+    async fn digests(&self, r: Request<shard::DigestsRequest>) -> Reply<shard::DigestsResponse> {
         let (_, partition) = self.receive("digests", &r, r.get_ref().target.as_ref(), 0).await?;
         let log_index = self.0.common.stores.lock().entry(partition).or_default().log_index;
         let replica = v1::ReplicaDigest {
@@ -373,22 +372,20 @@ impl Shard for FakeNode {
         Ok(Response::new(response))
     }
 
-    async fn import(
-        &self,
-        _: Request<shard::ImportRequest>,
-    ) -> Result<Response<shard::ImportResponse>, Status> {
+    async fn import(&self, _: Request<shard::ImportRequest>) -> Reply<shard::ImportResponse> {
         Err(Status::unimplemented("the fake node does not move slots"))
     }
 
-    async fn timeline(
-        &self,
-        _: Request<shard::TimelineRequest>,
-    ) -> Result<Response<shard::TimelineResponse>, Status> {
+    async fn timeline(&self, _: Request<shard::TimelineRequest>) -> Reply<shard::TimelineResponse> {
         Err(no_history())
     }
 
     async fn fork(&self, _: Request<shard::ForkRequest>) -> Result<Response<shard::ForkResponse>, Status> {
         Err(no_history())
+    }
+
+    async fn neighbors(&self, _: Request<shard::NeighborsRequest>) -> Reply<shard::SearchBatchResponse> {
+        Err(Status::unimplemented("the fake node returns no tables"))
     }
 
     async fn search_batch(

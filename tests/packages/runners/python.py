@@ -130,6 +130,9 @@ def call(db, method, request):
             vectors = [search["vector"] for search in request["searches"]]
             results = wait(db[first["collection"]].search_batch(vectors, limit=first["limit"]))
             return [search_result(hits) for hits in results]
+        case "search", "neighbors":
+            batches = iterate(db[request.pop("collection")].neighbors(**request))
+            return [list(pair.values()) for batch in batches for pair in batch.to_pylist()]
         case "records", "scan_stream":
             return [record for page in iterate(db.stream(method, request)) for record in page["records"]]
         case ("records", "pipeline") | ("cluster", "verify"):

@@ -82,6 +82,10 @@ const METHODS = {
   "records/pipeline": (reads) => all(db.stream("records/pipeline", reads)),
   "search/search": ({ collection, ...rest }) => db.collection(collection).search(rest),
   "search/search_batch": ({ searches }) => db.collection(searches[0].collection).searchBatch(searches),
+  "search/neighbors": async ({ collection, ...rest }) =>
+    (await all(db.collection(collection).neighbors(rest))).flatMap(({ pairs }) =>
+      pairs.map(({ key, neighbor, score }) => [key, neighbor, score]),
+    ),
   "search/query": ({ collection, ...rest }) => db.collection(collection).query(rest),
   "cluster/list_syncs": () => db.syncs(),
   "cluster/watch": (request) => first(db.stream("cluster/watch", request)),

@@ -74,6 +74,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Records/ScanStream", ALL),
     ("flotilla.v1.Records/Upsert", WRITERS),
     ("flotilla.v1.Records/UpsertStream", WRITERS),
+    ("flotilla.v1.Search/Neighbors", ALL),
     ("flotilla.v1.Search/Query", ALL),
     ("flotilla.v1.Search/Search", ALL),
     ("flotilla.v1.Search/SearchBatch", ALL),

@@ -25,11 +25,12 @@ def _methods(**services: str) -> frozenset[str]:
 
 
 _READS = _methods(
-    records="get scan scan_stream plan_scan count aggregate pipeline", search="search search_batch query"
+    records="get scan scan_stream plan_scan count aggregate pipeline",
+    search="search search_batch query neighbors",
 )
 _WRITES = _methods(records="upsert upsert_stream delete patch replace")
 _REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
-_RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
+_RESPONSE_STREAMS = _methods(records="scan_stream pipeline", search="neighbors", cluster="watch verify")
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit list jobs",
     cluster="describe plan moves status nodes summary partitions operate usage identify list_requests "

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
-from typing import Any, Literal
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence, Sized
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 import numpy
@@ -46,6 +46,7 @@ from ._models import (
     WriteMode,
     WriteResult,
 )
+from ._neighbors import read_neighbors, to_reader
 from ._results import Hits, Records, aggregations_from_json, default_vector_name, records_from_json
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
@@ -55,6 +56,9 @@ from ._values import Key, Vector, keys_to_json, present, reject_mask, show, vect
 from ._writes import patch_message, replace_input, write_input
 from .agg import Aggregations
 from .stage import Stage
+
+if TYPE_CHECKING:
+    import pyarrow
 
 _BATCH_HITS_MAX = 10_000
 _COMPACT_INTERVAL_S = 0.2
@@ -525,6 +529,39 @@ class AsyncCollection:
             results.extend(Hits(each, fields, self._schema) for each in response["responses"])
         return results
 
+    def neighbors(
+        self,
+        filter: FilterLike | None = None,
+        *,
+        limit: int | None = None,
+        score_threshold: float | None = None,
+        vector_name: str | None = None,
+        among: str | None = None,
+        among_filter: FilterLike | None = None,
+        among_vector_name: str | None = None,
+        target_recall: float | None = None,
+        exact: bool = False,
+        progress: bool | None = None,
+    ) -> AsyncGenerator[pyarrow.RecordBatch, None]:
+        """Streams the neighbors of all records that match, with the columns `key`, `neighbor` and `score`.
+
+        Args:
+            limit: Neighbors of each record, up to 5,000. Default: 10, or all that reach `score_threshold`.
+            among: The collection of the neighbors. With any `among` argument, `filter` does not select them.
+            target_recall: The share of the true neighbors to find. Default: 0.99.
+            progress: As in `upsert`.
+        """
+        request = self._request(
+            filter=filter,
+            limit=limit,
+            score_threshold=score_threshold,
+            vector_name=vector_name,
+            among=present(collection=among, filter=among_filter, vector_name=among_vector_name) or None,
+            target_recall=target_recall,
+            exact=exact,
+        )
+        return read_neighbors(self._caller, request, progress)
+
     async def query(
         self,
         stage: Stage,
@@ -590,6 +627,7 @@ class Collection:
     aggregate = blocking(AsyncCollection.aggregate)
     search = blocking(AsyncCollection.search)
     search_batch = blocking(AsyncCollection.search_batch)
+    neighbors = converted(AsyncCollection.neighbors, to_reader)
     query = blocking(AsyncCollection.query)
     analyze = blocking(AsyncCollection.analyze)
     info = blocking(AsyncCollection.info)

@@ -2198,6 +2198,71 @@ export type Nearest = {
   vector_name?: string;
 };
 
+/** A record and one of its neighbors. */
+export type NeighborPair = {
+  key?: Key;
+  neighbor?: Key;
+  /** larger is better: see Distance */
+  score: number | ("NaN" | "Infinity" | "-Infinity");
+};
+
+/** Requests the neighbors of all records. Within one collection, a record is never its own neighbor. With a threshold, but without
+ * `limit` and `among`, each pair of dense or sparse vectors appears once, with the smaller key first. */
+export type NeighborsRequest = {
+  /** absent: the same records */
+  among?: NeighborsRequestAmong;
+  collection?: string;
+  /** compare all vectors instead of searching the index */
+  exact?: boolean;
+  /** only the neighbors of the records that match */
+  filter?: Filter;
+  /**
+   * Neighbors of each record: 1 to 5,000. Absent: 10, or all that reach score_threshold; more than 5,000 are then an error.
+   */
+  limit?: number;
+  read?: ReadOptions;
+  /** return only neighbors with at least this score */
+  score_threshold?: number;
+  /** return a table instead of pairs */
+  table?: NeighborsRequestTable;
+  /** share of the true neighbors to find, above 0 and at most 1; absent: 0.99. Not with exact */
+  target_recall?: number;
+  /** empty: the only vector of the collection, or "default" */
+  vector_name?: string;
+};
+
+/** The records that can be neighbors. */
+export type NeighborsRequestAmong = {
+  /** empty: that of the request */
+  collection?: string;
+  /** absent: all records */
+  filter?: Filter;
+  /** empty: that of the request. The dimensions, the distance and the model must be the same */
+  vector_name?: string;
+};
+
+/** Selects an Arrow IPC stream with the columns key, neighbor and score. */
+export type NeighborsRequestTable = { [key: string]: never };
+
+/** All neighbors of some records. */
+export type NeighborsResponse = {
+  /** those of a record are adjacent, by descending score and then by key */
+  pairs: NeighborPair[];
+  /**
+   * records that are complete with this response
+   */
+  records_done: Int64;
+  /**
+   * records that match the filter
+   */
+  records_total: Int64;
+  /**
+   * with NeighborsRequest.table, instead of pairs: the next whole messages of the IPC stream
+   */
+  table: string;
+  warnings: string[];
+};
+
 export type Node = {
   /** host:port of the data API */
   address: string;

@@ -444,6 +444,14 @@ export interface Methods {
     response: v1.UpsertStreamResponse;
     isResponseStream: false;
   };
+  /** Streams the nearest records of each record, or all pairs above a score, from the state at the start of the call. Returns
+   * ABORTED if it loses that state, like a scan of a table. */
+  "search/neighbors": {
+    request: v1.NeighborsRequest;
+    isRequestStream: false;
+    response: v1.NeighborsResponse;
+    isResponseStream: true;
+  };
   /** Runs a query of several stages. All stages read the same state of each partition. */
   "search/query": {
     request: v1.QueryRequest;
@@ -473,4 +481,5 @@ export const RESPONSE_STREAMS = new Set([
   "cluster/watch",
   "records/pipeline",
   "records/scan_stream",
+  "search/neighbors",
 ]);

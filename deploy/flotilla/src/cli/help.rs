@@ -5,7 +5,10 @@ use clap::Command;
 /// The heading and the commands of each group.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "up", "ingest", "import", "search"]),
-    ("Read records", &["query", "scan", "count", "aggregate", "export", "console", "mcp"]),
+    (
+        "Read records",
+        &["query", "scan", "count", "aggregate", "neighbors", "duplicates", "export", "console", "mcp"],
+    ),
     ("Change records", &["patch", "delete", "sync"]),
     ("Manage collections", &["collections", "aliases", "grow", "models", "analyze"]),
     ("History and backups", &["history", "undo", "branch", "promote", "diff", "watch", "backup", "restore"]),

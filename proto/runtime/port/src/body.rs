@@ -33,8 +33,12 @@ const REMAINDER_TIMEOUT: Duration = Duration::from_millis(250);
 /// whole body.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The public methods that continue their work after the headers of the response.
-const STREAM_METHODS: [&str; 3] =
-    ["/flotilla.v1.Records/Pipeline", "/flotilla.v1.Records/ScanStream", "/flotilla.v1.Cluster/Verify"];
+const STREAM_METHODS: [&str; 4] = [
+    "/flotilla.v1.Records/Pipeline",
+    "/flotilla.v1.Records/ScanStream",
+    "/flotilla.v1.Search/Neighbors",
+    "/flotilla.v1.Cluster/Verify",
+];
 
 /// The unread part of a request after its response is ready. If the response is sent before the request has
 /// ended, HTTP/2 resets the call, and HTTP/1 closes the connection. A client that is still sending then loses

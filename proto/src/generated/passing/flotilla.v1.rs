@@ -55,6 +55,19 @@ pub mod search_client {
         ) -> CallResult<crate::passed::SearchResponse> {
             self.0.unary("/flotilla.v1.Search/Query", request.into_request()).await
         }
+        ///Streams the nearest records of each record, or all pairs above a score, from the state at the start of the call. Returns
+        ///ABORTED if it loses that state, like a scan of a table.
+        pub async fn neighbors(
+            &mut self,
+            request: impl tonic::IntoRequest<crate::v1::NeighborsRequest>,
+        ) -> CallResult<tonic::Streaming<crate::v1::NeighborsResponse>> {
+            self.0
+                .server_streaming(
+                    "/flotilla.v1.Search/Neighbors",
+                    request.into_request(),
+                )
+                .await
+        }
     }
 }
 /// The server of `flotilla.v1.Search`.
@@ -79,6 +92,17 @@ pub mod search_server {
             &self,
             request: tonic::Request<crate::v1::QueryRequest>,
         ) -> CallResult<crate::passed::SearchResponse>;
+        type NeighborsStream: tokio_stream::Stream<
+                Item = Result<crate::v1::NeighborsResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        ///Streams the nearest records of each record, or all pairs above a score, from the state at the start of the call. Returns
+        ///ABORTED if it loses that state, like a scan of a table.
+        async fn neighbors(
+            &self,
+            request: tonic::Request<crate::v1::NeighborsRequest>,
+        ) -> CallResult<Self::NeighborsStream>;
     }
     #[derive(Debug)]
     pub struct SearchServer<T> {
@@ -119,6 +143,12 @@ pub mod search_server {
                 }
                 "/flotilla.v1.Search/Query" => {
                     call.unary(service, |service, request| service.query(request))
+                }
+                "/flotilla.v1.Search/Neighbors" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.neighbors(request),
+                    )
                 }
                 _ => call.reject(),
             }

@@ -47,6 +47,7 @@ use tonic::Status;
 
 pub(crate) use self::node_page::{RecordPosition, check_page, starting_after};
 use self::table::NodePages;
+pub(crate) use self::table::neighbors;
 pub use self::table::plan;
 use super::token::{ScanPosition, ShownView, ShownViews};
 use super::{keys, records_per_call, token};

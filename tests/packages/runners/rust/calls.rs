@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use flotilla_client::{
-    Aggregate, AliasChange, Changes, Client, CollectionChange, Error, ErrorKind, Get, Query, ReadOptions,
-    Result, Undo,
+    Aggregate, AliasChange, Changes, Client, CollectionChange, Error, ErrorKind, Get, Neighbors, Query,
+    ReadOptions, Result, Undo,
 };
 use flotilla_proto::v1;
 use flotilla_proto::v1::stage_request::Step;
@@ -153,6 +153,19 @@ pub async fn search(client: &Client, method: &str, request: &Json) -> Result<Jso
             let name = text(&request["searches"][0]["collection"]);
             let searches = list(&request["searches"], requests::search);
             array(&client.search_batch(name, searches).await?, responses::search)
+        }
+        "neighbors" => {
+            let options = match request["limit"].as_u64() {
+                Some(limit) => Neighbors::default().limit(limit as u32),
+                None => {
+                    Neighbors::default().score_threshold(request["score_threshold"].as_f64().unwrap() as f32)
+                }
+            };
+            let pages: Vec<_> = client.neighbors(name, options).await?.try_collect().await?;
+            let pairs: Vec<_> = pages.into_iter().flat_map(|page| page.pairs).collect();
+            array(&pairs, |pair| {
+                json!([responses::key(&pair.key), responses::key(&pair.neighbor), pair.score])
+            })
         }
         "query" => {
             responses::search(&client.query(name, Query::new(requests::stage(&request["stage"]))).await?)

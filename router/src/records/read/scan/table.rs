@@ -7,6 +7,8 @@
 //! the merge. The router builds the pages from records only if it must merge single rows or remove hidden
 //! fields.
 
+pub(crate) mod neighbors;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -134,8 +136,8 @@ impl TableScan {
         })
     }
 
-    /// Returns the next encoded shape, or the next record batches. Returns `None` if the state is lost.
-    async fn page(&mut self, router: &Router, deadline: Deadline) -> Result<Option<Vec<Bytes>>, Status> {
+    /// Returns the next pages of the nodes, or else the next records. Returns `None` if the state is lost.
+    async fn read(&mut self, router: &Router, deadline: Deadline) -> Result<Option<Vec<Bytes>>, Status> {
         let limit = Some(u64::from(self.state.request.action.limit)).filter(|limit| *limit > 0);
         let rows = self.rows_per_call.min(limit.map_or(u64::MAX, |limit| limit - self.rows));
         let mut capacity = PageCapacity { records: STREAM_PAGE.min(rows as usize), bytes: RECORD_BYTES_MAX };
@@ -161,11 +163,17 @@ impl TableScan {
         self.rows =
             self.state.node_pages.as_ref().map_or(self.rows + page.records.len() as u64, |pages| pages.rows);
         self.is_over = page.next.is_empty() || limit.is_some_and(|limit| self.rows >= limit);
+        Ok(Some(page.records))
+    }
+
+    /// Returns the next encoded shape, or the next record batches. Returns `None` if the state is lost.
+    async fn page(&mut self, router: &Router, deadline: Deadline) -> Result<Option<Vec<Bytes>>, Status> {
+        let Some(records) = self.read(router, deadline).await? else { return Ok(None) };
         if self.state.node_pages.is_some() {
-            return Ok(Some(page.records));
+            return Ok(Some(records));
         }
         schedule::prepare(usize::MAX).await;
-        let mut pages = self.build_pages(&page.records).map_err(invalid)?;
+        let mut pages = self.build_pages(&records).map_err(invalid)?;
         reserve_records(&mut pages)?;
         Ok(Some(pages))
     }

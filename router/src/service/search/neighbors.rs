@@ -1,0 +1,46 @@
+//! Accepts a request for neighbors. Each of its two sides passes the checks of a scan.
+
+use std::sync::Arc;
+
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::v1;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::records::read::scan::neighbors::{self, NeighborOptions};
+use crate::request::scope::Scope;
+use crate::service::decode::accept;
+
+pub(super) async fn start(
+    router: &Arc<Router>,
+    scope: &Scope,
+    message: v1::NeighborsRequest,
+    deadline: Deadline,
+) -> Result<BoxStream<'static, Result<v1::NeighborsResponse, Status>>, Status> {
+    let options = NeighborOptions::new(&message);
+    let v1::NeighborsRequest { collection, filter, among, read, .. } = message;
+    let scan = |name: &str, filter| {
+        let collection = if name.is_empty() { &collection } else { name }.to_owned();
+        let mut scan = v1::ScanRequest { collection, filter, read: read.clone(), ..Default::default() };
+        scope.authorize(&mut scan).map(|()| scan)
+    };
+    let records = scan("", filter)?;
+    let among = among.map(|among| scan(&among.collection, among.filter)).transpose()?;
+    scope.label_request("neighbors", &records);
+    router.enter_tenant(scope, deadline).await?;
+    let (records, memory) = accept(records, scope.restriction())?;
+    let (among, among_memory) = among.map(|among| accept(among, scope.restriction())).transpose()?.unzip();
+    if let Some(position) = records.read.postgres_lsn {
+        router.await_position(&records.collection, position, deadline).await?;
+    }
+    let sides = [records].into_iter().chain(among).collect();
+    let responses = neighbors::stream(router.clone(), sides, options.map_err(invalid)?).await?;
+    let scope = scope.clone();
+    Ok(Box::pin(responses.map(move |response| {
+        let _memory = (&memory, &among_memory);
+        response.map_err(|status| scope.localize_status(status))
+    })))
+}
