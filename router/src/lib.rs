@@ -33,7 +33,7 @@ pub mod records;
 pub mod request;
 mod service;
 
-pub use records::write::{Write, WriteOutcome};
+pub use records::write::{KeySource, Write, WriteOutcome};
 pub use request::record_request::RecordRequest;
 pub use request::router::{Options, Router, SnapshotCatalogue, SnapshotContents};
 pub use request::server_files::ServerFiles;

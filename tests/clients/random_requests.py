@@ -49,7 +49,7 @@ class RandomRequests(RandomData):
     def upsert(self):
         points = [self.point(point_id) for point_id in self.subset(IDS, 1, 6)]
         options = self.members(
-            0.2, update_filter=self.filter, update_mode=lambda: self.choice(["upsert", "insert_only", "update_only"])
+            0.2, update_filter=self.write_filter, update_mode=lambda: self.choice(["upsert", "insert_only", "update_only"])
         )
         if self.chance(0.7):
             return {"points": points, **options}
@@ -97,7 +97,7 @@ class RandomRequests(RandomData):
             {"id": point_id, "vector": {name: self.vector(name) for name in self.subset(list(self.vectors), 1, 4)}}
             for point_id in self.subset(list(self.stored), 1, 4)
         ]
-        return {"points": points, **self.members(0.3, update_filter=self.filter)}
+        return {"points": points, **self.members(0.3, update_filter=self.write_filter)}
 
     def delete_vectors(self):
         # Difference: searches after the deletion of a sparse vector.

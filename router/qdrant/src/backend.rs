@@ -19,8 +19,8 @@ use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::nodes::placement::PinnedPlacement;
 use flotilla_router::{
-    Aggregate, DeriveRequest, DerivedRecords, EmbedRequest, PublicApi, QueryMessage, RecordRequest,
-    RequestSteps, SearchMessage, Write, WriteOutcome,
+    Aggregate, DeriveRequest, DerivedRecords, EmbedRequest, KeySource, PublicApi, QueryMessage,
+    RecordRequest, RequestSteps, SearchMessage, Write, WriteOutcome,
 };
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -62,8 +62,8 @@ pub(crate) struct Backend {
     first_write: Arc<OnceLock<Instant>>,
     /// See [`Write::undo_step`].
     pub(crate) undo_step: u64,
-    /// See [`Write::selects_by_filter`].
-    pub(crate) selects_by_filter: bool,
+    /// See [`Write::key_source`].
+    pub(crate) key_source: KeySource,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered. Also the
@@ -167,7 +167,7 @@ impl Backend {
             steps: Arc::default(),
             first_write: Arc::default(),
             undo_step: 0,
-            selects_by_filter: false,
+            key_source: KeySource::Caller,
         }
     }
 
@@ -187,7 +187,7 @@ impl Backend {
             Write {
                 embed_until: self.embed_until(),
                 undo_step: self.undo_step,
-                selects_by_filter: self.selects_by_filter,
+                key_source: self.key_source,
                 ..write
             },
         );

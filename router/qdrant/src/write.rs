@@ -17,7 +17,7 @@ use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_model::record::{Key, Vector};
 use flotilla_proto::convert::{decode_key, key_from_wire, record_from_encoded, record_to_encoded};
 use flotilla_proto::v1;
-use flotilla_router::RecordRequest;
+use flotilla_router::{KeySource, RecordRequest};
 
 use crate::backend::Backend;
 use crate::failure::Failure;
@@ -264,7 +264,7 @@ impl PointWriter<'_> {
                 let scan = RecordRequest::new(&self.collection.name, Some(filter.clone()), Scan::default());
                 let mut pages = RecordPages::new(self.backend.clone(), scan);
                 let mut backend = self.backend.clone();
-                backend.selects_by_filter = true;
+                backend.key_source = KeySource::FirstMatches;
                 while !pages.is_finished {
                     let records = pages.next(batch_max).await?;
                     let keys = records.iter().map(|record| decode_key("record", record));
@@ -273,7 +273,7 @@ impl PointWriter<'_> {
                         let writer = PointWriter { backend: &backend, collection: self.collection };
                         let conflicts =
                             writer.patch(change.patches(keys.into_iter()), Some(filter.clone())).await?;
-                        backend.selects_by_filter = false;
+                        backend.key_source = KeySource::LaterMatches;
                         conflicts
                             .into_iter()
                             .filter(|conflict| conflict.version != 0)

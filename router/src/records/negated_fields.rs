@@ -1,5 +1,5 @@
-//! Rejects a write by filter that selects a record only because it negates a field that no record has. Such a
-//! name is usually misspelled, and its condition then protects nothing.
+//! Rejects a write whose filter or condition matches a record only because it negates a field that no record
+//! has. Such a name is usually misspelled, and its condition then protects nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use flotilla_model::Violation;
 use flotilla_model::action::{Change, PatchBatch};
 use flotilla_model::filter::Filter;
 use flotilla_model::json_path::JsonPath;
+use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PayloadChange;
-use flotilla_model::record::{Payload, Value, visit_values};
+use flotilla_model::record::{Key, Payload, visit_values};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use tonic::{Code, Status};
@@ -20,16 +21,86 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::CallError;
 use crate::nodes::read_options::ReadOptions;
+use crate::request::restriction::{decode, denied};
 use crate::request::unknown_fields::{find_unknown, is_declared};
 
 /// Fields that no record has, each with the most similar name.
 type UnknownFields = BTreeMap<String, Option<String>>;
 
-/// A write that selects its records by a filter.
+/// The effect of a change on the records that it matches.
+#[derive(Default)]
+struct Effect {
+    /// Those of the listed records.
+    keys: Vec<Key>,
+    /// The unknown fields that the change neither sets nor removes.
+    untouched: BTreeSet<String>,
+    /// The changed paths.
+    paths: BTreeSet<String>,
+    /// Whether it can also overwrite data outside of these paths.
+    is_unbounded: bool,
+}
+
+impl Effect {
+    async fn of(change: Option<&Change>, unknown: &UnknownFields) -> Result<Effect, Status> {
+        let mut effect = Effect { untouched: unknown.keys().cloned().collect(), ..Effect::default() };
+        schedule::prepare(usize::MAX).await;
+        match change {
+            Some(Change::PatchMatching(edit)) => effect.edit(edit, Payload::new()),
+            Some(Change::Patch(PatchBatch { patches, change, .. })) => {
+                let mut payload = Payload::new();
+                change.iter().for_each(|change| _ = change.apply(&mut payload));
+                effect.set(&payload);
+                if let Some(PayloadChange::Merge { path, entries }) = change {
+                    let start = path.as_ref().map(|path| path.without_brackets() + ".").unwrap_or_default();
+                    effect.paths.extend(entries.keys().map(|name| format!("{start}{name}")));
+                } else {
+                    effect.is_unbounded = change.is_some();
+                }
+                for patch in patches {
+                    let mut payload = Payload::new();
+                    _ = patch.updates.apply(&mut payload, None);
+                    effect.edit(&patch.edit, payload);
+                    effect.paths.extend(patch.updates.paths().cloned());
+                    effect.is_unbounded |= !patch.vectors.is_empty() || !patch.unset_vectors.is_empty();
+                    effect.keys.push(patch.key.clone());
+                }
+            }
+            Some(Change::Upsert { records, .. }) => {
+                effect.is_unbounded = true;
+                for bytes in records {
+                    let record = decode(bytes).await?;
+                    effect.set(&record.payload);
+                    effect.keys.push(record.key);
+                }
+            }
+            Some(Change::Delete(_) | Change::DeleteMatching) | None => effect.is_unbounded = true,
+        }
+        Ok(effect)
+    }
+
+    fn edit(&mut self, edit: &PayloadEdit, mut payload: Payload) {
+        _ = edit.apply(&mut payload);
+        self.set(&payload);
+        // The first attempt of this request can have removed the field from all records.
+        edit.unset.iter().for_each(|path| _ = self.untouched.remove(path));
+        self.paths.extend(edit.paths().cloned());
+    }
+
+    fn set(&mut self, payload: &Payload) {
+        self.untouched.retain(|field| {
+            meter::charge(200);
+            !visit_values(payload, &Vec::from_iter(field.split('.').map(str::to_owned)), &mut |_| true)
+        });
+    }
+}
+
+/// A write with a filter or a condition.
 pub(super) struct FilterWrite<'a> {
     /// Contains the row filter of the caller.
     pub filter: &'a Filter,
     pub change: Option<&'a Change>,
+    /// Whether the caller has listed the records, so that the filter is a condition.
+    pub has_own_keys: bool,
     pub read: &'a ReadOptions,
 }
 
@@ -51,10 +122,27 @@ impl FilterWrite<'_> {
         for name in names {
             unknown = self.unknown_in(router, name, unknown, deadline).await?;
         }
-        self.remove_changed(&mut unknown);
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let mut effect = Effect::of(self.change, &unknown).await?;
+        let mut doubtful = vec![self.filter.clone()];
+        if self.has_own_keys {
+            // The first lock or version of a collection: the caller has named the record, and sets the field.
+            unknown.retain(|field, similar| similar.is_some() || effect.untouched.contains(field));
+            doubtful.push(Filter::Keys(std::mem::take(&mut effect.keys)));
+        }
+        // A patch can introduce a field, and exclude the records that have it, if it overwrites nothing.
+        if effect.untouched.is_empty() && !effect.is_unbounded {
+            if let Some(restriction) = &self.read.restriction {
+                restriction.check_fields(&effect.paths).map_err(denied)?;
+            }
+            doubtful.push(Filter::Any(effect.paths.into_iter().map(Filter::Exists).collect()));
+        }
         let Some((field, similar)) = unknown.first_key_value() else { return Ok(()) };
         self.exclude_absent(&mut certain, false, &mut |path| unknown.contains_key(path));
-        let doubtful = Arc::new(Filter::All(vec![self.filter.clone(), Filter::Not(Box::new(certain))]));
+        doubtful.push(Filter::Not(Box::new(certain)));
+        let doubtful = Arc::new(Filter::All(doubtful));
         for name in names {
             match count_matches(router, name, doubtful.clone(), deadline).await {
                 Ok(0) => continue,
@@ -106,29 +194,6 @@ impl FilterWrite<'_> {
             }
             _ => {}
         }
-    }
-
-    /// A patch can introduce a field, and exclude the records that already have it. This does not apply to a
-    /// patch that removes data.
-    fn remove_changed(&self, fields: &mut UnknownFields) {
-        let mut payload = Payload::new();
-        match self.change {
-            Some(Change::PatchMatching(edit)) if edit.unset.iter().all(|path| fields.contains_key(path)) => {
-                // The first attempt of this request can have removed the field from all records.
-                fields.retain(|field, _| !edit.unset.contains(field));
-                _ = edit.apply(&mut payload);
-            }
-            Some(Change::Patch(PatchBatch {
-                change: Some(change @ PayloadChange::Merge { entries, .. }),
-                ..
-            })) if !entries.values().any(|value| matches!(value, Value::Null)) => {
-                _ = change.apply(&mut payload)
-            }
-            _ => return,
-        }
-        fields.retain(|field, _| {
-            !visit_values(&payload, &Vec::from_iter(field.split('.').map(str::to_owned)), &mut |_| true)
-        });
     }
 
     /// Returns those of `fields` that neither the schema of `name` nor one of its records has.

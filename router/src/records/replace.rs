@@ -155,7 +155,8 @@ pub async fn replace(
             // An undo also accepts the fields of its moment.
             if !is_undo {
                 let read = &ReadOptions::default();
-                let write = FilterWrite { filter: &replacement.filter, change: None, read };
+                let write =
+                    FilterWrite { filter: &replacement.filter, change: None, has_own_keys: false, read };
                 let names = [replacement.placement.spec.name.as_str()];
                 router.run_part(|deadline| write.check(router, &names, deadline).boxed()).await?;
             }

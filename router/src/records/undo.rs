@@ -62,7 +62,7 @@ pub(crate) async fn undo(
         )));
     }
     if let Some(filter) = &filter {
-        let write = FilterWrite { filter, change: None, read: &ReadOptions::default() };
+        let write = FilterWrite { filter, change: None, has_own_keys: false, read: &ReadOptions::default() };
         Box::pin(write.check(router, &[present, &source], deadline)).await?;
     }
     let mut response = v1::UndoResponse { to, ..Default::default() };

@@ -92,8 +92,19 @@ pub struct Write {
     pub decoded: Vec<Record>,
     /// Whether it is a part of a stream, which waits for overloaded nodes.
     pub is_streamed: bool,
-    /// Whether the listed records are the first matches of the filter, so the rules for filters apply.
-    pub selects_by_filter: bool,
+    /// The origin of the listed records.
+    pub key_source: KeySource,
+}
+
+/// The origin of the keys of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeySource {
+    /// The filter is a condition.
+    Caller,
+    /// They are the first matches of the filter, so the rules for filters apply.
+    FirstMatches,
+    /// They are further matches of a filter that has passed these rules.
+    LaterMatches,
 }
 
 impl Write {
@@ -111,7 +122,7 @@ impl Write {
             table: None,
             decoded: Vec::new(),
             is_streamed: false,
-            selects_by_filter: false,
+            key_source: KeySource::Caller,
         }
     }
 
@@ -251,9 +262,12 @@ async fn check_and_apply(
     let decoded = std::mem::take(&mut request.action.decoded);
     let mut checked = check::check(&placement, &request, decoded).map_err(invalid)?;
     if let Some(filter) = &request.filter
-        && (request.action.change.item_count().is_none() || request.action.selects_by_filter)
+        && request.action.key_source != KeySource::LaterMatches
+        && request.read.restriction.as_ref().and_then(|caller| caller.filter()) != Some(filter)
     {
-        let write = FilterWrite { filter, change: Some(&request.action.change), read: &request.read };
+        let Write { change, key_source, .. } = &request.action;
+        let has_own_keys = *key_source == KeySource::Caller && change.item_count().is_some();
+        let write = FilterWrite { filter, change: Some(change), has_own_keys, read: &request.read };
         Box::pin(write.check(router, &[&placement.spec.name], deadline)).await?;
     }
     if let Some(restriction) = request.read.restriction.clone() {

@@ -20,7 +20,9 @@ use crate::vectors::{Document, VectorInputs, VectorJson};
 use crate::visitor::{impl_deserialize, impl_seed};
 use crate::write::{PointDocument, PointWrite, RecordBatch};
 
+/// An unknown member is an error: with a misspelled `payload`, the upsert would remove the stored one.
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct PointJson {
     id: PointId,
     /// Optional if the collection has a derived vector.
@@ -28,10 +30,20 @@ struct PointJson {
     vector: Option<VectorInputs>,
     #[serde(default, deserialize_with = "written_payload")]
     payload: Option<PayloadJson>,
+    // The other members of a point from a scroll or a search.
+    #[serde(default, rename = "version")]
+    _version: IgnoredAny,
+    #[serde(default, rename = "score")]
+    _score: IgnoredAny,
+    #[serde(default, rename = "order_value")]
+    _order_value: IgnoredAny,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: IgnoredAny,
 }
 
 /// Points in columns.
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct ColumnsJson {
     ids: Vec<PointId>,
     vectors: VectorColumns,
@@ -110,9 +122,7 @@ impl_seed! {
                 "shard_key" => {
                     map.next_value::<NoShardKey>()?;
                 }
-                _ => {
-                    map.next_value::<IgnoredAny>()?;
-                }
+                other => skip_parameter(other, &mut map)?,
             }
             has_points |= matches!(&*name, "points" | "batch");
         }
@@ -129,6 +139,15 @@ impl_seed! {
         };
         let PointEncoder { batches, documents, failure, .. } = encoder;
         Ok(failure.map_or(Ok(PointWrite::Upsert { mode, batches, documents, condition }), Err))
+    }
+}
+
+/// Skips a parameter of the URL that a client has put into the body. Any other member could be a misspelled
+/// condition.
+pub(super) fn skip_parameter<'de, A: MapAccess<'de>>(name: &str, map: &mut A) -> Result<(), A::Error> {
+    match name {
+        "wait" | "ordering" | "timeout" | "collection_name" => map.next_value::<IgnoredAny>().map(drop),
+        _ => Err(A::Error::custom(format!("unknown field `{name:.255}`: correct its name, or remove it"))),
     }
 }
 
@@ -168,7 +187,7 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
             PointJson { vector: None, .. } if self.0.collection.embeddings.is_empty() => {
                 Err(D::Error::missing_field("vector"))
             }
-            point => Ok(self.0.add(point)),
+            PointJson { id, vector, payload, .. } => Ok(self.0.add(id, vector, payload)),
         });
         // Only the vectors of a point have validation errors. The path has the form of Qdrant's errors.
         take_memory(bytes.map_err(
@@ -185,9 +204,9 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
 
 impl PointEncoder {
     /// Returns the memory of the encoded point, in bytes.
-    fn add(&mut self, point: PointJson) -> usize {
+    fn add(&mut self, id: PointId, vector: Option<VectorInputs>, payload: Option<PayloadJson>) -> usize {
         let earlier_documents = self.documents.len();
-        match self.checked_record(point) {
+        match self.checked_record(id, vector, payload) {
             Ok(record) => {
                 let encoded = record_to_encoded(&record);
                 let batch = RecordBatch::open(&mut self.batches);
@@ -211,7 +230,12 @@ impl PointEncoder {
         }
     }
 
-    fn checked_record(&mut self, PointJson { id, vector, payload }: PointJson) -> Result<Record, Failure> {
+    fn checked_record(
+        &mut self,
+        id: PointId,
+        vector: Option<VectorInputs>,
+        payload: Option<PayloadJson>,
+    ) -> Result<Record, Failure> {
         let mut record = Record::new(id.0);
         for (name, input) in vector.unwrap_or_default().0 {
             let mut vector = match input {
@@ -255,12 +279,8 @@ impl PointEncoder {
             let vectors =
                 columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?)));
             let vector = Some(VectorInputs(inserted(vectors)));
-            let bytes = self.add(PointJson {
-                id,
-                vector,
-                payload: payloads.next().flatten().map(EncodedPayload::decode).transpose()?,
-            });
-            take_memory(bytes);
+            let payload = payloads.next().flatten().map(EncodedPayload::decode).transpose()?;
+            take_memory(self.add(id, vector, payload));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use flotilla_port::decoded_size::PATCH_COPIES;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess};
 use serde::{Deserialize, Deserializer};
 
-use super::encoder::UpsertSeed;
+use super::encoder::{UpsertSeed, skip_parameter};
 use crate::call::NoShardKey;
 use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
@@ -33,6 +33,8 @@ pub(super) struct PointSelector {
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
+    #[serde(default, rename = "wait")]
+    _wait: IgnoredAny,
 }
 
 #[derive(Debug, Deserialize)]
@@ -46,6 +48,8 @@ pub(super) struct SetPayloadJson {
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
+    #[serde(default, rename = "wait")]
+    _wait: IgnoredAny,
 }
 
 #[derive(Debug, Deserialize)]
@@ -56,6 +60,8 @@ pub(super) struct DeletePayloadJson {
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
+    #[serde(default, rename = "wait")]
+    _wait: IgnoredAny,
 }
 
 #[derive(Debug, Deserialize)]
@@ -68,6 +74,8 @@ pub(super) struct DeleteVectorsJson {
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
+    #[serde(default, rename = "wait")]
+    _wait: IgnoredAny,
 }
 
 #[derive(Debug, Deserialize)]
@@ -77,6 +85,8 @@ pub(super) struct UpdateVectorsJson {
     update_filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
+    #[serde(default, rename = "wait")]
+    _wait: IgnoredAny,
 }
 
 #[derive(Debug, Deserialize)]
@@ -219,9 +229,7 @@ impl_seed! {
         while let Some(name) = map.next_key::<MemberName>()? {
             match &*name {
                 "operations" => operations = Some(map.next_value_seed(OperationList(&self.0))?),
-                _ => {
-                    map.next_value::<IgnoredAny>()?;
-                }
+                other => skip_parameter(other, &mut map)?,
             }
         }
         operations.ok_or_else(|| A::Error::missing_field("operations"))
