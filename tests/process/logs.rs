@@ -86,7 +86,7 @@ async fn slow_queries_are_logged_with_filter_and_plan() {
     });
     let fields = logged.await.unwrap()["fields"].clone();
     assert!(fields["collection"] == "docs" && fields["code"] == "Ok", "{fields}");
-    assert!(fields["filter"].as_str().unwrap().starts_with("note ~ \"*"), "{fields}");
+    assert_eq!(fields["filter"], "note ~ ?");
     assert!(fields["partitions"] == 1 && fields["answered"] == 1, "{fields}");
     assert!(fields["time_ms"].as_u64().unwrap() >= 1 && !fields["plan"].as_str().unwrap().is_empty());
     assert_eq!(fields["records"], 5, "{fields}");

@@ -82,6 +82,9 @@ pub enum Operation {
     Objects(ObjectStep),
     /// Changes no records. Requires a stamp.
     History(HistoryStep),
+    /// Changes no records. Erases the keys of rejected records that are stored for retries, up to this log
+    /// index.
+    EraseRejectedKeys(LogIndex),
 }
 
 /// A step of building segments once for all replicas.

@@ -53,7 +53,7 @@ use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::WriteCount;
 use serde::{Deserialize, Serialize};
 
-pub use self::rejections::{RejectedRecords, rejection_bytes_max};
+pub use self::rejections::{RejectedRecords, hashed_key, is_hashed, rejection_bytes_max};
 use self::rejections::{RejectionLists, RequestRejections};
 use super::request_id::RequestId;
 
@@ -300,6 +300,17 @@ impl Dedup {
     /// Evicts the oldest lists of rejected records beyond this total size.
     pub fn limit_rejections(&mut self, window: WindowId, bytes_max: usize) {
         self.window_mut(window).lists.shrink_to(bytes_max);
+    }
+
+    /// Whether a window has the keys of records that were rejected up to this log index.
+    pub fn has_rejected_keys(&self, until: LogIndex) -> bool {
+        self.window_ids(None).any(|window| self.window(window).lists.with_keys(until).next().is_some())
+    }
+
+    /// Replaces these keys by their hashes.
+    pub fn erase_rejected_keys(&mut self, until: LogIndex) {
+        self.own.lists.erase(until);
+        self.pieces.iter_mut().for_each(|piece| piece.window.lists.erase(until));
     }
 
     /// Returns the replies to transfer with `area`, in parts. Each window provides at least one part, even if

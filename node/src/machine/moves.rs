@@ -446,6 +446,8 @@ pub struct PublishedState {
     pub timeline: Mutex<super::timeline::Timeline>,
     /// Results of client requests, for deduplication.
     pub(super) dedup: Mutex<Dedup>,
+    /// The log index at which `dedup` last erased rejected keys. Older manifests contain them.
+    pub(super) keys_erased_at: Mutex<LogIndex>,
     /// The filters of the open replacements.
     pub(super) staged_filters: Mutex<StagedFilters>,
 }
@@ -454,6 +456,13 @@ impl PublishedState {
     /// Returns the moves as of the last published batch.
     pub fn moves(&self) -> Arc<SlotMoves> {
         self.moves.borrow().clone()
+    }
+
+    /// Returns the first log index from `index` on whose state lacks the rejected keys of all requests up
+    /// to `index`. Returns `None` while the partition stores some.
+    pub fn index_without_rejected_keys(&self, index: LogIndex) -> Option<LogIndex> {
+        let dedup = self.dedup.lock();
+        (!dedup.has_rejected_keys(index)).then(|| index.max(*self.keys_erased_at.lock()))
     }
 
     /// Returns the replies to transfer with an area, in parts that fit a message. There is always at least

@@ -273,6 +273,14 @@ impl PartitionMachine {
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step, command.evaluation),
             Operation::History(_) => Ok(Reply::Written { affected: 0, inserted: 0, log_index: index }),
+            Operation::EraseRejectedKeys(until) => {
+                let mut dedup = self.published_state.dedup.lock();
+                if dedup.has_rejected_keys(until) {
+                    dedup.erase_rejected_keys(until);
+                    *self.published_state.keys_erased_at.lock() = index;
+                }
+                Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
+            }
             Operation::Objects(step) => {
                 self.signals.objects.apply(index, step);
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })

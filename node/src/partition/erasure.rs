@@ -12,9 +12,11 @@ use flotilla_proto::api_error::ApiError;
 
 use super::freshness::{Consistency, ReadFreshness};
 use super::{ReadTerms, Replica};
+use crate::machine::command::Operation;
 
 /// Maximum age of the views for the second phase of searches, while they keep deleted data.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Waits until this replica has applied all writes that were acknowledged before the call, and returns
@@ -28,7 +30,16 @@ impl Replica {
     /// Starts or continues the erasure up to `index`. Returns the remaining work as a predicate, or `None` if
     /// it is complete.
     pub(super) async fn erase(&self, index: LogIndex) -> Result<Option<String>, ApiError> {
-        if self.group.applied() < index {
+        let applied = self.group.applied();
+        let Some(index) = self.published_state().index_without_rejected_keys(index) else {
+            if self.group.is_leader() {
+                // The next call retries.
+                let proposal = self.propose(Operation::EraseRejectedKeys(index));
+                _ = tokio::time::timeout(PROPOSAL_TIMEOUT, proposal).await;
+            }
+            return Ok(Some("erases the keys of rejected records".to_owned()));
+        };
+        if applied < index {
             return Ok(Some(format!("has not applied log index {index} yet")));
         }
         if let Err(fault) = self.worker.change_store(move |store| store.erase_history(index)).await {

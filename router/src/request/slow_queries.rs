@@ -1,6 +1,6 @@
 //! The slow-query log: one line for each request, or part of a stream, that exceeds a time limit.
 //!
-//! A line contains the filter, which can contain personal data. It contains no vectors, records or
+//! No erasure reaches a log, so a line contains the filter without its values, and no vectors, records or
 //! credentials. In each [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then
 //! contains the number of the others. The logged requests also appear in the summary of the cluster.
 
@@ -231,9 +231,32 @@ fn stage_ms(stages: &[v1::StagePlan], kind: &str) -> Option<u64> {
     stages.iter().filter(|stage| stage.kind == kind).map(|stage| stage.micros / 1_000).max()
 }
 
-/// Formats a filter, shortened to [`FILTER_CHARS_MAX`].
+/// Formats the first [`FILTER_CHARS_MAX`] characters of a filter, with `?` for each text and number.
 fn filter_text(filter: &Filter) -> String {
-    text::print_start(filter, FILTER_CHARS_MAX)
+    let printed = text::print_start(filter, FILTER_CHARS_MAX);
+    let start = printed.strip_suffix("...");
+    let mut chars = start.unwrap_or(&printed).chars().peekable();
+    let mut shape = String::new();
+    let mut is_in_name = false;
+    while let Some(char) = chars.next() {
+        is_in_name ^= char == '`';
+        match char {
+            '"' if !is_in_name => {
+                while let Some(next) = chars.next().filter(|next| *next != '"') {
+                    chars.next_if(|_| next == '\\');
+                }
+            }
+            '-' | '0'..='9' if !is_in_name && (shape.is_empty() || shape.ends_with([' ', '('])) => {
+                while chars.next_if(|next| !" ,)".contains(*next)).is_some() {}
+            }
+            _ => {
+                shape.push(char);
+                continue;
+            }
+        }
+        shape.push('?');
+    }
+    shape + start.map_or("", |_| "...")
 }
 
 fn millis(time: Duration) -> u64 {
@@ -313,7 +336,7 @@ mod tests {
             let logged = log.traffic.take(0).unwrap_or_default().slow_queries;
             assert_eq!(logged.len(), usize::from(is_logged));
             for v1::SlowQuery { operation, collection, filter, code, stage, .. } in logged {
-                let expected = ["search", "docs", "owner = \"ann\"", "Cancelled", "model"];
+                let expected = ["search", "docs", "owner = ?", "Cancelled", "model"];
                 assert_eq!([operation, collection, filter, code, stage], expected);
             }
         }
@@ -352,11 +375,18 @@ mod tests {
     }
 
     #[test]
-    fn long_filter_is_shortened() {
-        let filter = Filter::Equal("a".into(), "ä".repeat(1_000).into());
-        let text = filter_text(&filter);
-        assert_eq!(text.chars().count(), FILTER_CHARS_MAX + 3);
-        assert!(text.starts_with("a = \"ää") && text.ends_with("ä..."), "{text}");
+    fn filter_has_no_values() {
+        for (filter, expected) in [
+            (r#"a1 = "x\"y\\" and `b "2` in (-1.5e-7, 2, "`")"#, r#"a1 = ? and `b "2` in (?, ?, ?)"#),
+            (
+                "3 < a.0 <= 4 or key = 7 or b ~ 'x*' or c = true",
+                "? < a.0 <= ? or key = ? or b ~ ? or c = true",
+            ),
+            ("within(at, 52.5, 13.4, 100)", "within(at, ?, ?, ?)"),
+            (&format!("a = '{}'", "ä".repeat(1_000)), "a = ?..."),
+        ] {
+            assert_eq!(filter_text(&text::parse(filter).unwrap()), expected);
+        }
     }
 
     #[test]

@@ -36,7 +36,7 @@ async fn run_slow_query(server: &Process, key: &str, name: &str) {
         assert_eq!(call(server, key, "records/count", request).0, 200);
         None
     });
-    assert!(listed.await.unwrap().contains("private"));
+    assert_eq!(listed.await.unwrap(), r#""note ~ ?""#);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -145,6 +145,8 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
     for filter in ["txet != 'a'", "txet != 'a' and n != 1"] {
         let matching = json!({"filter": filter, "set": {"txet": "b"}, "unset": ["n"]});
         refuse("records/patch", json!({"collection": "docs", "matching": matching}));
+        let matching = json!({"filter": filter, "set": {"txet": "b", "n": 0}});
+        refuse("records/patch", json!({"collection": "docs", "matching": matching}));
     }
     let negated = json!({"must_not": [{"key": "txet", "match": {"value": "a"}}]});
     let empty = json!({"must": [{"is_empty": {"key": "txet"}}]});
@@ -154,6 +156,7 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
             ("POST", "delete", json!({"filter": filter})),
             ("POST", "payload", json!({"filter": filter, "payload": {"a": 1}})),
             ("POST", "payload", json!({"filter": filter, "payload": {"txet": "b", "n": null}})),
+            ("POST", "payload", json!({"filter": filter, "payload": {"txet": "b", "n": 0}})),
             ("PUT", "payload", json!({"filter": filter, "payload": {"txet": "b"}})),
             ("POST", "payload/clear", json!({"filter": filter})),
             ("POST", "vectors/delete", json!({"filter": filter, "vector": ["v"]})),
@@ -169,7 +172,7 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
     assert_eq!(delete("n > 50 and txet != 'a'"), 0);
     assert_eq!(delete("n = 1 and not (txet = 'a' and n = 2)"), 1);
     assert_eq!(delete("n = 2 and text != 'a'"), 1);
-    let matching = json!({"filter": "not exists is_done", "set": {"is_done": true}});
+    let matching = json!({"filter": "not exists is_done", "set": {"is_done": true, "done.by": "me"}});
     assert_eq!(
         database.call("records/patch", json!({"collection": "docs", "matching": matching}))["patched"],
         6
@@ -179,6 +182,82 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
     database
         .call("POST /collections/docs/points/payload", json!({"filter": negated, "payload": {"txet": "a"}}));
     assert_eq!(delete("txet = 'a'"), 5);
+}
+
+#[test]
+fn write_by_key_fails_if_its_condition_negates_an_unknown_field() {
+    let database = with_records(3);
+    database.patch("docs", 5, json!({"meta": {"a": 1}}));
+    let before = database.dump("docs");
+    let upsert = |condition: &str, key: u64, payload: Value| json!({"collection": "docs", "condition": condition, "records": [{"key": key, "payload": payload}]});
+    let patch = |condition: &str, patch: Value| json!({"collection": "docs", "patches": {"condition": condition, "patches": [patch]}});
+    let negated = json!({"must_not": [{"key": "txet", "match": {"value": "a"}}]});
+    let points = json!({"points": [{"id": 1, "vector": {"v": [5, 5]}}], "update_filter": negated});
+    let matching = json!({"filter": "txet != 'a'", "set": {"txet": "b", "meta": 1}});
+    for (route, body) in [
+        ("records/upsert", upsert("txet != 'a'", 1, json!({"n": 0}))),
+        ("records/upsert", upsert("txet != 'a'", 1, json!({"txet": "b"}))),
+        ("records/upsert", upsert("meta.locked != true", 5, json!({"meta": {"a": 2}}))),
+        ("records/patch", patch("locked != true", json!({"key": 1, "set": {"n": 0}}))),
+        ("records/patch", patch("txet != 'a'", json!({"key": 1, "set": {"txet": "b", "n": 0}}))),
+        (
+            "records/patch",
+            patch("txet != 'a'", json!({"key": 1, "set": {"txet": "b"}, "increment": {"n": 1}})),
+        ),
+        ("records/patch", json!({"collection": "docs", "matching": matching})),
+        ("PUT /collections/docs/points", points.clone()),
+        ("PUT /collections/docs/points/vectors", points),
+    ] {
+        database.refusal(ADMIN, route, body, "negates the unknown field");
+    }
+    assert_eq!(database.dump("docs"), before);
+
+    // A new record needs no condition, and a write can set the first lock or revision.
+    assert_eq!(database.call("records/upsert", upsert("txet != 'a'", 20, json!({})))["upserted"], 1);
+    let claim = patch("not exists owner", json!({"key": 1, "set": {"owner": "me", "n": 0}}));
+    assert_eq!(
+        [1, 0].map(Value::from),
+        [(); 2].map(|()| database.call("records/patch", claim.clone())["patched"].take())
+    );
+    let revised = upsert("revision < 1 or not exists revision", 2, json!({"revision": 1}));
+    assert_eq!(database.call("records/upsert", revised)["upserted"], 1);
+
+    // The first page of matches removes the field from the last record that has it.
+    database.fill("docs", 100..1_100, "more");
+    let unowned = json!({"must_not": [{"key": "owner", "match": {"value": "you"}}]});
+    database.call("POST /collections/docs/points/payload/clear", json!({"filter": unowned}));
+    assert_eq!(
+        database.call("records/count", json!({"collection": "docs", "filter": "exists n"}))["count"],
+        0
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_removes_the_keys_of_rejected_records() {
+    for is_cluster in [false, true] {
+        let database = Database::with_objects(is_cluster).await;
+        database.create("docs", 2);
+        database.fill("docs", 0..10, "first");
+        let records = json!([{"key": "ada@example.org", "payload": {"a": 1}}]);
+        database.call("records/upsert", json!({"collection": "docs", "records": records}));
+        let mut writes = [
+            ("records/upsert", json!({"mode": "insert_only", "records": records})),
+            ("records/patch", json!({"matching": {"filter": "a = 1", "set": {"a.b": 1}}})),
+        ];
+        let first = [0, 1].map(|n| {
+            let (route, body) = &mut writes[n];
+            body["collection"] = json!("docs");
+            body["request"] = json!({"client": 5, "serial": n + 1});
+            database.call(route, body.clone())
+        });
+        assert!(first.iter().all(|response| response["conflicts"][0]["key"] == "ada@example.org"));
+        database.call("records/delete", json!({"collection": "docs", "keys": ["ada@example.org"]}));
+        database.assert_erases("docs", "ada@example.org");
+        let second = writes.map(|(route, body)| database.call(route, body));
+        assert_eq!(second[0]["conflicts"], first[0]["conflicts"]);
+        assert_eq!((&second[1]["conflict_count"], &second[1]["conflicts"]), (&json!(1), &json!([])));
+        assert_eq!(database.call("records/count", json!({"collection": "docs"}))["count"], 10);
+    }
 }
 
 #[test]
@@ -201,6 +280,29 @@ fn qdrant_write_fails_instead_of_ignoring_a_condition() {
             database.refusal(ADMIN, &format!("POST /collections/docs/points/{route}"), body, reason);
         }
     }
+    let point = json!({"id": 1, "vector": {"v": [1, 1]}});
+    let columns = json!({"ids": [1], "vectors": {"v": [[1, 1]]}, "payload": [{"n": 1}]});
+    for (route, body, member) in [
+        ("PUT /collections/docs/points", json!({"points": [point], "filter": {}}), "filter"),
+        ("PUT /collections/docs/points", json!({"points": [point], "mode": "insert_only"}), "mode"),
+        (
+            "PUT /collections/docs/points",
+            json!({"points": [{"id": 1, "vector": {}, "paylod": {}}]}),
+            "paylod",
+        ),
+        ("PUT /collections/docs/points", json!({"batch": columns}), "payload"),
+        (
+            "POST /collections/docs/points/batch",
+            json!({"operations": [], "update_filter": {}}),
+            "update_filter",
+        ),
+    ] {
+        database.refusal(ADMIN, route, body, &format!("unknown field `{member}`"));
+    }
+    let found =
+        json!({"id": 30, "vector": {}, "version": 3, "score": 0.5, "shard_key": null, "order_value": 1});
+    database.call("PUT /collections/docs/points", json!({"points": [found], "wait": true}));
+    database.call("POST /collections/docs/points/delete", json!({"points": [30], "wait": true}));
     let batch = |second, reason| {
         let first = json!({"delete": {"points": [1], "filter": null}});
         let body = json!({"operations": [first, {"delete": second}]});

@@ -5,9 +5,12 @@
 //! rejected records, so their lists are stored separately here, with at most [`BYTES_MAX`] per window. If a
 //! window exceeds this size, it evicts the oldest list by log index. It still marks the request, so that the
 //! reply never claims that all records were written.
+//!
+//! An erasure replaces the stored keys by their hashes. They suffice for a retry, which contains the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::history::key_hash;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::stored::closed;
 use flotilla_raft::machine::RejectedRecord;
@@ -20,6 +23,18 @@ const BYTES_MAX: usize = 2 << 20;
 const ENTRY_BYTES: usize = 64;
 /// The lists use at most this fraction (1/n) of the memory. The manifests contain further copies of them.
 const MEMORY_DIVISOR: u64 = 32;
+/// The first byte of a hashed key. No encoded key starts with it.
+const HASH_TAG: u8 = u8::MAX;
+
+/// Returns the form of an encoded key after an erasure.
+pub fn hashed_key(key: &[u8]) -> Vec<u8> {
+    [&[HASH_TAG][..], &key_hash(key).to_be_bytes()].concat()
+}
+
+/// Whether an erasure has removed the key of this record.
+pub fn is_hashed(rejected: &RejectedRecord) -> bool {
+    rejected.key.first() == Some(&HASH_TAG)
+}
 
 /// Returns the limit of a window for this number of bytes per replica, if it is below [`BYTES_MAX`].
 pub fn rejection_bytes_max(replica_memory: u64) -> Option<usize> {
@@ -105,6 +120,32 @@ impl RejectionLists {
             let list = self.lists.get_mut(&oldest).and_then(|(_, list)| list.take());
             debug_assert!(list.is_some(), "the eviction order contains only stored lists");
             self.bytes -= list.map_or(0, |list| list.bytes()).min(self.bytes);
+        }
+    }
+
+    /// Iterates over the lists that contain keys, up to a log index.
+    pub fn with_keys(
+        &self,
+        until: LogIndex,
+    ) -> impl Iterator<Item = (RequestId, LogIndex, &RejectedRecords)> {
+        self.lists.iter().filter_map(move |((client, serial), (index, list))| {
+            let list = list.as_ref().filter(|list| *index <= until && !list.listed.iter().all(is_hashed))?;
+            Some((RequestId::new(*client, *serial), *index, list))
+        })
+    }
+
+    /// Removes the keys and the values from these lists.
+    pub fn erase(&mut self, until: LogIndex) {
+        let lists = self.with_keys(until).map(|(request, index, list)| (request, index, list.clone()));
+        for (request, index, mut list) in Vec::from_iter(lists) {
+            for rejected in &mut list.listed {
+                rejected.key = hashed_key(&rejected.key);
+                // Only the reasons of conditions have this start, and they contain no value.
+                if !rejected.reason.starts_with("the record ") {
+                    rejected.reason = "the patch does not fit the record".to_owned();
+                }
+            }
+            self.insert(request, index, Some(list));
         }
     }
 

@@ -31,7 +31,7 @@ use super::apply_error::ApplyResult;
 use super::verdicts::ItemTest;
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{Upsert, WriteCondition};
-use crate::machine::dedup::{RejectedRecords, WindowId};
+use crate::machine::dedup::{RejectedRecords, WindowId, hashed_key};
 use crate::machine::evaluation::Evaluation;
 use crate::machine::request_id::RequestId;
 
@@ -221,8 +221,11 @@ impl PartitionMachine {
             let by_key: BTreeMap<(&[u8], u32), &RejectedRecord> =
                 listed.iter().map(|record| ((record.key.as_slice(), record.occurrence), record)).collect();
             for item in items {
-                match by_key.get(&(item.key.as_slice(), item.nth)) {
-                    Some(record) => rejected.push((item.position, (*record).clone())),
+                let find = |key: &[u8]| by_key.get(&(key, item.nth)).map(|record| (*record).clone());
+                match find(&item.key).or_else(|| find(&hashed_key(&item.key))) {
+                    Some(record) => {
+                        rejected.push((item.position, RejectedRecord { key: item.key.clone(), ..record }))
+                    }
                     None => written += 1,
                 }
             }

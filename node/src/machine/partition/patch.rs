@@ -30,7 +30,7 @@ use super::record_condition::undecodable;
 use super::verdicts::{record_of, write_index_of};
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules};
-use crate::machine::dedup::RejectedRecords;
+use crate::machine::dedup::{RejectedRecords, is_hashed};
 use crate::machine::derived_vectors::DerivedVectors;
 use crate::machine::evaluation::{Evaluation, KeyVerdict, PAYLOAD_BYTE_WORK};
 use crate::machine::log_format::encoded_size;
@@ -404,6 +404,9 @@ impl PartitionMachine {
             let rejected = dedup.find_rejected_records(*window, request);
             let RejectedRecords { listed, unlisted } =
                 rejected.ok_or(Rejection::ResultForgotten { serial: request.serial })?;
+            if listed.iter().any(is_hashed) {
+                return Ok(RejectedRecords { listed: Vec::new(), unlisted: unlisted + listed.len() as u64 });
+            }
             let own = listed.iter().filter(|record| dedup.window_id(&record.key) == *window);
             Ok(RejectedRecords { listed: own.cloned().collect(), unlisted: *unlisted })
         });

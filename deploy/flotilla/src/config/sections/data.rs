@@ -102,8 +102,7 @@ pub struct Log {
     pub segment_bytes: u64,
     /// Format of the log lines on standard error: text, or one JSON object per line.
     pub format: LogFormat,
-    /// Time after which a request is logged as slow; 0 disables this. The line
-    /// contains the filter, which can contain personal data.
+    /// Time after which a request is logged as slow; 0 disables this.
     #[default(1_000)]
     #[schemars(range(max = 3_600_000), extend("unit" = "ms", "live" = true))]
     pub slow_ms: u64,
