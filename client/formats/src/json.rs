@@ -150,10 +150,33 @@ impl VectorSource {
 /// Like [`record_to`], with the sources of the derived vectors. So an import detects an edited text.
 pub fn exported_record_to(record: &Record, spec: &CollectionSpec) -> serde_json::Value {
     let mut json = record_to(record);
-    for (name, embedding) in spec.embeddings.iter().filter(|(name, _)| record.vectors.contains_key(*name)) {
-        json[DERIVED_FROM][name] = serde_json::json!(VectorSource::of(&record.payload, &embedding.fields));
+    if let Some(sources) = vector_sources(record, spec) {
+        json[DERIVED_FROM] = sources;
     }
     json
+}
+
+/// Identifies the text of each derived vector of a record. Returns `None` if it has none.
+pub fn vector_sources(record: &Record, spec: &CollectionSpec) -> Option<serde_json::Value> {
+    let derived = spec.embeddings.iter().filter(|(name, _)| record.vectors.contains_key(*name));
+    let sources: BTreeMap<_, _> = derived
+        .map(|(name, embedding)| (name, VectorSource::of(&record.payload, &embedding.fields)))
+        .collect();
+    (!sources.is_empty()).then(|| serde_json::json!(sources))
+}
+
+/// Removes the vectors of texts that have changed since [`vector_sources`]. That result can be a JSON text.
+pub fn without_edited_vectors(mut record: Record, sources: serde_json::Value) -> Result<Record, String> {
+    let sources: Result<Option<BTreeMap<String, VectorSource>>, _> = match sources {
+        serde_json::Value::String(text) => serde_json::from_str(&text),
+        other => serde_json::from_value(other),
+    };
+    for (name, source) in sources.map_err(|error| format!("`{DERIVED_FROM}`: {error}"))?.unwrap_or_default() {
+        if source != VectorSource::of(&record.payload, &source.fields) {
+            record.vectors.remove(&name);
+        }
+    }
+    Ok(record)
 }
 
 /// Converts a record to JSON: key, version, payload and, if present, vectors and expiry time.
@@ -177,9 +200,7 @@ pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record,
     let key = fields.remove("key").ok_or("`key` is missing")?;
     let key = key_from(&key).ok_or_else(|| format!("`key` is {key}; {KEY_FORMAT}"))?;
     let mut record = Record::new(key);
-    let sources = serde_json::from_value(fields.remove(DERIVED_FROM).unwrap_or_default());
-    let sources: Option<BTreeMap<String, VectorSource>> =
-        sources.map_err(|error| format!("`{DERIVED_FROM}`: {error}"))?;
+    let sources = fields.remove(DERIVED_FROM).unwrap_or_default();
     for (name, value) in fields {
         match (name.as_str(), value) {
             ("payload", serde_json::Value::Object(fields)) => record.payload = payload_from(fields),
@@ -206,12 +227,7 @@ pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record,
             }
         }
     }
-    for (name, source) in sources.unwrap_or_default() {
-        if source != VectorSource::of(&record.payload, &source.fields) {
-            record.vectors.remove(&name);
-        }
-    }
-    Ok(record)
+    without_edited_vectors(record, sources)
 }
 
 /// Returns the value at a dotted path. Paths lead only through maps, not through lists. The name of a field

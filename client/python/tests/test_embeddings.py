@@ -2,11 +2,14 @@
 
 import asyncio
 import json
+import os
 import runpy
+import subprocess
 import warnings
 from pathlib import Path
 
 import pandas
+import pyarrow.parquet
 import pytest
 
 import flotilla_db
@@ -44,6 +47,28 @@ def notes(create):
     notes = create(embedding="m64")
     notes.upsert(NOTES)
     return notes
+
+
+@pytest.mark.parametrize("keeps_schema", [True, False])
+def test_edited_parquet_export_gets_new_vectors(create, notes, folder, endpoint, tmp_path, keeps_schema):
+    def run(*words):
+        subprocess.run([os.environ["FLOTILLA_BIN"], *words, "--data", folder], check=True, timeout=120)
+
+    path = tmp_path / "notes.parquet"
+    run("export", notes.name, "--file", path)
+    table = pyarrow.parquet.read_table(path)
+    texts = pyarrow.array([text.replace("slow network", "lost key") for text in table["text"].to_pylist()])
+    table = table.set_column(table.column_names.index("text"), "text", texts)
+    pyarrow.parquet.write_table(table if keeps_schema else table.replace_schema_metadata(), path)
+    copy = create(embedding="m64")
+    endpoint.texts.clear()
+    options = [] if keeps_schema else ["--key", "key", "--vector-field", "vector"]
+    run("import", copy.name, "--records", path, *options)
+    assert [text for _, text in endpoint.texts] == ["lost key"]
+    best = copy.search("lost key")[0]
+    assert (best.key, best.payload, round(best.score, 2)) == (2, {"text": "lost key"}, 1)
+    copy.upsert(table.filter(pyarrow.array([text == "disk is full" for text in texts.to_pylist()])))
+    assert copy.get([1])[0].payload == {"text": "disk is full"}
 
 
 def test_searches_accept_texts(notes):

@@ -10,6 +10,8 @@ use flotilla_model::schema::CollectionSpec;
 pub const KEY: &str = "key";
 /// The column of the expiry times.
 pub const EXPIRY: &str = "$expires_at_ms";
+/// In exports, the column that identifies the texts of the derived vectors.
+pub const DERIVED_FROM: &str = "$derived_from";
 /// The start of the name of a vector's column, unless it has a plain name.
 pub const VECTOR_PREFIX: &str = "$vectors.";
 /// The same for a field.
@@ -41,7 +43,7 @@ pub enum Role {
     Version,
     /// A mark that the rows contain only some fields of their records.
     PartialRead,
-    /// A part of the hits of a search.
+    /// A part of the hits of a search, or [`DERIVED_FROM`].
     Ignored,
 }
 
@@ -54,7 +56,7 @@ impl Role {
             EXPIRY => Role::Expiry,
             "$version" => Role::Version,
             "$fields" => Role::PartialRead,
-            "$score" | "$highlights" | "$passages" => Role::Ignored,
+            "$score" | "$highlights" | "$passages" | DERIVED_FROM => Role::Ignored,
             VECTOR => match spec.vector(VECTOR).or_else(|_| spec.vector("")) {
                 Ok((vector, _)) => Role::Vector(vector.to_owned()),
                 Err(_) => Role::Field(name.to_owned()),

@@ -19,7 +19,7 @@ use flotilla_formats::vector_file::VectorFileReader;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
-use flotilla_table::layout::may_have_integers;
+use flotilla_table::layout::{DERIVED_FROM, may_have_integers};
 
 use super::batch::{Batch, RejectedRow, RowContent};
 use super::derived_vectors;
@@ -318,7 +318,10 @@ impl Batches {
                     remove_field(&mut payload, column);
                 }
                 let vectors = vector.into_iter().chain(field_vector).collect();
-                Ok(Record { vectors, payload, ..Record::new(key) })
+                let sources = self.removes_key.then(|| payload.remove(DERIVED_FROM)).flatten();
+                let sources = sources.as_ref().map(json::value_to).unwrap_or_default();
+                json::without_edited_vectors(Record { vectors, payload, ..Record::new(key) }, sources)
+                    .map_err(|reason| RejectedRow::text(position.clone(), InvalidRow::new(reason, b"")))
             }
             Err(reason) => {
                 Err(RejectedRow { place: position.clone(), reason, content: RowContent::Fields(payload) })

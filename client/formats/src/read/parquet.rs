@@ -25,12 +25,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::cast::AsArray as _;
+use arrow_array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use bytes::Bytes;
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, check_path};
 use flotilla_table::TableRows;
-use flotilla_table::layout::KEY;
+use flotilla_table::layout::{DERIVED_FROM, KEY};
 use itertools::Itertools as _;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use parquet::basic::Compression;
@@ -47,8 +48,7 @@ use super::csv::VECTOR_PREFIX;
 use super::field_paths::{column_path, field_name, insert_at_path, without_final_dots};
 use super::read_options::ReadOptions;
 use super::row::{InvalidRow, RowResult};
-use crate::files;
-use crate::shell;
+use crate::{files, json, shell};
 
 pub use export_layout::ExportLayout;
 pub use plain_rows::PlainRows;
@@ -83,6 +83,8 @@ struct BatchCells {
     rows: Range<usize>,
     /// The columns whose names have the same meaning as in a scan.
     table: Option<TableRows>,
+    /// The column [`DERIVED_FROM`] of an export.
+    sources: Option<StringArray>,
     columns: Vec<FieldColumn>,
     /// All columns before their conversion.
     arrays: Vec<ArrayRef>,
@@ -113,7 +115,9 @@ impl FieldColumn {
 
 impl BatchCells {
     fn record(&self, row: usize) -> Option<Result<Record, String>> {
-        Some(self.table.as_ref()?.record(row).map_err(|violation| violation.to_string()))
+        let record = self.table.as_ref()?.record(row).map_err(|violation| violation.to_string());
+        let sources = self.sources.as_ref().filter(|texts| texts.is_valid(row)).map(|texts| texts.value(row));
+        Some(record.and_then(|record| json::without_edited_vectors(record, sources.into())))
     }
 
     fn payload(&self, row: usize) -> Result<Payload, String> {
@@ -261,6 +265,8 @@ impl ParquetRecordReader {
                 (if field.name() == key { KEY } else { field.name().as_str() }, Arc::clone(array))
             });
             cells.table = Some(TableRows::new(&RecordBatch::try_from_iter(named)?, &spec)?);
+            cells.sources =
+                batch.column_by_name(DERIVED_FROM).and_then(|array| array.as_string_opt()).cloned();
             return Ok(cells);
         }
         let mut conversions = self.selection.conversions();

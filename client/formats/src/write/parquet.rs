@@ -4,15 +4,17 @@
 use std::sync::Arc;
 
 use anyhow::ensure;
-use arrow_array::RecordBatch;
-use arrow_schema::{Field, Schema, SchemaRef};
+use arrow_array::{RecordBatch, StringArray};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use flotilla_model::schema::CollectionSpec;
-use flotilla_table::layout::KEY;
+use flotilla_table::TableRows;
+use flotilla_table::layout::{self, DERIVED_FROM, KEY, Role};
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
 use super::export_output::ExportOutput;
+use crate::json;
 use crate::read::parquet::ExportLayout;
 
 /// Limits of a row group, which the writer keeps in memory.
@@ -23,6 +25,8 @@ const GROUP_BYTES: usize = 64 << 20;
 pub struct ParquetExporter {
     file: ArrowWriter<ExportOutput>,
     schema: SchemaRef,
+    /// Present if the file has derived vectors, and so the column [`DERIVED_FROM`].
+    spec: Option<CollectionSpec>,
 }
 
 impl ParquetExporter {
@@ -41,7 +45,11 @@ impl ParquetExporter {
         let columns = scan.fields().iter().map(|column| {
             Field::clone(column).with_name(if column.name() == KEY { key } else { column.name().as_str() })
         });
-        let schema = Arc::new(Schema::new(columns.collect::<Vec<_>>()));
+        let is_derived =
+            |role: &Role| matches!(role, Role::Vector(name) if spec.embeddings.contains_key(name));
+        let has_derived = layout::roles(scan, spec)?.iter().any(is_derived);
+        let sources = has_derived.then(|| Field::new(DERIVED_FROM, DataType::Utf8, true));
+        let schema = Arc::new(Schema::new(columns.chain(sources).collect::<Vec<_>>()));
         let layout = ExportLayout { collection: serde_json::to_value(spec)?, key: key.to_owned(), old: None };
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
@@ -56,12 +64,20 @@ impl ParquetExporter {
         Ok(ParquetExporter {
             file: ArrowWriter::try_new_with_options(out, Arc::clone(&schema), options)?,
             schema,
+            spec: has_derived.then(|| spec.clone()),
         })
     }
 
     /// Buffers the rows of a batch, and writes complete row groups.
     pub fn write(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
-        Ok(self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), batch.columns().to_vec())?)?)
+        let mut columns = batch.columns().to_vec();
+        if let Some(spec) = &self.spec {
+            let rows = TableRows::new(batch, spec)?;
+            let sources = (0..batch.num_rows())
+                .map(|row| Ok(json::vector_sources(&rows.record(row)?, spec).map(|json| json.to_string())));
+            columns.push(Arc::new(sources.collect::<anyhow::Result<StringArray>>()?));
+        }
+        Ok(self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), columns)?)?)
     }
 
     /// Completes the file and returns its size in bytes.

@@ -32,6 +32,7 @@ PASSAGES = "$passages"
 EXPIRY = "$expires_at_ms"
 FIELDS = "$fields"
 VERSION = "$version"
+_DERIVED_FROM = "$derived_from"
 PAYLOAD_PREFIX = "$payload."
 VECTOR_PREFIX = "$vectors."
 ORIGINAL_PREFIX = "$original."
@@ -49,7 +50,8 @@ _DATETIME = re.compile(
 def is_reserved(name: object) -> bool:
     prefixes = (PAYLOAD_PREFIX, VECTOR_PREFIX, ORIGINAL_PREFIX)
     return isinstance(name, str) and (
-        name in (SCORE, HIGHLIGHTS, PASSAGES, EXPIRY, FIELDS, VERSION) or name.startswith(prefixes)
+        name in (SCORE, HIGHLIGHTS, PASSAGES, EXPIRY, FIELDS, VERSION, _DERIVED_FROM)
+        or name.startswith(prefixes)
     )
 
 
