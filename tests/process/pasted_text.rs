@@ -6,6 +6,8 @@ use std::process::Command;
 
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::server::Server;
+use parquet::data_type::Int64Type;
+use parquet::file::writer::SerializedFileWriter;
 use serde_json::{Value, json};
 
 /// A server, and a working folder.
@@ -169,4 +171,25 @@ fn import_with_a_repeated_key_changes_nothing() {
     assert_eq!(run(piped).unwrap().code, Some(1));
     test.ok("import c --records t.csv --key id --allow-repeated-keys");
     assert!(test.ok("query c id=0 --output json").contains("last"));
+
+    // Without the key column of an export, the rows of Parquet pass as columns.
+    let schema = parquet::schema::parser::parse_message_type("message m { required int64 id; }").unwrap();
+    let file = std::fs::File::create(test.dir.path().join("t.parquet")).unwrap();
+    let mut writer = SerializedFileWriter::new(file, schema.into(), Default::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    let mut column = group.next_column().unwrap().unwrap();
+    column.typed::<Int64Type>().write_batch(&Vec::from_iter((0..2_500).chain([0])), None, None).unwrap();
+    column.close().unwrap();
+    group.close().unwrap();
+    writer.close().unwrap();
+    test.ok("export c --file c.parquet");
+    std::fs::copy(test.dir.path().join("c.parquet"), test.dir.path().join("copy.parquet")).unwrap();
+    test.ok("collections create empty");
+    for target in ["empty", "new --create"] {
+        for input in ["t.parquet --key id", "c.parquet --records copy.parquet"] {
+            let refused = test.run(1, &format!("import {target} --records {input}"), &[]);
+            assert!(refused.stderr.contains("an earlier row has the key `0`"), "{refused:?}");
+        }
+    }
+    assert_eq!(test.records("empty"), []);
 }

@@ -179,8 +179,17 @@ def test_datetimes_of_all_libraries_are_equal(create):
 def test_small_batch_does_not_overtake_large_one_with_the_same_key(create, notations):
     items = create()
     keys = [*range(100, 1099), *notations]
-    items.upsert({"key": keys, "n": range(1001), "padding": [list(range(200))] * 1001})
+    with pytest.warns(FlotillaWarning, match="same key in 1 of 1001 rows"):
+        items.upsert({"key": keys, "n": range(1001), "padding": [list(range(200))] * 1001})
     assert items.get(notations[:1])[0].payload["n"] == 1000
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_repeated_keys_are_reported(items, form):
+    data = columns() | {"key": ["a-1", "A1", *map(str, range(COUNT - 4)), "0", "2000"]}
+    with pytest.warns(FlotillaWarning, match="same key in 2 of 2500 rows"):
+        items.upsert(FORMS[form](data))
+    assert (items.count(), items.get([0])[0].payload["n"]) == (COUNT - 2, COUNT - 2)
 
 
 @pytest.mark.parametrize("form", ["columns", "rows"])

@@ -16,6 +16,7 @@ from ._columns import kinds_of
 from ._errors import FlotillaError, describe_outcome
 from ._input import BATCH_TEXT_BYTES, Batch, Input
 from ._models import Conflict, WriteResult
+from ._repeated_keys import RepeatedKeys
 
 _IN_FLIGHT_MAX = 4
 _FAST_BATCH_S = 2
@@ -55,11 +56,14 @@ class Progress:
 
 
 def batches_with_progress(source: Input, name: str, progress: bool | None) -> Generator[Batch, None, None]:
+    keys = RepeatedKeys()
     with contextlib.closing(Progress(name, progress)) as bar:
         for batch in source.batches():
+            keys.add([] if source.is_patch else batch.keys)
             bar.update(batch.rows.start, source.row_count)
             yield batch
             bar.update(batch.rows.stop, source.row_count)
+    keys.report()
 
 
 @contextlib.contextmanager
