@@ -261,6 +261,11 @@ impl GrowingSegment {
         self.bytes.saturating_sub(self.dead_bytes)
     }
 
+    /// Returns the approximate size of the deleted rows, in bytes.
+    pub fn dead_bytes(&self) -> usize {
+        self.dead_bytes
+    }
+
     /// Returns the part of the memory that vectors use, in bytes.
     pub fn vector_bytes(&self) -> usize {
         self.vector_bytes

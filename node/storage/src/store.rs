@@ -80,6 +80,8 @@ use super::{Compression, Digest, Fault, OwnershipDiff};
 
 /// Minimum number of growing rows to seal when writes pause, for collections with graphs or declared fields.
 const IDLE_SEAL_ROWS_MIN: u32 = 128;
+/// The growing segment is sealed early if its deleted rows have this multiple of the size of the live ones.
+const DEAD_BYTES_FACTOR: usize = 8;
 
 /// Configuration of a store. The defaults suit a node; tests use smaller limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
@@ -447,7 +449,10 @@ impl State {
     }
 
     fn needs_seal(&self, options: &Options) -> bool {
+        // Each write to a large record leaves its former row behind.
+        let dead_bytes_max = folding::LARGE_LOG_BYTES.max(DEAD_BYTES_FACTOR * self.growing.live_bytes());
         self.has_reached(self.seal_rows(options), options)
+            || self.growing.dead_bytes() >= dead_bytes_max
             || self.has_staged_changes
             || self.needs_early_fold(options)
     }

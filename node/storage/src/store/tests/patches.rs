@@ -395,3 +395,16 @@ fn patches_add_little_to_the_cost_of_a_large_filter() {
         assert!(found == expected && work < cost + 5_000_000, "{found} rows cost {work} instead of {cost}");
     }
 }
+
+#[test]
+fn former_rows_of_a_large_record_leave_the_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    let write = |index: LogIndex, key: u64| {
+        apply(&store, index, &Command::Upsert(vec![Record::new(key).field("list", "x".repeat(400_000))]));
+    };
+    (1..=15).for_each(|index| write(index, 0));
+    assert!(store.needs_seal());
+    write(16, 1);
+    assert!(!store.needs_seal(), "the live rows outweigh them");
+}
