@@ -61,8 +61,7 @@ impl Case {
         Ok(client.search(request).await?.hits.remove(0).record.and_then(|record| record.key))
     }
 
-    /// Changes the file in place, and returns its path.
-    fn damage(self, data: &Path) -> PathBuf {
+    fn vector_file(self, data: &Path) -> PathBuf {
         let vector: Vec<u8> = self.vector(7).into_iter().flat_map(f32::to_le_bytes).collect();
         let entries = |folder: PathBuf| {
             std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path())
@@ -70,10 +69,19 @@ impl Case {
         let mut files =
             entries(data.join("partitions")).flat_map(entries).map(|segment| segment.join("vectors.0.f32"));
         let offset = 7 * vector.len();
-        let has_vector =
-            |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| bytes[offset..].starts_with(&vector));
-        let path = files.find(has_vector).unwrap();
-        let mut damaged = vector.clone();
+        let has_vector = |path: &PathBuf| {
+            std::fs::read(path).is_ok_and(|bytes| {
+                bytes.len() == ROWS as usize * vector.len() && bytes[offset..].starts_with(&vector)
+            })
+        };
+        files.find(has_vector).unwrap()
+    }
+
+    /// Changes the file in place, and returns its path.
+    fn damage(self, data: &Path) -> PathBuf {
+        let path = self.vector_file(data);
+        let mut damaged: Vec<u8> = self.vector(7).into_iter().flat_map(f32::to_le_bytes).collect();
+        let offset = 7 * damaged.len();
         if self.is_zeroed {
             damaged.fill(0);
         } else {
@@ -117,6 +125,48 @@ async fn search_that_meets_a_damaged_vector_names_its_file() {
         let file = damaged.unwrap_or_else(|| case.damage(dir.path()));
         let error = case.search(&client, 10).await.expect_err(&format!("{case:?}"));
         assert!(error.message().contains(file.to_str().unwrap()), "{case:?}: {error:?}");
+    }
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn file_that_is_zeroed_after_its_use_is_repaired_or_named() {
+    if !cfg!(target_os = "linux") {
+        return;
+    }
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), dir.path(), &[]).unwrap();
+    let client = server.client().await.unwrap();
+    let files = ["bloom", "graph.0", "vectors.0.f32", "keys", "versions"];
+    let case = |number| Case { number, is_exact: false, is_zeroed: true, is_warm: true };
+    for number in 0..files.len() as u64 {
+        case(number).load(&client).await;
+    }
+    for (name, case) in files.into_iter().zip((0..).map(case)) {
+        case.wait_for_index(&client).await;
+        let keys = vec![api::number_key(7)];
+        let get = v1::GetRequest { collection: case.name(), keys, ..Default::default() };
+        assert_eq!(case.search(&client, 1).await.unwrap(), Some(api::number_key(7)));
+        assert_eq!(client.get(get.clone()).await.unwrap().records.len(), 1);
+
+        let file = case.vector_file(dir.path()).with_file_name(name);
+        let zeros = vec![0; file.metadata().unwrap().len() as usize];
+        File::options().write(true).open(&file).unwrap().write_all(&zeros).unwrap();
+        let record = api::record(api::number_key(7), case.vector(7), vec![]);
+        if name == "keys" {
+            client.upsert_records(&case.name(), vec![record.clone()]).await.expect_err(name);
+        }
+        let found = case.search(&client, 2).await;
+        if matches!(name, "bloom" | "graph.0") {
+            assert_eq!(found.unwrap(), Some(api::number_key(7)), "{name}");
+            client.upsert_records(&case.name(), vec![record]).await.unwrap();
+            assert_eq!(client.count_matching(&case.name(), None).await.unwrap(), ROWS, "{name}");
+            assert_eq!(client.get(get).await.unwrap().records.len(), 1, "{name}");
+        } else {
+            let error = found.expect_err(name);
+            assert!(error.message().contains(file.to_str().unwrap()), "{error:?}");
+            client.get(get).await.expect_err(name);
+        }
     }
     server.terminate().unwrap();
 }

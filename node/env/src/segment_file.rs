@@ -15,9 +15,11 @@
 //!
 //! **Invariant (sealed):** a file is complete before it is opened here. Afterwards it is never written. It
 //! stays readable until its last clone is dropped, also after a [`removal`]. If an operator truncates a
-//! mapped file, the process ends with SIGBUS. The checksums of the readers detect changed bytes.
+//! mapped file, the next read of it ends the process with SIGBUS. The checksums of the readers detect changed
+//! bytes, and [`last_write_in`] shows when to compare them again.
 
 mod unmapped;
+mod writes;
 
 use std::ops::{Deref, Range};
 use std::path::Path;
@@ -30,6 +32,8 @@ use flotilla_platform::map as advice;
 use memmap2::{Mmap, MmapOptions, MmapRaw};
 
 use self::unmapped::UnmappedReader;
+use self::writes::WriteWatch;
+pub use self::writes::last_write_in;
 use super::objects::{FileSource, ObjectFile};
 use super::{Fault, fs, removal};
 
@@ -60,6 +64,7 @@ struct MappedFile {
     /// The start of the map in the file that `reader` reads.
     offset: u64,
     object: Option<Arc<ObjectFile>>,
+    _watch: Option<Arc<WriteWatch>>,
 }
 
 impl AsRef<[u8]> for MappedFile {
@@ -105,7 +110,8 @@ impl SegmentFile {
         // protected file. The bytes therefore stay the same as long as the map exists.
         let map = Arc::new(unsafe { Mmap::map(file) }?);
         let reader = Arc::new(UnmappedReader::new(path, file)?);
-        Ok(SegmentFile::of(MappedFile { map, reader, offset: 0, object: None }))
+        let _watch = WriteWatch::start(path).map(Arc::new);
+        Ok(SegmentFile::of(MappedFile { map, reader, offset: 0, object: None, _watch }))
     }
 
     fn open_remote(path: &Path, mut object: ObjectFile) -> io::Result<SegmentFile> {
@@ -115,7 +121,8 @@ impl SegmentFile {
         // which no reader may read.
         let map = Arc::new(unsafe { MmapOptions::new().offset(offset).len(len).map(&file) }?);
         let reader = Arc::new(UnmappedReader::new(&cache_path, &file)?);
-        let remote = SegmentFile::of(MappedFile { map, reader, offset, object: Some(Arc::new(object)) });
+        let remote =
+            SegmentFile::of(MappedFile { map, reader, offset, object: Some(Arc::new(object)), _watch: None });
         // Read-ahead would fill the page cache with the zeros of absent blocks.
         remote.disable_read_ahead();
         Ok(remote)

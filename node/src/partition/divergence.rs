@@ -255,7 +255,20 @@ impl Replica {
     /// # Errors
     /// [`ApiError::DataLoss`] if records are damaged. The replica is then quarantined.
     pub async fn check_files(&self) -> Result<(), ApiError> {
-        let result = self.worker.check_files().await;
+        self.after_check(self.worker.check_files().await)
+    }
+
+    /// Like [`Replica::check_files`], if another program has written to a file since the last check.
+    pub(super) async fn check_written_files(&self) -> Result<(), ApiError> {
+        let write = self.store.last_foreign_write();
+        if write > 0 {
+            self.after_check(Box::pin(self.worker.check_files_after(Some(write))).await)?;
+            self.views.evict_after_write(write);
+        }
+        Ok(())
+    }
+
+    fn after_check(&self, result: Result<(), Fault>) -> Result<(), ApiError> {
         self.check_serving()?;
         result.map_err(|fault| match fault {
             Fault::Cancelled => {

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use flotilla_env::task;
+use flotilla_env::{clock, task};
+use flotilla_model::history::is_hidden;
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyMask;
@@ -110,6 +111,7 @@ impl Replica {
     /// which informs the caller.
     pub(super) async fn view_for(&self, read_terms: ReadTerms<'_>) -> Result<View, ApiError> {
         let ReadTerms { at: log_index, fresh, ownership } = read_terms;
+        self.check_written_files().await?;
         if let Some(past) = &ownership.past {
             return Box::pin(self.past_view(past, read_terms)).await;
         }
@@ -122,9 +124,18 @@ impl Replica {
             view = Box::pin(self.view(fresh)).await?;
         }
         if view.presence().generation > ownership.replaces.generation {
-            Err(ownership.stale())
-        } else {
-            Ok(view)
+            return Err(ownership.stale());
         }
+        // Nobody can delete expired records while their slots are closed to writes.
+        if let Some(next_ms) = view.next_expiry()
+            && view.presence().write_closed.overlaps(&ownership.area)
+            && !is_hidden(&self.store.spec().name)
+            && let now = clock::read()
+            && now.is_trusted
+            && next_ms <= now.now_ms
+        {
+            return Box::pin(self.compute(move || view.without_expired(now.now_ms))).await;
+        }
+        Ok(view)
     }
 }

@@ -142,6 +142,7 @@ impl Replica {
 
     pub(super) async fn replace_step(&self, step: ReplacementStep) -> Result<(u64, LogIndex), ApiError> {
         self.check_serving()?;
+        self.check_written_files().await?;
         self.step_result(self.propose(Operation::Replace(step)).await?)
     }
 

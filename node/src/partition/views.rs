@@ -56,6 +56,8 @@ pub struct ViewCache {
     /// Views of earlier states, each without the rows of a second state.
     past: Mutex<VecDeque<([PastState; 2], StoredView)>>,
     stored: Notify,
+    /// See [`ViewCache::evict_after_write`].
+    last_write: Mutex<u64>,
 }
 
 impl ViewCache {
@@ -133,6 +135,15 @@ impl ViewCache {
         self.recent.lock().retain(|stored| stored.used.elapsed() < age_max);
         if all {
             self.scans.lock().clear();
+        }
+    }
+
+    /// Drops all views once after each write of another program, because they can use the damaged file.
+    pub fn evict_after_write(&self, write: u64) {
+        let mut last_write = self.last_write.lock();
+        if *last_write < write {
+            *last_write = write;
+            self.evict(Duration::ZERO, true);
         }
     }
 

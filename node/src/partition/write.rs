@@ -111,6 +111,7 @@ impl Replica {
         ownership: &Ownership,
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
+        self.check_written_files().await?;
         self.group.redirect_if_disk_full()?;
         // A condition or a patch must not find an expired record. Other replicas refuse the write anyway.
         if !matches!(write, WriteOperation::Upsert(_, None)) && self.group.is_leader() {

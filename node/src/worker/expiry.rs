@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::clock;
+use flotilla_env::{clock, task};
 use flotilla_model::EncodeError;
 use flotilla_proto::api_error::ApiError;
 use flotilla_storage::Fault;
@@ -75,8 +75,8 @@ impl Worker {
         let deletion = Box::pin(tokio::time::timeout(timeout, async {
             loop {
                 let applied = group.applied();
-                let due = store.expired_keys(until_ms, 1, 1);
-                if due.map_err(|fault| ApiError::Unavailable(fault.to_string()))?.is_empty() {
+                let due = self.state.find_expired(until_ms, 1).await;
+                if due.map_err(|fault| ApiError::Unavailable(fault.to_string()))?.is_none() {
                     return Ok::<_, ApiError>(());
                 }
                 expiry.wanted.notify_one();
@@ -101,7 +101,7 @@ impl WorkerState {
                 return;
             }
             if self.group.is_leader()
-                && self.store.next_expiry().is_some()
+                && self.store.next_expiry().is_some_and(|time| time <= clock::unix_millis())
                 && clock::read().is_trusted
                 && let Err(fault) = self.expire_due().await
             {
@@ -131,6 +131,14 @@ impl WorkerState {
         }
     }
 
+    /// Runs [`expiry_command`] outside the runtime, because it reads the times of all rows of a segment.
+    async fn find_expired(&self, now_ms: u64, rows_max: usize) -> Result<Option<Operation>, Fault> {
+        let store = self.store.clone();
+        task::spawn_cpu(move || expiry_command(&store, now_ms, rows_max))
+            .await
+            .map_err(|_| Fault::Cancelled)?
+    }
+
     fn encode_expiry(&self, body: Operation) -> Result<Bytes, EncodeError> {
         let command = Command::new(self.collection, None, body);
         let spec = self.store.spec();
@@ -148,7 +156,7 @@ impl WorkerState {
     /// Proposes deletions until the records that have expired by now are gone, or a proposal fails.
     async fn expire_due(&self) -> Result<(), Fault> {
         let now_ms = clock::unix_millis();
-        while let Some(body) = expiry_command(&self.store, now_ms, ROWS_MAX)? {
+        while let Some(body) = self.find_expired(now_ms, ROWS_MAX).await? {
             let Ok(command) = self.encode_expiry(body) else { return Ok(()) };
             let result = tokio::select! {
                 result = self.group.propose(command) => result,

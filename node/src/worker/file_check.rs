@@ -1,11 +1,11 @@
 //! Checks the files of a replica, and repairs those that can be derived from its rows. Damaged rows
 //! quarantine the replica.
 //!
-//! The merging track checks one segment per interval, or a piece of a large one. A deep verification, and a
-//! backup that has met damage, check all files.
+//! The merging track checks one segment per interval, or a piece of a large one. A deep verification, a
+//! backup that has met damage, and the first request after another program's write, check all files.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
@@ -33,6 +33,8 @@ pub(super) struct FileChecks {
     /// Set from the report of a damaged index until its removal, so that further searches do not wake the
     /// worker.
     is_index_reported: AtomicBool,
+    /// The last write of another program that a complete check has followed.
+    checked_write: AtomicU64,
 }
 
 impl FileChecks {
@@ -60,12 +62,28 @@ impl Worker {
     /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full or only a
     /// read has failed.
     pub async fn check_files(&self) -> Result<(), Fault> {
+        self.check_files_after(None).await
+    }
+
+    /// Like [`Worker::check_files`]. After a [write](flotilla_storage::store::Store::last_foreign_write), one
+    /// check of the local files serves all callers, and it continues without them.
+    pub async fn check_files_after(&self, write: Option<u64>) -> Result<(), Fault> {
+        let is_checked = |write| write <= self.state.file_checks.checked_write.load(Ordering::Acquire);
+        if write.is_some_and(is_checked) {
+            return Ok(());
+        }
         let running = self.state.file_checks.running.clone().lock_owned().await;
+        if write.is_some_and(is_checked) {
+            return Ok(());
+        }
         let state = self.state.clone();
         let (sender, result) = oneshot::channel();
         // The lock must outlive the reads, also if the caller leaves.
         drop(task::spawn(async move {
-            let checked = state.check_all_files(|| sender.is_closed()).await;
+            let mut checked = state.check_local_files(|| write.is_none() && sender.is_closed()).await;
+            if checked.is_ok() && write.is_none() {
+                checked = state.check_objects(|| sender.is_closed()).await;
+            }
             // A failed read, for example for lack of file descriptors, does not prove damage.
             if let Err(fault @ Fault::Damaged { .. }) = &checked {
                 state.quarantine.enter_for_fault(fault);
@@ -136,7 +154,8 @@ impl WorkerState {
         Ok(is_complete)
     }
 
-    async fn check_all_files(self: &Arc<Self>, has_caller_left: impl Fn() -> bool) -> Result<(), Fault> {
+    async fn check_local_files(self: &Arc<Self>, has_caller_left: impl Fn() -> bool) -> Result<(), Fault> {
+        let write = self.store.last_foreign_write();
         let manifest = self.run_check(|state| state.store.repair_manifest()).await;
         if let Some(fault) = manifest.inspect_err(|fault| self.quarantine.enter_for_fault(fault))? {
             self.file_checks.record(&fault);
@@ -157,7 +176,11 @@ impl WorkerState {
                 return Err(Fault::Cancelled);
             }
         }
-        self.check_objects(has_caller_left).await
+        if write > 0 {
+            self.run_check(|state| state.store.verify_past_and_staged()).await?;
+        }
+        self.file_checks.checked_write.fetch_max(write, Ordering::Release);
+        Ok(())
     }
 
     /// Runs `work` on a CPU thread, unless the worker has stopped. Needs no permit, so a check does not wait

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_index::Bitset;
+use flotilla_index::{Bitset, metered};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 
@@ -109,6 +109,21 @@ impl View {
             );
         }
         Ok(View::of(Arc::new(ViewState { segments, ..self.published.with_replaced(&[], Vec::new()) })))
+    }
+
+    /// Returns the view without the rows that expire at or before this time.
+    pub fn without_expired(&self, until_ms: u64) -> Result<View, Fault> {
+        let masked = self.masked(|segment| {
+            let mut shown = Bitset::new(segment.rows() as usize);
+            for row in metered::each(10, segment.live_rows()) {
+                if segment.expires_at_ms(row)?.is_none_or(|time| time > until_ms) {
+                    shown.insert(row);
+                }
+            }
+            Ok(shown)
+        })?;
+        // Masked segments have no caches.
+        Ok(if masked.live() < self.live() { masked } else { self.clone() })
     }
 
     /// Returns a number that is unique among all states in this process. Two views with the same number have

@@ -60,3 +60,29 @@ fn empty_file_opens_and_missing_file_does_not() {
     assert_eq!(SegmentFile::open(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
     assert!(create(&path, b"").is_empty());
 }
+
+#[test]
+fn writes_to_mapped_files_are_reported_for_each_link() {
+    use std::io::Write as _;
+    if flotilla_platform::watch::Watcher::new().unwrap().is_none() {
+        return;
+    }
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [path, link, other] = dirs.each_ref().map(|dir| dir.path().join("file"));
+    let last_writes = || dirs.each_ref().map(|dir| last_write_in(dir.path()));
+    let write = || std::fs::File::options().write(true).open(&path).unwrap().write_all(b"x").unwrap();
+    let file = create(&path, b"sealed");
+    let _other = create(&other, b"sealed");
+    fs::hard_link(&path, &link).unwrap();
+    let linked = SegmentFile::open(&link).unwrap().bytes();
+    assert_eq!(last_writes(), [0; 3]);
+    write();
+    let [first, ..] = last_writes();
+    assert!(first > 0);
+    assert_eq!(last_writes(), [first, first, 0]);
+    drop(file);
+    write();
+    assert!(matches!(last_writes(), [0, second, 0] if second > first));
+    drop(linked);
+    assert_eq!(last_writes(), [0; 3]);
+}

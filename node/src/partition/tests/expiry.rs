@@ -6,6 +6,8 @@ use flotilla_proto::convert::{decode_record, key_from_wire};
 
 use super::super::test_node::*;
 use super::super::*;
+use crate::machine::moves::MoveStep;
+use crate::worker::slot_moves::MoveSource as _;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_records_are_deleted() {
@@ -40,6 +42,30 @@ async fn expired_records_are_deleted() {
     };
     let odd = (1..180).step_by(2).map(|key| (Key::Number(key), Some(EXPIRES_AT_MS_MAX)));
     assert_eq!(records.iter().map(key_and_expiry).collect::<Vec<_>>(), odd.collect::<Vec<_>>());
+    drop(replica);
+    node.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_records_of_frozen_slots_are_hidden() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = ReplicaTestNode::open(dir.path(), 1).await;
+    let replica = node.replica(1).await.unwrap();
+    let soon_ms = flotilla_env::clock::unix_millis() + 1_000;
+    let records = [(0, soon_ms), (1, EXPIRES_AT_MS_MAX)];
+    let records = records.map(|(key, time): (u64, u64)| Record::new(key).expires_at(time)).to_vec();
+    replica.write(None, WriteOperation::Upsert(records.into(), None), &all_keys()).await.unwrap();
+    let Ownership { area, epoch, .. } = all_keys();
+    let begin = MoveStep::Begin { id: 1, to: PartitionId(2), area, epoch, touched_max: 10 };
+    for step in [begin, MoveStep::Freeze { id: 1 }] {
+        assert!(replica.step(step).await.is_ok());
+    }
+    while flotilla_env::clock::unix_millis() <= soon_ms {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    assert_eq!(replica.count(None, linearizable_terms()).await.unwrap().0, 1);
+    let found = replica.get(vec![Key::Number(0)], RecordParts::default(), linearizable_terms()).await;
+    assert!(found.unwrap().0.is_empty());
     drop(replica);
     node.close().await;
 }

@@ -23,7 +23,8 @@ pub(super) const BLOOM: &str = "bloom";
 pub(super) struct Keys {
     path: PathBuf,
     keys: SegmentFile,
-    bloom: SegmentFile,
+    /// A copy, because damage would let a write store a key twice, also on a replica that no request checks.
+    bloom: Vec<u64>,
     rows: usize,
     /// Length of each key, if all have the same length; the key ends then need not be read.
     key_len: Option<usize>,
@@ -94,24 +95,25 @@ fn common_key_len(ends: &[u8]) -> Option<usize> {
 }
 
 impl Keys {
-    /// Opens both files and verifies every byte.
+    /// Opens both files and verifies every byte. Builds a damaged Bloom filter again, but only in memory.
     pub fn open(dir: &Path, rows: u32, keys: &FileEntry, bloom: &FileEntry) -> Result<Keys, Fault> {
         let path = keys.path(dir);
         let keys = keys.open_checked(dir)?;
-        let bloom = bloom.open_checked(dir)?;
-        if keys.len() < rows as usize * 12 || bloom.len() % 8 != 0 {
-            let reason = format!(
-                "{} bytes of keys or {} bytes of Bloom filter do not fit {rows} rows",
-                keys.len(),
-                bloom.len()
-            );
-            return Err(Fault::damaged(path, 0, reason));
+        if keys.len() < rows as usize * 12 {
+            return Err(Fault::damaged(
+                path,
+                0,
+                format!("{} bytes of keys do not fit {rows} rows", keys.len()),
+            ));
         }
         keys.disable_read_ahead();
-        bloom.disable_read_ahead();
         let rows = rows as usize;
         let key_len = common_key_len(&keys[..rows * 8]);
-        let mut keys = Keys { path, keys, bloom, rows, key_len, last: Vec::new() };
+        let mut keys = Keys { path, keys, bloom: Vec::new(), rows, key_len, last: Vec::new() };
+        let stored = bloom.open_checked(dir).ok().and_then(|file| Some(cast(&file)?.to_vec()));
+        keys.bloom = stored.unwrap_or_else(|| {
+            bloom::build(rows, (0..rows as u32).map(|row| keys.get(row).unwrap_or_default()))
+        });
         if let Some(row) = keys.by_key(rows.saturating_sub(1)) {
             keys.last = keys.get(row)?.to_vec();
         }
@@ -166,7 +168,7 @@ impl Keys {
 
     /// Returns the first wanted row of a key. Only a packed past segment has several.
     pub fn find_where(&self, key: &[u8], is_wanted: impl Fn(u32) -> bool) -> Result<Option<u32>, Fault> {
-        if *key > *self.last || !cast(&self.bloom).is_some_and(|filter| bloom::may_contain(filter, key)) {
+        if *key > *self.last || !bloom::may_contain(&self.bloom, key) {
             return Ok(None);
         }
         let position = self.first_position(|found| found < key)?;
@@ -199,7 +201,7 @@ impl Keys {
 
     /// Size of both files, in bytes.
     pub fn bytes(&self) -> u64 {
-        (self.keys.len() + self.bloom.len()) as u64
+        (self.keys.len() + size_of_val(&self.bloom[..])) as u64
     }
 }
 

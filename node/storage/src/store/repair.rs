@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use flotilla_env::segment_file::last_write_in;
+
 use super::Store;
 use crate::Fault;
 use crate::manifest::Manifest;
@@ -39,6 +41,29 @@ impl Store {
             None => segment.find_damage()?,
         };
         Ok(Some(SegmentCheck { number: segment.number(), damage }))
+    }
+
+    /// See [`last_write_in`].
+    pub fn last_foreign_write(&self) -> u64 {
+        last_write_in(&self.dir)
+    }
+
+    /// Verifies the segments that [`Store::verify_next`] omits. The history ends after a damaged past one.
+    ///
+    /// # Errors
+    /// If a staged segment is damaged.
+    pub fn verify_past_and_staged(&self) -> Result<(), Fault> {
+        let state = self.state.lock();
+        let past = state.past.clone();
+        let staged: Vec<_> = state.staged.iter().map(|staged| staged.segment.clone()).collect();
+        drop(state);
+        for past in past.iter().filter(|past| last_write_in(past.segment.dir()) > 0) {
+            if let Err(fault) = past.segment.verify() {
+                tracing::warn!(%fault, "a past segment is damaged: the history now starts after it");
+                self.abandon_past_file(past.segment.dir());
+            }
+        }
+        staged.iter().try_for_each(|segment| segment.verify())
     }
 
     /// Removes damaged graphs, and lets [`Store::compact`] replace a segment with other damaged files.

@@ -32,7 +32,7 @@ const STAGED_BYTES_DIVISOR: u64 = 64;
 const PART_BYTES: usize = 8 << 20;
 
 pub(super) struct StagedSegment {
-    segment: Arc<SealedSegment>,
+    pub segment: Arc<SealedSegment>,
     set: u64,
     staged_at: LogIndex,
     /// The log index at which its set was committed or discarded.

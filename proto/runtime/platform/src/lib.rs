@@ -5,6 +5,7 @@
 
 mod file_info;
 pub mod names;
+pub mod watch;
 
 #[cfg(unix)]
 mod unix {
