@@ -90,3 +90,49 @@ fn batches_of_nested_payloads_are_written_and_merged() {
     assert_eq!(rest.get("/collections/c/points/999")["payload"], json!({"id": 999, "v": words, "w": words}));
     server.terminate().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn terms_that_each_partition_would_omit_are_counted() {
+    const RECORDS: i64 = 8;
+    const OWN_VALUES: i64 = 10_001;
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), dir.path(), &[]).unwrap();
+    let client = server.client().await.unwrap();
+    let spec = v1::CollectionSpec { partitions: 4, ..api::collection("c", 1, vec![]) };
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
+    // Each pair of records shares a value, which is last among those with one record in a partition.
+    let shared = |a: i64, b: i64| RECORDS * (OWN_VALUES + a.min(b)) + a.max(b);
+    let record = |n: i64| {
+        let pairs = (0..RECORDS).filter(|other| *other != n).map(|other| shared(n, other));
+        let values = (n * OWN_VALUES..(n + 1) * OWN_VALUES).chain(pairs).map(api::int).collect();
+        api::record(api::number_key(n as u64), vec![1.0], vec![("v", api::list(values))])
+    };
+    client.upsert_records("c", (0..RECORDS).map(record).collect()).await.unwrap();
+    let pairs = (0..RECORDS).flat_map(|a| (a + 1..RECORDS).map(move |b| (Some(api::int(shared(a, b))), 2)));
+    let expected: Vec<_> = pairs.collect();
+
+    let terms = |size: usize| v1::Aggregation {
+        field: "v".into(),
+        kind: Some(v1::aggregation::Kind::Terms(v1::aggregation::Terms {
+            size: size as u32,
+            ..Default::default()
+        })),
+        ..Default::default()
+    };
+    let aggregations = std::collections::BTreeMap::from([("v".to_owned(), terms(expected.len()))]);
+    let request = v1::AggregateRequest {
+        collection: "c".into(),
+        aggregations: aggregations.clone(),
+        ..Default::default()
+    };
+    let search = v1::SearchRequest { aggregations, ..api::search("c", vec![1.0], 1) };
+    for results in
+        [client.aggregate(request).await.unwrap().results, client.search(search).await.unwrap().results]
+    {
+        let Some(v1::aggregation_result::Kind::Buckets(groups)) = &results["v"].kind else { panic!() };
+        let found: Vec<_> =
+            groups.buckets.iter().map(|bucket| (bucket.value.clone(), bucket.count)).collect();
+        assert_eq!((&found, groups.other_count), (&expected, (RECORDS * OWN_VALUES) as u64));
+    }
+    server.terminate().unwrap();
+}

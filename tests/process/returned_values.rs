@@ -206,3 +206,69 @@ fn keys_descend_page_by_page() {
     assert_eq!(query("key"), found);
     assert_eq!(json!(query("`key`")), json!([2, 1, 3, "a", "ab", "b"]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undeclared_times_sort_and_group_by_instant() {
+    let dir = crate::folder();
+    let server = flotilla_tests::server::Server::start(crate::binary(), dir.path(), &[]).unwrap();
+    let client = server.client().await.unwrap();
+    let spec = v1::CollectionSpec { partitions: 3, ..api::collection("c", 2, vec![]) };
+    client.create(v1::CreateCollectionRequest { spec: Some(spec), exist_ok: false }).await.unwrap();
+    let ascending = [
+        "2026-03-01",
+        "2026-03-01T13:59:00+02:00",
+        "2026-03-01T12:00:00Z",
+        "2026-03-01T12:00:00.000000001Z",
+        "2026-03-01T12:00:00.500Z",
+        "2026-03-01 07:00:00.5-05:00",
+        "02.03.2026",
+        "later",
+    ];
+    let key = |n: usize| api::number_key(n as u64);
+    let record =
+        |(n, at): (usize, &&str)| api::record(key(n), vec![1.0, n as f32], vec![("at", api::text(*at))]);
+    client.upsert_records("c", ascending.iter().enumerate().map(record).collect()).await.unwrap();
+
+    for (descending, start, expected) in [
+        (false, None, &[0, 1, 2, 3, 4, 5, 6, 7][..]),
+        (true, None, &[7, 6, 4, 5, 3, 2, 1, 0]),
+        (false, Some("2026-03-01T13:00:00.5+01:00"), &[4, 5, 6, 7, 0, 1, 2, 3]),
+    ] {
+        let mut request = v1::ScanRequest {
+            collection: "c".into(),
+            order_by: "at".into(),
+            order_from: start.map(api::text),
+            descending,
+            limit: 1,
+            ..Default::default()
+        };
+        let mut keys = Vec::new();
+        while keys.is_empty() || !request.next.is_empty() {
+            let page = client.scan(request.clone()).await.unwrap();
+            keys.extend(page.records.into_iter().filter_map(|record| record.key));
+            request.next = page.next;
+        }
+        assert_eq!(keys, expected.iter().copied().map(key).collect::<Vec<_>>(), "{descending} {start:?}");
+    }
+
+    let range = v1::aggregation::Range {
+        from: Some(api::text("2026-03-01T13:00:00+01:00")),
+        to: Some(api::text("2026-03-01T12:00:01Z")),
+        ..Default::default()
+    };
+    let kind = v1::aggregation::Kind::Ranges(v1::aggregation::Ranges { ranges: vec![range] });
+    let ranges = v1::Aggregation { field: "at".into(), kind: Some(kind), ..Default::default() };
+    let request = v1::SearchRequest {
+        group_by: "at".into(),
+        aggregations: [("ranges".into(), ranges)].into(),
+        ..api::search("c", vec![1.0, 0.0], 10)
+    };
+    let response = client.search(request).await.unwrap();
+    let sizes: Vec<usize> = response.groups.iter().map(|group| group.hits.len()).collect();
+    assert_eq!(sizes, [1, 1, 1, 1, 2, 1, 1]);
+    let Some(v1::aggregation_result::Kind::Buckets(ranges)) = &response.results["ranges"].kind else {
+        panic!()
+    };
+    assert_eq!(ranges.buckets[0].count, 4);
+    server.terminate().unwrap();
+}

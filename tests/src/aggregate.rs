@@ -57,7 +57,12 @@ fn tally(records: &[&Payload], aggregation: &Aggregation) -> PartialAggregation 
     if let PartialAggregation::Groups(_) = tally {
         let group = |(name, records): (_, Vec<&Payload>)| {
             let count = records.len() as u64;
-            Group { name, count, nested: aggregate_naively(&records, &aggregation.nested).aggregations }
+            Group {
+                name,
+                count,
+                count_error_max: 0,
+                nested: aggregate_naively(&records, &aggregation.nested).aggregations,
+            }
         };
         tally = PartialAggregation::Groups(Groups {
             list: groups.into_iter().map(group).collect(),

@@ -76,8 +76,8 @@ pub fn aggregate(
     }
     if result.bytes() > MESSAGE_BYTES_MAX / 2 {
         let message = format!(
-            "the aggregation result of one partition has {} bytes, at most {} are allowed: narrow the filter, or request \
-             fewer groups or metrics",
+            "the aggregation result of one partition has {} bytes, at most {} are allowed: narrow the filter, order the \
+             groups by value, or request fewer groups or metrics",
             result.bytes(),
             MESSAGE_BYTES_MAX / 2
         );
@@ -169,7 +169,7 @@ fn count_from_terms(
         for (text, count) in counts.terms {
             meter::charge(50 + text.len());
             match GroupName::of(Datum::Text(&text), 0) {
-                Some(name) => list.push(Group { name, count, nested: vec![] }),
+                Some(name) => list.push(Group { name, count, count_error_max: 0, nested: vec![] }),
                 None => other_count += count,
             }
         }

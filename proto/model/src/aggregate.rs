@@ -6,10 +6,10 @@
 //!
 //! **Invariants.** The result is identical to the last bit for any order of the values and any distribution
 //! over segments and partitions. Sums stay exact until the end ([`sum`]). The switch from exact values to an
-//! estimate ([`quantiles`], [`distinct`]) depends only on the values. There is one exception: a partition
-//! with more groups than it can send omits the smallest ones, and [`Groups::count_error_max`] limits the
-//! error of their counts. Every record is in a returned group, or counted in [`Groups::other_count`] or
-//! [`Groups::missing_count`], or in a group that the request excludes.
+//! estimate ([`quantiles`], [`distinct`]) depends only on the values. A partition with many groups omits the
+//! smallest ones. Unless that [cannot matter](has_exact_groups), the router asks again for all of them. Every
+//! record is in a returned group, or counted in [`Groups::other_count`] or [`Groups::missing_count`], or in a
+//! group that the request excludes.
 //!
 //! The query layer of the node reads the records. The router sends the requests to the partitions.
 
@@ -32,7 +32,7 @@ pub use calendar::{DateIntervals, Unit};
 pub use datum::{Datum, GroupName, time_value, truncate_chars};
 pub use distinct::{DistinctCounter, DistinctMode};
 pub use empty_groups::EmptyGroupBudget;
-pub use exact_counts::check_exact_counts;
+pub use exact_counts::{check_exact_counts, has_exact_groups};
 pub use ignored_values::ignored_values;
 pub use moments::Moments;
 pub use number_intervals::NumberIntervals;

@@ -4,9 +4,9 @@
 //! A record belongs to one group for **each** distinct value at the path of the field. The path steps through
 //! maps and fans out over lists, as in a filter ([`crate::record::visit_values`]). Groups are formed by
 //! integers, booleans and text of at most [`GROUP_BYTES_MAX`](crate::limits::GROUP_BYTES_MAX) bytes, by
-//! datetimes in a `datetime` field, and by UUIDs in a `uuid` field, independent of their notation. A float
-//! with an integral value counts as an integer, as in a filter. Other values (other floats, longer text,
-//! maps, nulls) form no group.
+//! datetimes in a `datetime` or undeclared field, and by UUIDs in a `uuid` field, independent of their
+//! notation. A float with an integral value counts as an integer, as in a filter. Other values (other floats,
+//! longer text, maps, nulls) form no group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ impl GroupBy {
                 meter::charge(100);
                 // Return UUIDs in canonical form, independent of the notation in the record.
                 let returned = match &key {
-                    GroupKey::Text(text) => Value::Text(text.clone()),
+                    GroupKey::Text(text) if self.is_declared() => Value::Text(text.clone()),
                     // In a filter, a date without a time would select its whole day, month or year.
                     GroupKey::Time(micros)
                         if datetime_period(value).is_some_and(|period| period.end() > micros) =>
@@ -82,7 +82,8 @@ impl GroupBy {
 
     /// Returns a condition that matches records in at least one of these groups.
     pub fn in_groups<'a>(&self, groups: impl Iterator<Item = &'a GroupKey>) -> CompiledFilter {
-        self.leaf(Predicate::one_of(groups.map(GroupKey::scalar).collect()))
+        let test = Predicate::one_of(groups.map(GroupKey::scalar).collect());
+        self.leaf(if self.is_declared() { test } else { Predicate::ByTime(Box::new(test)) })
     }
 
     /// Returns a condition that matches records in at least one group other than these.

@@ -3,7 +3,8 @@
 //! The smallest value at the path of the field determines the position, or the greatest value for a
 //! descending order. Records with equal values sort by key. Records without a value come last in both
 //! directions. Booleans sort before numbers, numbers before text, and text before datetimes. Numbers compare
-//! exactly, text by its first [`ORDER_BYTES_MAX`] bytes.
+//! exactly, text by its first [`ORDER_BYTES_MAX`] bytes. In an undeclared field, a text that is a datetime
+//! sorts in its [sortable notation](sortable_datetime), as filters compare it.
 //!
 //! An order can have a **start**: values before it do not count. The descending order of keys uses the
 //! escaped key as the value.
@@ -28,7 +29,7 @@ use crate::Violation;
 use crate::aggregate::Datum;
 use crate::limits::ORDER_BYTES_MAX;
 use crate::record::{Key, Payload, Value, visit_values};
-use crate::schema::{CollectionSpec, FieldType, uuid_text};
+use crate::schema::{CollectionSpec, FieldType, sortable_datetime, uuid_text};
 
 /// First byte of the position of a record without a value.
 pub const NO_VALUE: u8 = 0xff;
@@ -151,7 +152,11 @@ impl OrderBy {
             Datum::Truth(boolean) => vec![1, u8::from(boolean)],
             Datum::Whole(int) => fixed_size(2, &sortable_number(Datum::Whole(int)).to_be_bytes()),
             Datum::Float(float) => fixed_size(2, &sortable_number(Datum::Float(float)).to_be_bytes()),
-            Datum::Text(text) => escaped(&text.as_bytes()[..text.len().min(ORDER_BYTES_MAX)]),
+            Datum::Text(text) => {
+                let time = if self.kind.is_none() { sortable_datetime(text) } else { None };
+                let text = time.as_deref().unwrap_or(text);
+                escaped(&text.as_bytes()[..text.len().min(ORDER_BYTES_MAX)])
+            }
             Datum::Time(micros) => fixed_size(4, &sortable_time(micros).to_be_bytes()),
             Datum::Uuid(id) => return self.encode(Datum::Text(&uuid_text(id))),
             Datum::Map => return None,

@@ -8,7 +8,7 @@ use flotilla_meter as meter;
 
 use crate::limits::GROUP_BYTES_MAX;
 use crate::record::Value;
-use crate::schema::{FieldType, datetime_micros, datetime_period, uuid_of, uuid_text};
+use crate::schema::{FieldType, datetime_micros, datetime_period, sortable_datetime, uuid_of, uuid_text};
 
 /// A single payload value, converted for comparison according to the type of its field.
 #[derive(Clone, Debug, PartialEq)]
@@ -131,7 +131,10 @@ impl GroupKey {
             Scalar::Bool(boolean) => Some(GroupKey::Bool(boolean)),
             Scalar::Int(int) => Some(GroupKey::Int(int)),
             Scalar::Float(float) => to_integer_exact(float).map(GroupKey::Int),
-            Scalar::Text(text) => (text.len() <= GROUP_BYTES_MAX).then_some(GroupKey::Text(text)),
+            Scalar::Text(text) => {
+                let time = if kind.is_none() { sortable_datetime(&text) } else { None };
+                Some(time.unwrap_or(text)).filter(|text| text.len() <= GROUP_BYTES_MAX).map(GroupKey::Text)
+            }
             Scalar::Time(micros) => Some(GroupKey::Time(micros)),
         }
     }

@@ -22,6 +22,7 @@ pub use annotations::{
 pub use change::{CollectionChange, VectorSlot, next_name};
 pub use datetime::{
     datetime_micros, datetime_period, datetime_text_micros, implausible_millis, sortable_datetime,
+    sortable_instant,
 };
 pub use embedding::{Embedding, joined_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};

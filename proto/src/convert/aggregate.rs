@@ -1,6 +1,8 @@
 //! Aggregations: converts requests and results.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::iter;
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
@@ -12,7 +14,9 @@ use flotilla_model::aggregate::{
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::*;
 use flotilla_model::record::Value;
-use flotilla_model::schema::{CollectionSpec, FieldType, check_max, check_range};
+use flotilla_model::schema::{
+    CollectionSpec, FieldType, check_max, check_range, sortable_datetime, sortable_instant,
+};
 
 use super::enums::WireEnum as _;
 use super::group_selection::with_group_selection;
@@ -28,7 +32,7 @@ const PERCENTS_DEFAULT: [f64; 7] = [1.0, 5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 const UTC_OFFSET_MAX: i32 = 1_080;
 
 /// Aggregations that are valid for a collection. The default is none.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CheckedAggregations {
     /// Sorted by name.
     pub list: Vec<NamedAggregation>,
@@ -48,6 +52,26 @@ impl CheckedAggregations {
         let kind = Some(v1::aggregation::Kind::Metric(v1::aggregation::Metric::Count.into()));
         let count = v1::Aggregation { kind, ..Default::default() };
         CheckedAggregations::new(&[("count".to_owned(), count)].into(), spec)
+    }
+
+    /// Returns the requests to try in turn. In the last one, each partition sends all its groups.
+    pub fn rounds(&self) -> impl Iterator<Item = Cow<'_, CheckedAggregations>> {
+        iter::once(Cow::Borrowed(self)).chain(iter::once_with(|| Cow::Owned(self.with_all_groups())))
+    }
+
+    fn with_all_groups(&self) -> CheckedAggregations {
+        let mut node_request = self.node_request.clone();
+        let mut pending: Vec<&mut v1::Aggregation> = node_request.aggregations.values_mut().collect();
+        while let Some(wire) = pending.pop() {
+            if let Some(v1::aggregation::Kind::Terms(terms)) = &wire.kind
+                && Order::from_wire(terms.order) == Some(Order::Count)
+            {
+                // For any other order, partitions omit nothing. The router orders as requested.
+                wire.order_by = Some(v1::aggregation::OrderBy { ascending: true, ..Default::default() });
+            }
+            pending.extend(wire.aggregations.values_mut());
+        }
+        CheckedAggregations { list: self.list.clone(), node_request }
     }
 
     /// Returns the request to a partition, without its target. `view` is 0 for the newest one.
@@ -145,8 +169,7 @@ fn kind_from_wire(
     use v1::aggregation::Kind as WireKind;
     let is_number = matches!(declared, None | Some(FieldType::Integer | FieldType::Float));
     let is_time = declared == Some(&FieldType::Datetime);
-    // For these types, a text bound represents a time or a UUID.
-    let text_type = declared.filter(|kind| matches!(kind, FieldType::Datetime | FieldType::Uuid));
+    let kind = declared;
     let declared = declared.map_or_else(|| "undeclared".to_owned(), FieldType::name);
     Ok(match wire {
         None => return reject(location, "the kind of aggregation is missing".to_owned()),
@@ -167,7 +190,7 @@ fn kind_from_wire(
             DistinctMode::Estimated
         }),
         Some(WireKind::Terms(options)) => terms(location, options)?,
-        Some(WireKind::Ranges(options)) => ranges(location, options, text_type)?,
+        Some(WireKind::Ranges(options)) => ranges(location, options, kind)?,
         Some(WireKind::Histogram(Histogram { interval, offset, with_empty: _ })) => {
             if !(interval.is_finite() && interval > 0.0) {
                 return reject(location, format!("interval: must be above 0, got {interval}"));
@@ -218,11 +241,7 @@ fn terms(location: &str, options: Terms) -> Result<AggregationKind, Violation> {
     Ok(AggregationKind::Terms { size: size as usize, order, prefix })
 }
 
-fn ranges(
-    location: &str,
-    options: Ranges,
-    text_type: Option<&FieldType>,
-) -> Result<AggregationKind, Violation> {
+fn ranges(location: &str, options: Ranges, kind: Option<&FieldType>) -> Result<AggregationKind, Violation> {
     check_max(&format!("{location}.ranges"), "ranges", RANGES_MAX, options.ranges.len())?;
     if options.ranges.is_empty() {
         return Err(Violation::new(format!("{location}.ranges"), "at least one is needed"));
@@ -231,8 +250,8 @@ fn ranges(
     for (index, range) in options.ranges.into_iter().enumerate() {
         let location = format!("{location}.ranges[{index}]");
         check_max(&location, "bytes in the name", NAME_BYTES_MAX, range.name.len())?;
-        let from = bound_from_wire(&location, "from", text_type, range.from)?;
-        let to = bound_from_wire(&location, "to", text_type, range.to)?;
+        let from = bound_from_wire(&location, "from", kind, range.from)?;
+        let to = bound_from_wire(&location, "to", kind, range.to)?;
         let name = if range.name.is_empty() {
             format!("{} to {}", bound_label(&from), bound_label(&to))
         } else {
@@ -246,13 +265,18 @@ fn ranges(
 fn bound_from_wire(
     location: &str,
     side: &str,
-    text_type: Option<&FieldType>,
+    kind: Option<&FieldType>,
     value: Option<v1::Value>,
 ) -> Result<Option<(Scalar, Value)>, Violation> {
     let Some(value) = value else { return Ok(None) };
     let location = format!("{location}.{side}");
     let value = value_from_wire(&location, value)?;
-    let scalar = Scalar::of(&value, text_type).filter(|scalar| !matches!(scalar, Scalar::Bool(_)));
+    let scalar = match (&value, kind) {
+        (Value::Text(text), None) if text.contains(':') => {
+            Some(Scalar::Text(sortable_datetime(text).unwrap_or_else(|| text.clone())))
+        }
+        _ => Scalar::of(&value, kind).filter(|scalar| !matches!(scalar, Scalar::Bool(_))),
+    };
     let scalar = scalar.ok_or_else(|| {
         Violation::new(location, format!("a value of type {} is not a valid bound", value.type_name()))
     })?;
@@ -384,7 +408,7 @@ fn buckets_to_wire(
     budget: &mut EmptyGroupBudget,
 ) -> Result<result::Buckets, Violation> {
     let groups = aggregation.select_groups(groups);
-    let Groups { other_count, count_error_max, missing_count, .. } = groups;
+    let Groups { other_count, missing_count, .. } = groups;
     meter::reserve(groups.list.len() * size_of::<result::Bucket>());
     let mut buckets = Vec::with_capacity(groups.list.len());
     for group in groups.list {
@@ -398,7 +422,7 @@ fn buckets_to_wire(
         let results = results(&aggregation.nested, group.nested, budget)?;
         buckets.push(result::Bucket { value, count: group.count, results });
     }
-    Ok(result::Buckets { buckets, other_count, count_error_max, missing_count })
+    Ok(result::Buckets { buckets, other_count, count_error_max: 0, missing_count })
 }
 
 /// Returns the value that identifies a group in a response: the name of its range, the start of its interval,
@@ -418,7 +442,12 @@ fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<&FieldTyp
             let GroupName::Time(start) = group.name else { return Value::Null };
             intervals.zone.time_value(start)
         }
-        _ => group.name.value(kind),
+        _ => match group.name.value(kind) {
+            Value::Text(text) if aggregation.compares_instants() && sortable_instant(&text).is_some() => {
+                Value::Text(text + "Z")
+            }
+            value => value,
+        },
     }
 }
 

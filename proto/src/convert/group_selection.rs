@@ -80,21 +80,27 @@ fn group_condition(
     having: Having,
 ) -> Result<GroupCondition, Violation> {
     let metric = group_metric(location, aggregation, &having.metric)?;
-    let is_time = match metric {
-        GroupMetric::Count => false,
-        GroupMetric::Nested(index) => aggregation.nested[index].aggregation.results_in_datetime(),
+    let nested = match metric {
+        GroupMetric::Count => None,
+        GroupMetric::Nested(index) => Some(&aggregation.nested[index].aggregation),
     };
-    let from = bound_from_wire(location, is_time, ["gt", "gte"], [having.gt, having.gte])?;
-    let to = bound_from_wire(location, is_time, ["lt", "lte"], [having.lt, having.lte])?;
+    let from = bound_from_wire(location, nested, ["gt", "gte"], [having.gt, having.gte])?;
+    let to = bound_from_wire(location, nested, ["lt", "lte"], [having.lt, having.lte])?;
     if matches!((&from, &to), (Bound::Unbounded, Bound::Unbounded)) {
         return Err(Violation::new(location, "needs at least one of gt, gte, lt, lte"));
     }
     Ok(GroupCondition { metric, from, to })
 }
 
-fn bound_scalar(location: &str, is_time: bool, name: &str, value: v1::Value) -> Result<Scalar, Violation> {
+fn bound_scalar(
+    location: &str,
+    nested: Option<&Aggregation>,
+    name: &str,
+    value: v1::Value,
+) -> Result<Scalar, Violation> {
     let location = format!("{location}.{name}");
     let value = value_from_wire(&location, value)?;
+    let is_time = nested.is_some_and(|nested| nested.compares_as_datetime(&value));
     let covered = Scalar::covered_by(&value, is_time.then_some(&FieldType::Datetime));
     let covered = covered.filter(|covered| match covered.start() {
         Scalar::Int(_) | Scalar::Time(_) => true,
@@ -109,14 +115,14 @@ fn bound_scalar(location: &str, is_time: bool, name: &str, value: v1::Value) -> 
 
 fn bound_from_wire(
     location: &str,
-    is_time: bool,
+    nested: Option<&Aggregation>,
     names: [&str; 2],
     values: [Option<v1::Value>; 2],
 ) -> Result<Bound<Scalar>, Violation> {
     match values {
         [None, None] => Ok(Bound::Unbounded),
-        [Some(value), None] => bound_scalar(location, is_time, names[0], value).map(Bound::Excluded),
-        [None, Some(value)] => bound_scalar(location, is_time, names[1], value).map(Bound::Included),
+        [Some(value), None] => bound_scalar(location, nested, names[0], value).map(Bound::Excluded),
+        [None, Some(value)] => bound_scalar(location, nested, names[1], value).map(Bound::Included),
         [Some(_), Some(_)] => {
             Err(Violation::new(location, format!("takes one of {} and {}", names[0], names[1])))
         }

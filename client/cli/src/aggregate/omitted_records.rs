@@ -16,8 +16,6 @@ pub(super) struct OmittedRecords {
     long_text: u64,
     /// Records without a group.
     missing: u64,
-    /// Maximum amount by which a count may be too low.
-    count_error_max: u64,
     /// Whether a record is in several groups of this level, because it has several values.
     has_overlaps: bool,
     /// Whether a record is in several of the outer groups. All counts then include it repeatedly.
@@ -27,14 +25,12 @@ pub(super) struct OmittedRecords {
 impl OmittedRecords {
     /// Adds the result of a grouping of `records` records, with at most `limit` groups.
     pub(super) fn add(&mut self, groups: &AggregationResult, records: u64, limit: usize) {
-        let AggregationResult::Buckets { buckets, other_count, count_error_max, missing_count } = groups
-        else {
+        let AggregationResult::Buckets { buckets, other_count, missing_count, .. } = groups else {
             return;
         };
         let is_full = buckets.len() >= limit;
         *(if is_full { &mut self.over_limit } else { &mut self.long_text }) += other_count;
         self.missing += missing_count;
-        self.count_error_max = self.count_error_max.max(*count_error_max);
         let shown: u64 = buckets.iter().map(|bucket| bucket.count).sum();
         self.has_overlaps |= shown + other_count + missing_count > records;
     }
@@ -75,13 +71,6 @@ impl OmittedRecords {
         }
         if self.has_overlaps && self.over_limit + self.long_text > 0 {
             notes.push(format!("a record with several values in `{field}` is a member of several groups"));
-        }
-        if self.count_error_max > 0 {
-            notes.push(format!(
-                "counts may be up to {} too low, and metrics may lack as many records, since partitions only return their \
-                 largest groups; --order with a metric is exact",
-                self.count_error_max
-            ));
         }
         notes
     }

@@ -103,7 +103,7 @@ impl UndeclaredFields {
             self.types.iter().map(|(path, kind)| shell::field_option("--field", path, &kind.name()));
         let command = command(&options.join(" "));
         let mut note = format!(
-            "the collection does not declare some fields of the file: it sorts their dates as text, and another file can have \
+            "the collection does not declare some fields of the file: their filters are slower, and another file can have \
              other types; to declare them, run `{command}`"
         );
         if self.omitted > 0 {

@@ -93,7 +93,7 @@ impl<'a> Collector<'a> {
         groups: usize,
     ) -> Result<Collector<'a>, Fault> {
         let aggregation = &named.aggregation;
-        let field = aggregation.field.as_ref().and_then(|field| readers.number(field));
+        let field = readers.number(aggregation);
         let mut accumulators = match &aggregation.kind {
             AggregationKind::Metric(_) => Accumulators::Moments(Vec::new()),
             AggregationKind::Percentiles(_) => Accumulators::Quantiles(Vec::new()),
@@ -189,7 +189,7 @@ impl<'a> Collector<'a> {
             }
             (_, None) => {}
             (Accumulators::Moments(moments), Some(reader)) => {
-                reader.for_each(rows, |group, cell| moments[group as usize].add(datum(cell)));
+                reader.for_each(rows, |group, cell| moments[group as usize].add(reader.datum(cell)));
             }
             (Accumulators::Quantiles(quantiles), Some(reader)) => {
                 reader.for_each(rows, |group, cell| {

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use flotilla_index::metered;
 use flotilla_meter as meter;
-use flotilla_model::aggregate::{Datum, Field, NamedAggregation};
+use flotilla_model::aggregate::{Aggregation, Datum, Field, NamedAggregation};
 use flotilla_model::record::{Payload, visit_values};
-use flotilla_model::schema::uuid_text;
+use flotilla_model::schema::{sortable_instant, uuid_text};
 use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, TermPrefixes};
 use foldhash::fast::RandomState;
 
@@ -25,6 +25,8 @@ pub(super) struct FieldReaders<'a> {
 /// One field of a segment.
 pub(super) struct FieldReader<'a> {
     field: &'a Field,
+    /// See [`Aggregation::compares_instants`].
+    compares_instants: bool,
     column: Option<FieldColumn>,
     /// Number of terms in the column.
     terms: u64,
@@ -50,12 +52,13 @@ impl<'a> FieldReaders<'a> {
         while let Some(named) = pending.pop() {
             pending.extend(&named.aggregation.nested);
             let Some(field) = &named.aggregation.field else { continue };
-            if readers.fields.iter().all(|reader| reader.field.name != field.name) {
+            if readers.number(&named.aggregation).is_none() {
                 let column =
                     segment.column(&field.name)?.filter(|column| column.has_type(field.kind.as_ref()));
                 let terms = column.as_ref().map_or(0, FieldColumn::terms);
                 readers.fields.push(FieldReader {
                     field,
+                    compares_instants: named.aggregation.compares_instants(),
                     column,
                     terms,
                     texts: Vec::new(),
@@ -69,8 +72,9 @@ impl<'a> FieldReaders<'a> {
         Ok(readers)
     }
 
-    pub(super) fn number(&self, field: &Field) -> Option<usize> {
-        self.fields.iter().position(|reader| reader.field.name == field.name)
+    pub(super) fn number(&self, aggregation: &Aggregation) -> Option<usize> {
+        let wanted = (&aggregation.field.as_ref()?.name, aggregation.compares_instants());
+        self.fields.iter().position(|reader| (&reader.field.name, reader.compares_instants) == wanted)
     }
 
     pub(super) fn field(&self, number: usize) -> Option<&FieldReader<'a>> {
@@ -160,7 +164,7 @@ impl FieldReader<'_> {
         }
         let bytes_read = meter::usage().bytes_read;
         let payload = payloads[position].take().map_or_else(|| segment.payload(row), Ok)?;
-        let FieldReader { field, terms, texts, numbers, cells, .. } = self;
+        let FieldReader { field, compares_instants, terms, texts, numbers, cells, .. } = self;
         let mut assign_number = |text: String| match numbers.get(&text) {
             Some(number) => *number,
             None => {
@@ -181,7 +185,10 @@ impl FieldReader<'_> {
                 Datum::Float(float) => ColumnValue::Float(float),
                 Datum::Time(micros) => ColumnValue::Time(micros),
                 Datum::Map => ColumnValue::Map,
-                Datum::Text(text) => ColumnValue::Term(assign_number(text.to_owned())),
+                Datum::Text(text) => {
+                    let instant = if *compares_instants { sortable_instant(text) } else { None };
+                    ColumnValue::Term(assign_number(instant.unwrap_or_else(|| text.to_owned())))
+                }
                 // The column contains UUIDs in the same form.
                 Datum::Uuid(id) => ColumnValue::Term(assign_number(uuid_text(id))),
             }));
@@ -242,6 +249,16 @@ impl FieldReader<'_> {
     /// Returns all distinct prefixes of the column's terms; see [`FieldColumn::prefixes`].
     pub(super) fn prefixes(&self, chars: usize) -> Result<TermPrefixes, Fault> {
         self.column.as_ref().map_or_else(|| Ok(TermPrefixes::default()), |column| column.prefixes(chars))
+    }
+
+    /// Like [`datum`], but with the text of an undeclared field, which can be a datetime.
+    pub(super) fn datum(&self, cell: ColumnValue) -> Datum<'_> {
+        match cell {
+            ColumnValue::Term(number) if self.compares_instants => {
+                Datum::Text(self.payload_text(number).unwrap_or_default())
+            }
+            cell => datum(cell),
+        }
     }
 
     /// Returns the text with this number if it exists only in payloads.

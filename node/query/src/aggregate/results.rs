@@ -140,7 +140,7 @@ fn by_group(
         meter::charge(30);
         let Some((list, other_count)) = lists.get_mut(parent as usize) else { continue };
         match name {
-            Some(name) => list.push((value, Group { name, count, nested })),
+            Some(name) => list.push((value, Group { name, count, count_error_max: 0, nested })),
             None => *other_count += count,
         }
     }

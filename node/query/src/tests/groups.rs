@@ -31,7 +31,9 @@ fn regrouped(mut segments: Vec<NaiveSegment>) -> Vec<NaiveSegment> {
             4..8 => Value::List(vec![7.0.into(), true.into()]),
             8..12 => Value::Null,
             12..16 => 0.5.into(),
-            16..30 => "c".into(),
+            16..24 => "c".into(),
+            24..27 => "2026-03-01T12:00:00Z".into(),
+            27..30 => "2026-03-01 13:00+01:00".into(),
             n => Value::from((n % 2) as i64),
         };
         row.payload.insert("group".into(), value);

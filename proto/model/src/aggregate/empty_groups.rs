@@ -16,7 +16,7 @@ impl Aggregation {
         budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
         meter::reserve(size_of::<Group>() + self.nested.len() * size_of::<PartialAggregation>());
         let nested = self.nested.iter().map(|named| PartialAggregation::new(&named.aggregation)).collect();
-        Ok(Group { name, count: 0, nested })
+        Ok(Group { name, count: 0, count_error_max: 0, nested })
     }
 
     /// Inserts the empty ranges and, if the request asks for them, the empty groups of a histogram between
@@ -91,7 +91,8 @@ mod tests {
             having: Vec::new(),
             nested: Vec::new(),
         };
-        let group = |name: &GroupName| Group { name: name.clone(), count: 1, nested: Vec::new() };
+        let group =
+            |name: &GroupName| Group { name: name.clone(), count: 1, count_error_max: 0, nested: Vec::new() };
         let groups = Groups::of(names.iter().map(group).collect()).unwrap();
         let groups = aggregation.insert_empty_groups(groups, &mut EmptyGroupBudget::default())?;
         Ok(groups.list.into_iter().map(|group| (group.name, group.count)).collect())

@@ -35,7 +35,7 @@ impl GroupMetric {
             }
             _ => return None,
         };
-        let kind = nested.results_in_datetime().then_some(&FieldType::Datetime);
+        let kind = nested.compares_as_datetime(&value).then_some(&FieldType::Datetime);
         // Only a damaged result contains NaN, which has no place in an order.
         Scalar::of(&value, kind).filter(|scalar| !matches!(scalar, Scalar::Float(float) if float.is_nan()))
     }
@@ -50,7 +50,7 @@ impl GroupOrder {
     fn compare(self, a: Option<&Scalar>, b: Option<&Scalar>) -> Ordering {
         match (a, b) {
             (Some(a), Some(b)) => {
-                let order = a.compare(b).unwrap_or(Ordering::Equal);
+                let order = a.order(b);
                 if self.is_ascending { order } else { order.reverse() }
             }
             (a, b) => b.is_some().cmp(&a.is_some()),
@@ -85,10 +85,14 @@ impl Aggregation {
         }
     }
 
-    /// Returns whether the result of a single metric is a datetime.
-    pub fn results_in_datetime(&self) -> bool {
-        let is_time = self.field.as_ref().is_some_and(|field| field.kind == Some(FieldType::Datetime));
-        is_time && matches!(self.kind, AggregationKind::Metric(Metric::Avg | Metric::Min | Metric::Max))
+    /// Returns whether a result of this single metric, or a bound for it, is a datetime.
+    pub fn compares_as_datetime(&self, value: &Value) -> bool {
+        let (Some(field), AggregationKind::Metric(metric)) = (&self.field, &self.kind) else { return false };
+        match (&field.kind, metric) {
+            (Some(FieldType::Datetime), Metric::Avg | Metric::Min | Metric::Max) => true,
+            (None, Metric::Min | Metric::Max) => matches!(value, Value::Text(_)),
+            _ => false,
+        }
     }
 
     /// Returns the requested groups of a merged result, in the requested order.
@@ -145,7 +149,12 @@ mod tests {
             let mut moments = Moments::default();
             values.iter().for_each(|value| moments.add(*value));
             let nested = vec![PartialAggregation::Moments(moments)];
-            Group { name: GroupName::Text((*name).into()), count: values.len() as u64, nested }
+            Group {
+                name: GroupName::Text((*name).into()),
+                count: values.len() as u64,
+                count_error_max: 0,
+                nested,
+            }
         };
         Groups::of(list.iter().map(group).collect()).unwrap()
     }

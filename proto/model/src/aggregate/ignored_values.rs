@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_meter as meter;
 
-use super::{AggregationKind, Metric, NamedAggregation, PartialAggregation};
+use super::{AggregationKind, NamedAggregation, PartialAggregation};
 
 /// Returns the number of ignored values by field, without fields that have none.
 pub fn ignored_values<'a>(
@@ -16,10 +16,10 @@ pub fn ignored_values<'a>(
     for (NamedAggregation { aggregation, .. }, result) in aggregations.iter().zip(results) {
         match (result, &aggregation.field) {
             (PartialAggregation::Moments(moments), Some(field))
-                if aggregation.kind != AggregationKind::Metric(Metric::Count)
-                    && moments.other_count() > 0 =>
+                if let AggregationKind::Metric(metric) = aggregation.kind
+                    && let count @ 1.. = moments.ignored_count(metric) =>
             {
-                keep_max(&mut ignored, &field.name, moments.other_count());
+                keep_max(&mut ignored, &field.name, count);
             }
             (PartialAggregation::Groups(groups), _) => {
                 let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
@@ -44,7 +44,7 @@ fn keep_max<'a>(ignored: &mut BTreeMap<&'a str, u64>, field: &'a str, count: u64
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Aggregation, Datum, Field, Group, GroupName, Groups, Moments, Order};
+    use super::super::{Aggregation, Datum, Field, Group, GroupName, Groups, Metric, Moments, Order};
     use super::*;
 
     fn named(field: &str, kind: AggregationKind, nested: Vec<NamedAggregation>) -> NamedAggregation {
@@ -70,7 +70,12 @@ mod tests {
         assert_eq!(ignored_values(&metrics()[2..], &results[2..]), BTreeMap::new());
         let terms = AggregationKind::Terms { size: 10, order: Order::Count, prefix: 0 };
         let by_shop = [named("shop", terms, metrics())];
-        let group = |name: i128| Group { name: GroupName::Whole(name), count: 3, nested: results.clone() };
+        let group = |name: i128| Group {
+            name: GroupName::Whole(name),
+            count: 3,
+            count_error_max: 0,
+            nested: results.clone(),
+        };
         let groups = Groups { list: vec![group(1), group(2)], ..Groups::default() };
         assert_eq!(ignored_values(&by_shop, &[PartialAggregation::Groups(groups)]), [("price", 4)].into());
     }

@@ -10,7 +10,7 @@ use super::datum::{Datum, time_value};
 use super::sum::Sum;
 use crate::record::Value;
 use crate::scalar::Scalar;
-use crate::schema::FieldType;
+use crate::schema::{FieldType, datetime_text_micros};
 
 /// Count, sum, minimum and maximum. Integers (also datetimes, in microseconds) and floats are separate until
 /// the result is computed.
@@ -29,10 +29,20 @@ pub struct Moments {
     float_min: f64,
     #[default(f64::NEG_INFINITY)]
     float_max: f64,
+    /// Boxed, because most moments have none.
+    text_times: Option<Box<TextTimes>>,
+}
+
+/// The texts that are datetimes. Without numbers, they give the minimum and the maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct TextTimes {
+    count: u64,
+    micros_min: i64,
+    micros_max: i64,
 }
 
 impl Moments {
-    /// Adds a value. Text, Booleans, UUIDs and maps only increase the count.
+    /// Adds a value. Booleans, UUIDs, maps and texts that are no datetimes only increase the count.
     pub fn add(&mut self, datum: Datum<'_>) {
         match datum {
             Datum::Whole(int) => self.add_integer(int),
@@ -43,8 +53,26 @@ impl Moments {
                 self.float_min = self.float_min.min(float);
                 self.float_max = self.float_max.max(float);
             }
+            Datum::Text(text)
+                if !text.is_empty()
+                    && let Some(micros) = datetime_text_micros(text) =>
+            {
+                self.other_count += 1;
+                self.add_text_times(TextTimes { count: 1, micros_min: micros, micros_max: micros });
+            }
             Datum::Truth(_) | Datum::Text(_) | Datum::Uuid(_) | Datum::Map => self.other_count += 1,
         }
+    }
+
+    fn add_text_times(&mut self, other: TextTimes) {
+        let times = self.text_times.get_or_insert_with(|| Box::new(TextTimes { count: 0, ..other }));
+        times.count = times.count.saturating_add(other.count);
+        times.micros_min = times.micros_min.min(other.micros_min);
+        times.micros_max = times.micros_max.max(other.micros_max);
+    }
+
+    fn extreme_times(&self) -> Option<&TextTimes> {
+        self.text_times.as_deref().filter(|_| self.number_count() == 0)
     }
 
     fn add_integer(&mut self, int: i128) {
@@ -65,11 +93,16 @@ impl Moments {
         self.float_sum.merge(&other.float_sum);
         self.float_min = self.float_min.min(other.float_min);
         self.float_max = self.float_max.max(other.float_max);
+        other.text_times.iter().for_each(|times| self.add_text_times(**times));
     }
 
-    /// Returns the number of values that are neither numbers nor datetimes.
-    pub fn other_count(&self) -> u64 {
-        self.other_count
+    /// Returns the number of values that are not part of this metric.
+    pub fn ignored_count(&self, metric: Metric) -> u64 {
+        match (metric, self.extreme_times()) {
+            (Metric::Count, _) => 0,
+            (Metric::Min | Metric::Max, Some(times)) => self.other_count.saturating_sub(times.count),
+            _ => self.other_count,
+        }
     }
 
     /// Returns the number of values of any type.
@@ -125,12 +158,14 @@ impl Moments {
 
     /// Returns the minimum number or datetime. `None` without values.
     pub fn min(&self, kind: Option<&FieldType>) -> Option<Value> {
-        self.extreme(kind, self.int_min, self.float_min, Ordering::Less)
+        let time = self.extreme_times().map(|times| time_value(times.micros_min));
+        time.or_else(|| self.extreme(kind, self.int_min, self.float_min, Ordering::Less))
     }
 
     /// Returns the maximum number or datetime. `None` without values.
     pub fn max(&self, kind: Option<&FieldType>) -> Option<Value> {
-        self.extreme(kind, self.int_max, self.float_max, Ordering::Greater)
+        let time = self.extreme_times().map(|times| time_value(times.micros_max));
+        time.or_else(|| self.extreme(kind, self.int_max, self.float_max, Ordering::Greater))
     }
 
     fn extreme(&self, kind: Option<&FieldType>, int: i128, float: f64, ordering: Ordering) -> Option<Value> {

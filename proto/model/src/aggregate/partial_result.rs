@@ -14,7 +14,7 @@ use crate::charged_sort;
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
 /// Version of the encoding between nodes and routers.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 /// The partial result of one aggregation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct Groups {
     pub list: Vec<Group>,
     /// Sum of the record counts of the omitted groups, and of texts that are too long for a name.
     pub other_count: u64,
-    /// Each count in the list can be too low by at most this number.
+    /// The most records that a group outside the list can have.
     pub count_error_max: u64,
     /// Number of records that belong to no group.
     pub missing_count: u64,
@@ -49,6 +49,9 @@ pub struct Group {
     pub name: GroupName,
     /// Number of records.
     pub count: u64,
+    /// The most records that it can have in the partitions that have omitted it. Only merges set it.
+    #[serde(skip)]
+    pub count_error_max: u64,
     /// Results of the nested aggregations, in their order.
     #[serde(deserialize_with = "deserialize_nested")]
     pub nested: Vec<PartialAggregation>,
@@ -178,8 +181,14 @@ impl Group {
             + self.nested.iter().map(PartialAggregation::bytes).sum::<usize>()
     }
 
+    /// Returns the group after a merge with results that lack it.
+    fn omitted(self, count_max: u64) -> Group {
+        Group { count_error_max: self.count_error_max.saturating_add(count_max), ..self }
+    }
+
     fn add(&mut self, other: Group) -> Result<(), ResultMismatch> {
         self.count = self.count.saturating_add(other.count);
+        self.count_error_max = self.count_error_max.saturating_add(other.count_error_max);
         merge_all(&mut self.nested, other.nested)
     }
 }
@@ -200,6 +209,7 @@ impl Groups {
     }
 
     fn merge(&mut self, other: Groups) -> Result<(), ResultMismatch> {
+        let own_error = self.count_error_max;
         self.other_count = self.other_count.saturating_add(other.other_count);
         self.count_error_max = self.count_error_max.saturating_add(other.count_error_max);
         self.missing_count = self.missing_count.saturating_add(other.missing_count);
@@ -214,13 +224,15 @@ impl Groups {
         let mut theirs = other.list.into_iter().peekable();
         for mut group in mine {
             meter::charge(30);
-            list.extend(std::iter::from_fn(|| theirs.next_if(|other| other.name < group.name)));
-            if let Some(other) = theirs.next_if(|other| other.name <= group.name) {
-                group.add(other)?;
+            let earlier = std::iter::from_fn(|| theirs.next_if(|other| other.name < group.name));
+            list.extend(earlier.map(|other| other.omitted(own_error)));
+            match theirs.next_if(|other| other.name <= group.name) {
+                Some(other) => group.add(other)?,
+                None => group = group.omitted(other.count_error_max),
             }
             list.push(group);
         }
-        list.extend(theirs);
+        list.extend(theirs.map(|other| other.omitted(own_error)));
         self.list = list;
         // The new list has replaced the two old ones.
         meter::release(list_bytes);
@@ -328,7 +340,7 @@ mod tests {
     use super::*;
 
     fn group(name: &str, count: u64) -> Group {
-        Group { name: GroupName::Text(name.into()), count, nested: vec![] }
+        Group { name: GroupName::Text(name.into()), count, count_error_max: 0, nested: vec![] }
     }
 
     fn groups(list: &[(&str, u64)]) -> Groups {

@@ -162,7 +162,7 @@ impl Aggregation {
     }
 
     /// Returns whether the selection depends on numbers that only the merged result contains.
-    fn selects_by_metric(&self) -> bool {
+    pub(super) fn selects_by_metric(&self) -> bool {
         self.order_by.is_some() || !self.having.is_empty()
     }
 
@@ -170,6 +170,13 @@ impl Aggregation {
     /// aggregation. A group that one partition omits would lack a part of its nested groups.
     pub fn needs_all_groups(&self) -> bool {
         self.selects_by_metric() || self.nested.iter().any(|nested| nested.aggregation.needs_all_groups())
+    }
+
+    /// Returns whether times count in their [sortable notation](crate::schema::sortable_instant),
+    /// so that all notations of an instant are equal. A prefix applies to the stored text.
+    pub fn compares_instants(&self) -> bool {
+        self.field.as_ref().is_some_and(|field| field.kind.is_none())
+            && !matches!(self.kind, AggregationKind::Terms { prefix: 1.., .. })
     }
 
     /// Calls `visit` with each group of a value.
@@ -205,7 +212,7 @@ impl Aggregation {
     }
 
     /// Returns how many groups a partition sends at most. More than requested, so that the merged result is
-    /// exact unless the values are numerous and unevenly distributed.
+    /// usually [exact](super::has_exact_groups).
     pub fn partition_groups_max(&self) -> usize {
         match &self.kind {
             // By value, each partition sends the same first groups.

@@ -128,6 +128,12 @@ pub fn sortable_datetime(text: &str) -> Option<String> {
     Some(utc.trim_suffix("T00:00:00").to_owned())
 }
 
+/// Like [`sortable_datetime`], but only for a text with a time, which it keeps at midnight.
+pub fn sortable_instant(text: &str) -> Option<String> {
+    let sortable = text.contains(':').then(|| sortable_datetime(text))??;
+    Some(if sortable.contains('T') { sortable } else { sortable + "T00:00:00" })
+}
+
 /// Parses `2026` or `2026-01` to the start of the year or month.
 fn partial_date_micros(text: &str) -> Option<i64> {
     let first_day = match text.len() {

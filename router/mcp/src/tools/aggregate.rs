@@ -199,7 +199,4 @@ fn add_groups(summary: &mut Map<String, Value>, buckets: &Value, output: &mut Ou
         summary.insert("in_other_groups".to_owned(), buckets["other_count"].clone());
         output.cut("there are further groups: use `next_offset`, raise `limit`, or narrow the filter; texts over 1,024 bytes form no group");
     }
-    if buckets["count_error_max"] != 0 {
-        output.warn(format!("the count of a group can be too low by up to {}", buckets["count_error_max"]));
-    }
 }

@@ -16,7 +16,7 @@ use super::node_search::RecordScope;
 use super::stage;
 use super::views::Interruption;
 use crate::nodes::task::run_repeatable;
-use crate::query::aggregate::merge;
+use crate::query::aggregate::{merge, omitted_groups};
 
 /// Adds the requested total and aggregations to the response. `fetched` are its hits.
 pub(super) async fn add(
@@ -103,9 +103,14 @@ async fn aggregate(
 ) -> Result<v1::AggregateResponse, Interruption> {
     let partitions = (0..execution.views.partition_count()).filter(|partition| scope.includes(*partition));
     let requests: Vec<_> = partitions.map(|partition| (partition, partition)).collect();
-    let responses = execution.views.call("aggregate", &requests, |partition, view, shard, call| {
-        shard.aggregate(call, aggregations.node_request(scope.filter_for(*partition), view))
-    });
-    let responses = responses.await?.into_iter().flatten().collect();
-    Ok(merge(&aggregations.list, responses, &mut execution.warnings).await?)
+    for round in aggregations.rounds() {
+        let responses = execution.views.call("aggregate", &requests, |partition, view, shard, call| {
+            shard.aggregate(call, round.node_request(scope.filter_for(*partition), view))
+        });
+        let responses = responses.await?.into_iter().flatten().collect();
+        if let Some(response) = merge(&round.list, responses, &mut execution.warnings).await? {
+            return Ok(response);
+        }
+    }
+    Err(omitted_groups().into())
 }
