@@ -9,6 +9,7 @@ import { searchResult } from "./hits.js";
 import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
 import { type CallOptions, checkNames, checkObject, splitOptions } from "./options.js";
 import { markSelection, wholeRecords } from "./partial-records.js";
+import { reportingRepeatedKeys } from "./repeated-keys.js";
 import { type DeclaredVectors, expandRows, expandSearch } from "./short-forms.js";
 import type {
   AggregateResult,
@@ -246,6 +247,14 @@ export class Collection<P extends object = Payload> {
     target: Items<v1.KeyInput> | { filter: v1.Filter },
     options: DeleteOptions = {},
   ): Promise<DeleteResult> {
+    if (options.permanent && !isFilterTarget(target)) {
+      // The server checks one call as a whole, so it refuses all keys or none.
+      const lists = [];
+      for await (const { rows } of batches("keys", target)) {
+        lists.push({ keys: { keys: rows } });
+      }
+      target = lists.length > 0 ? { filter: { any: lists } as unknown as v1.Filter } : [];
+    }
     if (isFilterTarget(target)) {
       const response = await this.#call("records/delete", options, target);
       return {
@@ -416,8 +425,9 @@ export class Collection<P extends object = Payload> {
   #whole(records: Items<unknown>, { signal, timeoutMs }: CallOptions): Items<unknown> {
     // The old values of a replica would overwrite newer ones.
     const options = { signal, timeoutMs, readPreference: "master", with_vectors: true } as const;
+    const rows = expandRows(records, () => this.#vectorsForNewRecords(options));
     return wholeRecords(
-      expandRows(records, () => this.#vectorsForNewRecords(options)),
+      reportingRepeatedKeys(rows, (warning) => this.#dispatcher.warn(warning)),
       (keys, withPayload) => {
         const read = () => this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] });
         return this.#readOrCreate(read, options) as Promise<StoredRecord<Payload>[]>;

@@ -328,9 +328,12 @@ class AsyncCollection:
         if (keys is None) == (filter is None):
             raise invalid("keys", "pass either keys or filter")
         caller = self._caller.with_long_timeout() if permanent else self._caller
-        if keys is None:
+        batches = [] if keys is None else list(key_batches(keys_to_json(keys)))
+        if permanent and len(batches) > 1:
+            # The server checks one call as a whole, so it refuses all keys or none.
+            request["filter"] = {"any": [{"keys": {"keys": batch.encoded}} for batch in batches]}
+        if "filter" in request:
             return add_response(WriteResult(), await caller.call("records/delete", request))
-        batches = list(key_batches(keys_to_json(keys)))
         write = BulkWrite(caller, "records/delete", lambda batch: {**request, "keys": batch.encoded})
         return await write.run(batches, lambda: batches[-1].rows.stop)
 
