@@ -93,7 +93,9 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
                 found_at_open += 1;
             }
             (Ok(()), Ok(replica))
-                if name.contains("graph") || name.contains("payload/") && !name.ends_with("rows") =>
+                if name.contains("graph")
+                    || name.ends_with("bloom")
+                    || name.contains("payload/") && !name.ends_with("rows") =>
             {
                 wait_until(&name, || replica.store.verify().is_ok() && is_at_rest(&replica)).await;
                 repaired += 1;
