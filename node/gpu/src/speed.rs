@@ -7,6 +7,9 @@ use crate::task::finalist_count;
 
 /// One core reads codes from the main memory at about 10 GB/s.
 const PROCESSOR_BYTE_SECONDS: f64 = 1e-10;
+/// A wait for other calls does not count up to this time. It needs no core, while a search on the processor
+/// takes one from the other calls.
+const FREE_WAIT_SECONDS: f64 = 2e-3;
 
 /// Durations in seconds, including all transfers.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,6 +48,7 @@ impl Speed {
     /// `pending_seconds` first.
     pub fn is_faster(&self, work: &[ScanWork], pending_seconds: f64) -> Vec<bool> {
         let total: f64 = work.iter().map(|work| self.gain(work).max(0.0)).sum();
-        work.iter().map(|work| total > self.latency + pending_seconds && self.gain(work) > 0.0).collect()
+        let wait = self.latency + (pending_seconds - FREE_WAIT_SECONDS).max(0.0);
+        work.iter().map(|work| total > wait && self.gain(work) > 0.0).collect()
     }
 }

@@ -99,7 +99,8 @@ fn speed_decides_which_blocks_use_the_device() {
     let large = indexed(1_000_000, 1, 800);
     let small = indexed(20_000, 1, 90);
     assert_eq!(speed.is_faster(&[large], 0.0), [true]);
-    assert_eq!(speed.is_faster(&[large], 1e-3), [false], "other calls wait for the device");
+    assert_eq!(speed.is_faster(&[large], 1e-3), [true], "it joins the calls that wait for the device");
+    assert_eq!(speed.is_faster(&[large], 1e-2), [false], "the device is overloaded");
     assert_eq!(speed.is_faster(&[small], 0.0), [false], "the latency exceeds the gain");
     assert_eq!(speed.is_faster(&[small, large, indexed(100, 1, 10)], 0.0), [true, true, false]);
     assert_eq!(speed.is_faster(&[indexed(20_000, 8, 90)], 0.0), [true], "a batch shares the latency");
