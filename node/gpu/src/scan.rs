@@ -43,6 +43,7 @@ impl<'a> BlockScan<'a> {
     ) -> Result<BlockScan<'a>, Fallback> {
         let encoded = blocks.iter().map(|block| {
             let codes = hardware.residency.codes(*block).ok_or(Fallback::Uploading)?;
+            block.rows.file().inspect(|file| file.record_short_scan());
             let (bytes, bounds) = codes.quantizer.queries(queries.iter().map(|query| query.vector));
             Ok(EncodedQueries { codes, bytes: Arc::new(bytes), bounds })
         });

@@ -28,6 +28,10 @@ pub trait RowReader: fmt::Debug + Sync {
     /// Starts to fetch these rows if they are on another machine.
     fn request(&self, _rows: &[u32]) {}
 
+    /// Counts a search that spends much of its time in [`RowReader::vectors`]. After many of them, it may be
+    /// better to read in place.
+    fn record_short_scan(&self) {}
+
     /// See [`Rows::will_read`].
     fn will_read(&self, rows: Range<usize>);
 

@@ -7,7 +7,8 @@
 //! costs one comparison.
 //!
 //! Some files are read through their maps, which saves a system call per vector: very small ones, and those
-//! in which many different filters select few rows, such as the records of one customer.
+//! with many **short scans**, in which these calls take a large part of the time. Scans are short on a GPU,
+//! and for a new filter that selects few rows, such as the records of one customer.
 //!
 //! Like the kernel's page cache that it replaces, one cache serves the whole process. Its keys contain a
 //! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
@@ -26,10 +27,10 @@ const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// largest graph needs about as much.
 const RESIDENT_BYTES_MAX: u64 = 512 << 20;
 const RESIDENT_LIMIT_DIVISOR: u64 = 16;
-/// The fraction (1/n) of the memory limit up to which filters can make files resident. The kernel then has no
+/// The fraction (1/n) of the memory limit up to which scans can make files resident. The kernel then has no
 /// reason to evict their pages, for which a search would wait one by one.
-const FILTERED_LIMIT_DIVISOR: u64 = 4;
-/// A file becomes resident after one scan of a new filter for this number of its bytes.
+const SCANNED_LIMIT_DIVISOR: u64 = 4;
+/// A file becomes resident after one short scan for this number of its bytes.
 const BYTES_PER_SCAN: u64 = 8 << 20;
 /// A read from the disk cancels this number of scans, so a file stays on disk until its used part is cached.
 const SCANS_PER_MISS: u64 = 8;
@@ -108,7 +109,7 @@ impl VectorCache {
     pub fn register_file(&'static self, bytes: u64) -> VectorFile {
         self.on_disk.fetch_add(bytes, Ordering::Relaxed);
         let number = self.files.fetch_add(1, Ordering::Relaxed);
-        VectorFile { cache: self, number, bytes, filtered_scans: AtomicU64::new(0) }
+        VectorFile { cache: self, number, bytes, short_scans: AtomicU64::new(0) }
     }
 
     /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes
@@ -147,30 +148,30 @@ pub struct VectorFile {
     cache: &'static VectorCache,
     number: u64,
     bytes: u64,
-    filtered_scans: AtomicU64,
+    short_scans: AtomicU64,
 }
 
 impl VectorFile {
     /// Whether all registered files together are small enough to read this one through its maps.
     pub fn may_be_resident(&self) -> bool {
         let limit = self.cache.memory_limit.load(Ordering::Relaxed);
-        let bytes_max = if self.filtered_scans.load(Ordering::Relaxed) > self.bytes / BYTES_PER_SCAN {
-            limit / FILTERED_LIMIT_DIVISOR
+        let bytes_max = if self.short_scans.load(Ordering::Relaxed) > self.bytes / BYTES_PER_SCAN {
+            limit / SCANNED_LIMIT_DIVISOR
         } else {
             RESIDENT_BYTES_MAX.min(limit / RESIDENT_LIMIT_DIVISOR)
         };
         self.cache.on_disk.load(Ordering::Relaxed) <= bytes_max
     }
 
-    /// Counts a scan of the rows of a filter that was not used recently.
-    pub fn record_filtered_scan(&self) {
-        self.filtered_scans.fetch_add(1, Ordering::Relaxed);
+    /// Counts a short scan: see the module.
+    pub fn record_short_scan(&self) {
+        self.short_scans.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a read that has waited for the disk.
     pub fn record_miss(&self) {
         let cancel = |scans: u64| Some(scans.saturating_sub(SCANS_PER_MISS));
-        let _ = self.filtered_scans.try_update(Ordering::Relaxed, Ordering::Relaxed, cancel);
+        let _ = self.short_scans.try_update(Ordering::Relaxed, Ordering::Relaxed, cancel);
     }
 
     /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and
@@ -256,16 +257,16 @@ mod tests {
     }
 
     #[test]
-    fn filters_make_a_cached_file_resident_if_the_memory_suffices() {
+    fn short_scans_make_a_cached_file_resident_if_the_memory_suffices() {
         let cache = cache(0, Eviction::Lru);
         let [file, other] = [100 * BYTES_PER_SCAN; 2].map(|bytes| cache.register_file(bytes));
         cache.set_memory_limit(800 * BYTES_PER_SCAN);
         for _ in 0..1_000 {
-            (0..SCANS_PER_MISS).for_each(|_| file.record_filtered_scan());
+            (0..SCANS_PER_MISS).for_each(|_| file.record_short_scan());
             assert!(!file.may_be_resident(), "the file is not cached");
             file.record_miss();
         }
-        (0..=100).for_each(|_| file.record_filtered_scan());
+        (0..=100).for_each(|_| file.record_short_scan());
         assert!(file.may_be_resident() && !other.may_be_resident());
         let _further = cache.register_file(1);
         assert!(!file.may_be_resident());

@@ -1,6 +1,36 @@
 //! Tests of the transfers, the budget and the eviction.
 
+use std::ops::Range;
+use std::sync::atomic::AtomicUsize;
+
+use flotilla_index::rows::RowReader;
+
 use super::*;
+
+#[derive(Debug, Default)]
+struct ScanCounter(AtomicUsize);
+
+impl RowReader for ScanCounter {
+    fn vectors<'a>(&self, _: &[u32], _: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>> {
+        None
+    }
+    fn record_short_scan(&self) {
+        self.0.fetch_add(1, Relaxed);
+    }
+    fn will_read(&self, _: Range<usize>) {}
+    fn release(&self, _: Range<usize>) {}
+}
+
+#[test]
+fn file_of_the_vectors_learns_of_each_scan() {
+    let gpu = open(16);
+    let sample = Sample::random(1_000, 32, Distance::Dot, 1);
+    let block = sample.block().unwrap();
+    let file = ScanCounter::default();
+    let block = VectorBlock { rows: block.rows.with_file(Some(&file)), ..block };
+    assert!(answers(&gpu, block) && answers(&gpu, block));
+    assert_eq!(file.0.into_inner(), 2);
+}
 
 #[test]
 fn batch_is_one_submission_of_queries_filter_and_finalists() {

@@ -170,11 +170,6 @@ impl VectorParts {
         !self.is_remote && self.cache().is_some_and(VectorFile::may_be_resident)
     }
 
-    /// See [`VectorFile::record_filtered_scan`].
-    pub fn record_filtered_scan(&self) {
-        self.cache().inspect(|cache| cache.record_filtered_scan());
-    }
-
     /// Returns the rows of all parts.
     pub fn rows(&self) -> Rows<'_> {
         let needs_reader = self.is_large || self.on_disk.get().is_some();
@@ -246,6 +241,10 @@ impl RowReader for VectorParts {
         for row in rows.iter().filter(|_| self.is_remote).map(|row| *row as usize) {
             self.for_each_piece(row..row + 1, |file, bytes| _ = file.request(bytes));
         }
+    }
+
+    fn record_short_scan(&self) {
+        self.cache().inspect(|cache| cache.record_short_scan());
     }
 
     fn will_read(&self, rows: Range<usize>) {

@@ -2,6 +2,7 @@
 
 use std::collections::hash_map::Entry;
 
+use flotilla_index::rows::RowReader as _;
 use flotilla_index::{
     AnyIndex, Bitset, Effort, IndexSearch, Neighbor, PackedCodes, RowFilter, RowLists, Rows, Stats, TopK,
     VectorIndex as _, VectorQuery,
@@ -80,7 +81,7 @@ impl SealedView {
             && let Some(rows) = request.rows
         {
             if !rows.is_repeated() {
-                values.record_filtered_scan();
+                values.record_short_scan();
             }
             if values.is_resident() && rows.count() <= SCANNED_ROWS_MAX {
                 return None;
