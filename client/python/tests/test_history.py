@@ -61,6 +61,17 @@ def test_erasure_names_the_holders(db, items):
     items.compact()
 
 
+def test_large_permanent_delete_is_refused_as_a_whole(db, items):
+    items.upsert([{"key": 2_499}], vectors={})
+    db.branch(items.name, f"{items.name}@kept")
+    fill(items, 2_600)
+    with pytest.raises(FlotillaError, match="@kept"):
+        items.delete(range(2_500), permanent=True)
+    assert items.count() == 2_600
+    db.delete_collection(f"{items.name}@kept")
+    assert (items.delete(range(2_500), permanent=True).removed, items.count()) == (2_500, 100)
+
+
 def test_writes_in_batches_are_one_step(db, items):
     fill(items, 50)
     items.delete(range(20))

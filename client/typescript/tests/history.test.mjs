@@ -36,6 +36,18 @@ test("an undo takes back all batches of an upsert", async () => {
   assert.equal(await items.count(), 30);
 });
 
+test("a large permanent delete is refused as a whole", async () => {
+  const items = await create("erased", 0);
+  await items.upsert([{ key: 2_499 }]);
+  await items.branch("erased@kept");
+  await items.upsert(Array.from({ length: 2_600 }, (_, key) => ({ key })));
+  await assert.rejects(items.delete(Array(2_500).keys(), { permanent: true }), /@kept/);
+  assert.equal(await items.count(), 2_600);
+  await db.deleteCollection("erased@kept");
+  assert.equal((await items.delete(Array(2_500).keys(), { permanent: true })).deleted, 2_500);
+  assert.equal(await items.count(), 100);
+});
+
 test("a branch is compared and promoted, and a watch follows that", async () => {
   const items = await create("parent", 3);
   const watch = items.watch();

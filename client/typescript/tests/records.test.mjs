@@ -250,3 +250,15 @@ test("the first write creates the collection from its template", async () => {
   await assert.rejects(db.collection("customer-patched").patch(patches), { code: "not_found" });
   await assert.rejects(db.collection("no-customer").upsert(rows(100)), { code: "not_found" });
 });
+
+test("a write reports the rows that repeat a key", async () => {
+  const items = await db.createCollection("repeated");
+  const uuid = "0191d2a4-7b3c-7def-8abc-0123456789ab";
+  const keys = [uuid, "a-1", "A1", ...Array(1_500).keys(), "7", 8n, uuid.toUpperCase()];
+  const rows = keys.map((key, row) => ({ key, row }));
+  warnings.length = 0;
+  await items.upsert(rows.slice(0, -3));
+  await items.upsert(rows);
+  assert.deepEqual(warnings, ["an earlier row has the same key in 3 of 1506 rows; each key has one record"]);
+  assert.equal((await items.get([7]))[0].payload.row, 1_503);
+});
