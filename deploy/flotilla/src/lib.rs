@@ -80,7 +80,7 @@ use std::sync::Arc;
 
 pub use flotilla_client::{
     Client, CollectionSpec, Consistency, Count, Credentials, Distance, Embedding, Error, ErrorKind,
-    FieldType, Filter, Get, Hit, Hnsw, Hosts, IndexKind, Key, Language, Quantization, ReadOptions,
+    FieldType, Filter, Get, Hit, Hnsw, Hosts, IndexKind, Key, Language, Neighbors, Quantization, ReadOptions,
     ReadPreference, Record, RecordParts, Reranker, Scan, Search, Secret, Strategy, Tokens, Value, VectorSpec,
     filter,
 };

@@ -157,9 +157,8 @@ pub async fn search(client: &Client, method: &str, request: &Json) -> Result<Jso
         "neighbors" => {
             let options = match request["limit"].as_u64() {
                 Some(limit) => Neighbors::default().limit(limit as u32),
-                None => {
-                    Neighbors::default().score_threshold(request["score_threshold"].as_f64().unwrap() as f32)
-                }
+                None => Neighbors::default()
+                    .score_threshold(request["score_threshold"].as_f64().unwrap_or_default() as f32),
             };
             let pages: Vec<_> = client.neighbors(name, options).await?.try_collect().await?;
             let pairs: Vec<_> = pages.into_iter().flat_map(|page| page.pairs).collect();
