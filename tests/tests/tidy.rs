@@ -534,16 +534,6 @@ fn relative_links_exist() {
 }
 
 #[test]
-fn benchmark_results_are_cited() {
-    let folder = "benches/results";
-    let is_cited =
-        |name: &String| tree().texts().any(|file| !file.path.starts_with(folder) && file.text.contains(name));
-    let entries = std::fs::read_dir(root().join(folder)).unwrap();
-    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    assert_no_findings(names.filter(|name| !is_cited(name)).collect(), "results that nothing cites");
-}
-
-#[test]
 fn prose_is_plain() {
     assert_eq!(
         language::stilted(

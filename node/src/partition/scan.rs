@@ -30,7 +30,7 @@ const PAGE_BYTES: usize = 8 << 20;
 
 /// A filter that examines at most this number of index values (about 0.1 ms) runs on the calling task.
 /// Measured on 2026-11-23 with one core and an equality filter that matches one of 500,000 rows: see
-/// `benches/results/2026-11-23-records.txt`.
+/// `benches/results/scan-threshold.txt`.
 const INLINE_VALUES_MAX: u64 = 32_000;
 
 /// Whether indexes can evaluate the filter on this view, and at a low cost.

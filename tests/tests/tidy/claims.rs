@@ -1,7 +1,7 @@
 //! Compares statements of the README and of the limitations with the rest of the repository.
 
 use crate::assert_no_findings;
-use crate::source::{root, tree};
+use crate::source::root;
 
 const LIMITATIONS: &str = "docs/src/limitations.md";
 
@@ -52,17 +52,14 @@ fn missing_parts_of_qdrant_match_its_page() {
 }
 
 #[test]
-fn readme_cites_the_newest_comparison_with_faiss() {
-    let results = tree().texts().filter(|file| file.path.starts_with("benches/results/"));
-    let comparisons = results.filter(|file| file.text.to_lowercase().contains("faiss"));
-    // The names begin with the date.
-    let newest = comparisons.map(|file| &file.path).max().unwrap();
+fn readme_repeats_the_comparison_with_faiss() {
+    let results = "benches/results/compare.txt";
     let readme = read("README.md");
     let claim = readme.split("\n- ").find(|item| item.contains("Faiss")).unwrap();
-    assert!(claim.contains(newest), "the README does not cite {newest}");
+    assert!(claim.contains(results), "the README does not cite {results}");
 
     let benchmarks = read("docs/src/benchmarks.md");
-    let row = benchmarks.lines().find(|row| row.contains("Faiss") && row.contains(newest)).unwrap();
+    let row = benchmarks.lines().find(|row| row.contains("Faiss") && row.contains(results)).unwrap();
     let ratio = row.split(" | ").nth(2).unwrap().split(',').next().unwrap();
     assert!(claim.contains(&format!("{ratio} times")), "the README lacks the ratio {ratio}");
 }

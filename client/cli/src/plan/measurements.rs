@@ -38,7 +38,7 @@ pub const CLUSTER_RUNS: [ClusterRun; 3] = [
         search_cpu_us: 1_247.0,
         search_read_kib: 165.0,
         load_cpu_us: 147.0,
-        file: "benches/results/2026-12-26-large.txt",
+        file: "benches/results/large.txt",
     },
     ClusterRun {
         vectors: 10_000_000,
@@ -50,7 +50,7 @@ pub const CLUSTER_RUNS: [ClusterRun; 3] = [
         search_cpu_us: 2_672.0,
         search_read_kib: 445.0,
         load_cpu_us: 89.0,
-        file: "benches/results/2026-12-26-large.txt",
+        file: "benches/results/large.txt",
     },
     ClusterRun {
         vectors: 100_000_000,
@@ -62,7 +62,7 @@ pub const CLUSTER_RUNS: [ClusterRun; 3] = [
         search_cpu_us: 20_608.0,
         search_read_kib: 2_262.0,
         load_cpu_us: 55.0,
-        file: "benches/results/2026-12-30-nodes.txt",
+        file: "benches/results/nodes.txt",
     },
 ];
 
@@ -96,32 +96,32 @@ pub struct Measurement {
 /// Memory per vector in bytes, with a graph without codes.
 pub const PLAIN_GRAPH_MEMORY: Measurement = Measurement {
     value: 1_668.783_44,
-    file: "benches/results/2026-11-21-engine-P.txt",
+    file: "benches/results/plan-engine.txt",
     text: "\"bytes_per_vector\":1668.78344",
 };
 
 /// Memory per vector in bytes, with a graph and the codes of `scalar`.
 pub const GRAPH_MEMORY: Measurement = Measurement {
     value: 4_173.0,
-    file: "benches/results/2026-11-22-vectors.txt",
+    file: "benches/results/plan-vectors.txt",
     text: "Size: 4,173 bytes per vector in memory with `scalar`",
 };
 
 /// Disk space per vector in bytes, with a graph and the codes of `scalar`.
 pub const GRAPH_DISK: Measurement = Measurement {
     value: 4_384.0,
-    file: "benches/results/2026-11-22-vectors.txt",
+    file: "benches/results/plan-vectors.txt",
     text: "4,384 on disk with\nrecords",
 };
 
 /// Disk space per record without vectors, in bytes.
 pub const RECORD: Measurement =
-    Measurement { value: 193.0, file: "benches/results/2026-11-22-records.txt", text: "bytes per row 193" };
+    Measurement { value: 193.0, file: "benches/results/plan-records.txt", text: "bytes per row 193" };
 
 /// Queries per second per CPU at a recall of 0.99, for a graph alone.
 pub const GRAPH_QPS: Measurement = Measurement {
     value: 4_137.0,
-    file: "benches/results/2026-11-22-quantization.txt",
+    file: "benches/results/plan-quantization.txt",
     text: "recall@10 0.99: flotilla 4137 QPS/CPU-s",
 };
 
@@ -129,7 +129,7 @@ pub const GRAPH_QPS: Measurement = Measurement {
 /// hits.
 pub const SERVED_SEARCH: Measurement = Measurement {
     value: 818.0,
-    file: "benches/results/2027-01-03-scaleout.txt",
+    file: "benches/results/scaleout.txt",
     text: "818 µs on the nodes",
 };
 

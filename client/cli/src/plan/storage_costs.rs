@@ -12,7 +12,7 @@ const READ_PRICE: f64 = 0.0004 / 1_000.0;
 /// The assumed size of the cache of each replica, as a share of its data.
 pub const CACHED_SHARE: f64 = 0.1;
 /// The share of the data that stays on the disks, and the requests of a search with an empty cache in one
-/// partition: see `benches/results/2026-12-31-objects.txt`.
+/// partition: see `benches/results/objects.txt`.
 const LOCAL_SHARE: f64 = 0.02;
 const COLD_SEARCH_READS: f64 = 150.0;
 

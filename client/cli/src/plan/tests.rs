@@ -20,7 +20,7 @@ fn plan_shows_formula_rule_and_measurement() {
     assert!((estimate.memory_measured - 1e6 * 1_668.783_44).abs() < 1.0);
     assert_eq!(estimate.cpus_rule, 0.5);
     let text = table(&small, &NODE, &estimate);
-    for part in ["formula", "2.5 times", "benches/results/2026-11-21-engine-P.txt", "shard nodes"] {
+    for part in ["formula", "2.5 times", "benches/results/plan-engine.txt", "shard nodes"] {
         assert!(text.contains(part), "{part}: {text}");
     }
     let json = as_json(&small, &NODE, &estimate);

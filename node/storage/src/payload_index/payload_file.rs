@@ -20,7 +20,7 @@
 //! tantivy's own document store compresses whole blocks and finds a block through a skip list. Measured on
 //! 2026-11-23 with 4,100 scattered rows of 120 bytes: it spent 40 % of the call's time on finding blocks, on
 //! decompressing other rows in them, and on allocations. The field names in every row also took more space
-//! than compression saved. See `benches/results/2026-11-23-records-3.txt`.
+//! than compression saved. See `benches/results/payload-format.txt`.
 
 mod symbols;
 mod writer;
