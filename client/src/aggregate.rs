@@ -289,7 +289,7 @@ pub enum AggregationResult {
         buckets: Vec<Bucket>,
         /// Number of records in buckets beyond the requested size. A record counts once per bucket.
         other_count: u64,
-        /// Maximum amount by which a count may be too small; 0 means exact.
+        /// Always 0, because the counts are exact.
         count_error_max: u64,
         /// Number of records that belong to no bucket, because the field has no value that fits.
         missing_count: u64,

@@ -2705,7 +2705,7 @@ pub mod aggregation_result {
         /// excludes do not count.
         #[prost(uint64, tag = "2")]
         pub other_count: u64,
-        /// terms: each count may be too low by at most this number; 0: exact
+        /// always 0, because the counts are exact
         #[prost(uint64, tag = "3")]
         pub count_error_max: u64,
         /// Number of records that belong to no bucket: the field has no value, or none that fits, such as text in a histogram or a

@@ -369,7 +369,7 @@ class Buckets(Table[Bucket]):
         self.missing_count: int = result["missing_count"]
         """The records that belong to no bucket."""
         self.count_error_max: int = result["count_error_max"]
-        """Each count may be too low by at most this number."""
+        """Always 0, because the counts are exact."""
 
     def _columns(self, rows: list[Bucket]) -> Columns:
         columns: Columns = {"value": attribute(rows, "value"), "count": attribute(rows, "count")}

@@ -216,7 +216,7 @@ export type AggregationResultBuckets = {
   /** terms: in the requested order; ranges: as requested; histograms: ascending */
   buckets: AggregationResultBucket[];
   /**
-   * terms: each count may be too low by at most this number; 0: exact
+   * always 0, because the counts are exact
    */
   count_error_max: Int64;
   /**

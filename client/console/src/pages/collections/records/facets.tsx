@@ -148,11 +148,7 @@ function Terms({ field, scope, data }: FacetProps & { data: Distribution }) {
             aria-pressed={hasCondition(scope.text, condition)}
             onClick={() => scope.setText(toggleCondition(scope.text, condition))}
           >
-            <bdi class="truncate">{previewText(value)}</bdi>{" "}
-            <span>
-              {data.count_error_max > 0 && "≥ "}
-              {formatCount(count)}
-            </span>
+            <bdi class="truncate">{previewText(value)}</bdi> <span>{formatCount(count)}</span>
           </button>
         );
       })}
