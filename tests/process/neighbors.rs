@@ -309,3 +309,24 @@ fn documented_commands_print_the_shown_lines() {
     let output = run_shell_blocks(page);
     assert!(output.ends_with(blocks(page, "json")[0]), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn equal_vectors_reach_a_cosine_of_one() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), dir.path(), &[]).unwrap();
+    let client = Client::connect(&server.url()).await.unwrap();
+    for dims in [3, 1_536] {
+        let record = |n: u64| {
+            let mut rng = SmallRng::seed_from_u64(n % 100);
+            let vector: Vec<f32> = (0..dims).map(|_| rng.random_range(-1.0..1.0)).collect();
+            Record::new(n).vector("default", vector)
+        };
+        let name = format!("c{dims}");
+        let cosine = VectorSpec::new(dims, Distance::Cosine, IndexKind::default());
+        create(&client, &name, 1, cosine, &Vec::from_iter((0..200).map(record))).await;
+        let expected = (0..100_u64).map(|n| Pair { key: n.into(), neighbor: (n + 100).into(), score: 1.0 });
+        let found = pairs(&client, &name, exact().score_threshold(1.0)).await.unwrap();
+        assert_eq!(found, Vec::from_iter(expected));
+    }
+    server.terminate().unwrap();
+}

@@ -59,10 +59,14 @@ pub enum Distance {
     Hamming,
 }
 
+/// Rounding leaves less than this cosine distance between equal vectors. They must reach the threshold 1.
+const COSINE_ROUNDING: f32 = 8.0 * f32::EPSILON;
+
 impl Distance {
     /// Converts a distance to the score that the API returns.
     pub fn score(self, distance: f32) -> f32 {
         match self {
+            Distance::Cosine if distance < COSINE_ROUNDING => 1.0,
             Distance::Cosine => 1.0 - distance,
             Distance::Dot => -distance,
             Distance::Euclidean => -distance.max(0.0).sqrt(),

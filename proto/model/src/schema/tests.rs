@@ -191,7 +191,8 @@ fn max_distance_inverts_score() {
         for score in [-1e30, -7.25, -1.0, -0.3, -1e-9, -0.0, 0.0, 1e-9, 0.1, 0.7, 0.999_999_9, 1.0, 3.5, 1e30]
         {
             let Some(farthest) = distance.max_distance(score) else {
-                assert!(distance == Distance::Euclidean && score > 0.0, "{distance:?} {score}");
+                let score_max = if distance == Distance::Cosine { 1.0 } else { 0.0 };
+                assert!(distance != Distance::Dot && score > score_max, "{distance:?} {score}");
                 continue;
             };
             assert!(distance.score(farthest) >= score, "{distance:?} {score}: {farthest}");
