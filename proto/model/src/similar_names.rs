@@ -12,6 +12,8 @@ const SIMILARITY_OF_START: f64 = 0.85;
 const LAST_STEP_FACTOR: f64 = 0.9;
 /// Minimum length in bytes of the start of a name.
 const START_BYTES_MIN: usize = 3;
+/// Shorter names that differ by one letter are usually different words.
+const TYPO_CHARS_MIN: usize = 5;
 /// Longer names are not compared, because the time grows with the square of the length.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -26,6 +28,18 @@ pub fn most_similar<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) ->
     let similar = names.into_iter().map(|known| (similarity(name, known), known));
     let similar = similar.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN);
     similar.max_by(|a, b| a.0.total_cmp(&b.0).then_with(|| b.1.cmp(a.1))).map(|(_, known)| known)
+}
+
+/// Whether the names differ only in case, by two swapped characters, or by one letter of a long name. Other
+/// similar names are often meant, as `lock` beside `block`, or `step2` beside `step1`.
+pub fn is_typo(name: &str, known: &str) -> bool {
+    let [name, known] = [name, known].map(str::to_lowercase);
+    let digits = |name: &str| name.replace(|c: char| !c.is_numeric(), "");
+    let is_slip = || {
+        name.chars().count().min(known.chars().count()) >= TYPO_CHARS_MIN
+            || strsim::levenshtein(&name, &known) != 1
+    };
+    strsim::osa_distance(&name, &known) <= 1 && digits(&name) == digits(&known) && is_slip()
 }
 
 /// Returns `[a, b, c]`, or for a long list its length and the names most similar to `name`.
@@ -66,6 +80,17 @@ fn similarity_of_text(name: &str, known: &str) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_slips_are_typos() {
+        for (name, known) in
+            [("txet", "text"), ("Lock", "lock"), ("staus", "status"), ("revizion", "revision")]
+        {
+            assert!(is_typo(name, known), "{name}");
+        }
+        let meant = [("deleted_at", "created_at"), ("lock", "block"), ("rev", "ref"), ("step2", "step1")];
+        assert!(meant.iter().all(|(name, known)| !is_typo(name, known)));
+    }
 
     #[test]
     fn misspelled_names_are_corrected() {

@@ -12,6 +12,7 @@ use flotilla_model::json_path::JsonPath;
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Key, Payload, visit_values};
+use flotilla_model::similar_names::is_typo;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use tonic::{Code, Status};
@@ -128,8 +129,8 @@ impl FilterWrite<'_> {
         let mut effect = Effect::of(self.change, &unknown).await?;
         let mut doubtful = vec![self.filter.clone()];
         if self.has_own_keys {
-            // The first lock or version of a collection: the caller has named the record, and sets the field.
-            unknown.retain(|field, similar| similar.is_some() || effect.untouched.contains(field));
+            // The caller has named the records, and at times no record has a lock or a mark of deletion.
+            unknown.retain(|field, similar| similar.as_ref().is_some_and(|known| is_typo(field, known)));
             doubtful.push(Filter::Keys(std::mem::take(&mut effect.keys)));
         }
         // A patch can introduce a field, and exclude the records that have it, if it overwrites nothing.

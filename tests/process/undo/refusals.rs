@@ -185,9 +185,9 @@ fn write_fails_if_it_matches_only_by_a_negated_unknown_field() {
 }
 
 #[test]
-fn write_by_key_fails_if_its_condition_negates_an_unknown_field() {
+fn write_by_key_fails_if_its_condition_negates_a_misspelled_field() {
     let database = with_records(3);
-    database.patch("docs", 5, json!({"meta": {"a": 1}}));
+    database.patch("docs", 5, json!({"meta": {"a": 1, "locked": false}}));
     let before = database.dump("docs");
     let upsert = |condition: &str, key: u64, payload: Value| json!({"collection": "docs", "condition": condition, "records": [{"key": key, "payload": payload}]});
     let patch = |condition: &str, patch: Value| json!({"collection": "docs", "patches": {"condition": condition, "patches": [patch]}});
@@ -197,8 +197,8 @@ fn write_by_key_fails_if_its_condition_negates_an_unknown_field() {
     for (route, body) in [
         ("records/upsert", upsert("txet != 'a'", 1, json!({"n": 0}))),
         ("records/upsert", upsert("txet != 'a'", 1, json!({"txet": "b"}))),
-        ("records/upsert", upsert("meta.locked != true", 5, json!({"meta": {"a": 2}}))),
-        ("records/patch", patch("locked != true", json!({"key": 1, "set": {"n": 0}}))),
+        ("records/upsert", upsert("meta.lokced != true", 5, json!({"meta": {"a": 2}}))),
+        ("records/patch", patch("Text != 'a'", json!({"key": 1, "set": {"n": 0}}))),
         ("records/patch", patch("txet != 'a'", json!({"key": 1, "set": {"txet": "b", "n": 0}}))),
         (
             "records/patch",
@@ -219,6 +219,10 @@ fn write_by_key_fails_if_its_condition_negates_an_unknown_field() {
         [1, 0].map(Value::from),
         [(); 2].map(|()| database.call("records/patch", claim.clone())["patched"].take())
     );
+    for condition in ["not exists lease", "next != 'a'"] {
+        let unless_marked = patch(condition, json!({"key": 3, "set": {"n": 0}}));
+        assert_eq!(database.call("records/patch", unless_marked)["patched"], 1);
+    }
     let revised = upsert("revision < 1 or not exists revision", 2, json!({"revision": 1}));
     assert_eq!(database.call("records/upsert", revised)["upserted"], 1);
 

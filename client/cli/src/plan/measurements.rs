@@ -127,11 +127,8 @@ pub const GRAPH_QPS: Measurement = Measurement {
 
 /// CPU time of the nodes per search of a small collection, in microseconds. It includes the records of the
 /// hits.
-pub const SERVED_SEARCH: Measurement = Measurement {
-    value: 818.0,
-    file: "benches/results/scaleout.txt",
-    text: "818 µs on the nodes",
-};
+pub const SERVED_SEARCH: Measurement =
+    Measurement { value: 818.0, file: "benches/results/scaleout.txt", text: "818 µs on the nodes" };
 
 /// CPU time of a router per call to a node, in microseconds.
 pub const ROUTED_SEARCH: Measurement =
