@@ -194,6 +194,12 @@ def search_batches(g):
 
 
 @attack()
+def neighbors(g):
+    request = {"collection": g.collection(data.rows), "exact": True, "limit": g.size(5000, 10), "filter": f"n < {g.size(10**9, 50)}"}
+    yield from native("Search/Neighbors", {**request, "among": {"filter": UNCACHED}})
+
+
+@attack()
 def groups_and_examples(g):
     search = {"collection": g.collection(data.rows), "filter": UNCACHED, **WHOLE}
     yield from native("Search/Search", {**search, "vector": g.vector(), "group_by": "tags", "limit": 100, "group_size": g.size(100, 5)})
