@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use flotilla_client::{
-    Client, CollectionSpec, Distance, Error, ErrorKind, Filter, IndexKind, Key, Neighbors, Pair, Record,
-    Value, VectorSpec, filter,
+    Client, CollectionSpec, Consistency, Distance, Error, ErrorKind, Filter, IndexKind, Key, Neighbors, Pair,
+    ReadOptions, ReadPreference, Record, Value, VectorSpec, filter,
 };
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::server::Server;
@@ -103,6 +103,7 @@ async fn check_against_naive(client: &Client, partitions: u32) {
     create(client, &other, 2, dot(DIMS), &others).await;
     let [first, second] = [1, 2].map(|third| in_third(&own, third));
     let reaches = |pair: &Pair| pair.score >= THRESHOLD;
+    let any_leader = ReadOptions::new().consistency(Consistency::Any).preference(ReadPreference::Master);
     let cases = [
         (exact(), naive(&own, &own, 10, is_other)),
         (exact().limit(500).filter(is_third(1)), naive(&first, &first, 500, is_other)),
@@ -124,6 +125,7 @@ async fn check_against_naive(client: &Client, partitions: u32) {
             exact().score_threshold(THRESHOLD).among(&other, "default", Some(&is_third(0))),
             naive(&own, &in_third(&others, 0), usize::MAX, reaches),
         ),
+        (exact().limit(2).read(any_leader).among(&other, "", None), naive(&own, &others, 2, |_| true)),
         (exact().filter(is_third(7)), vec![]),
         (exact().among("", "", Some(&is_third(7))), vec![]),
     ];

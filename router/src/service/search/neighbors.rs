@@ -14,6 +14,10 @@ use crate::records::read::scan::neighbors::{self, NeighborOptions};
 use crate::request::scope::Scope;
 use crate::service::decode::accept;
 
+fn linearizable(read: &v1::ReadOptions) -> v1::ReadOptions {
+    v1::ReadOptions { preference: read.preference, partial: read.partial, ..Default::default() }
+}
+
 pub(super) async fn start(
     router: &Arc<Router>,
     scope: &Scope,
@@ -23,8 +27,10 @@ pub(super) async fn start(
     let options = NeighborOptions::new(&message);
     let v1::NeighborsRequest { collection, filter, among, read, .. } = message;
     let scan = |name: &str, filter| {
-        let collection = if name.is_empty() { &collection } else { name }.to_owned();
-        let mut scan = v1::ScanRequest { collection, filter, read: read.clone(), ..Default::default() };
+        let name = if name.is_empty() { &collection } else { name };
+        // Clients send only the commit tokens of `collection`. A linearizable read needs none.
+        let read = if name == collection { read.clone() } else { read.as_ref().map(linearizable) };
+        let mut scan = v1::ScanRequest { collection: name.to_owned(), filter, read, ..Default::default() };
         scope.authorize(&mut scan).map(|()| scan)
     };
     let records = scan("", filter)?;
