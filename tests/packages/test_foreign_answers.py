@@ -12,6 +12,7 @@ CALLS = {
     "records/count": {"collection": "c"},
     "records/delete": {"collection": "c", "keys": [1]},
     "records/scan_stream": {"collection": "c"},
+    "search/neighbors": {"collection": "c"},
 }
 
 

@@ -20,6 +20,7 @@ const RESULT_FIELDS: Record<string, string | undefined> = {
   "search/search": "hits",
   "search/query": "hits",
   "search/search_batch": "responses",
+  "search/neighbors": "records_total",
   "collections/list": "collections",
 };
 const TICKET = "flotilla-resume";

@@ -34,6 +34,7 @@ _RESULT_FIELDS = {
     "records/delete": "deleted",
     "records/replace": "written",
     "search/search_batch": "responses",
+    "search/neighbors": "records_total",
     "collections/list": "collections",
 }
 
