@@ -24,7 +24,7 @@ pub use datetime::{
     datetime_micros, datetime_period, datetime_text_micros, implausible_millis, sortable_datetime,
     sortable_instant,
 };
-pub use embedding::{Embedding, joined_text, text_hash};
+pub use embedding::{Embedding, joined_text, picture_start, readable_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;

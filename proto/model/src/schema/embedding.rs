@@ -33,7 +33,7 @@ pub struct Embedding {
     pub replaces: Option<String>,
     /// Identifies the weights of the model.
     pub identity: String,
-    /// `mean`, `cls` or `last`; empty for an endpoint.
+    /// `mean`, `cls`, `last`, `graph` or `static`; empty for an endpoint.
     pub pooling: String,
     /// Number of tokens after which texts are cut; 0 for an endpoint.
     pub max_tokens: u32,
@@ -62,6 +62,20 @@ pub fn joined_text(payload: &Payload, fields: &[String]) -> Option<String> {
         });
     }
     joined.pop().map(|_| joined)
+}
+
+/// Returns where the picture of a text begins. A picture is a data URL that is the last line.
+pub fn picture_start(text: &str) -> Option<usize> {
+    let start = text.rfind('\n').map_or(0, |end| end + 1);
+    let (_, data) = text[start..].strip_prefix("data:image/")?.split_once(";base64,")?;
+    (!data.contains(' ')).then_some(start)
+}
+
+/// Returns the [`joined_text`] without its picture.
+pub fn readable_text(payload: &Payload, fields: &[String]) -> Option<String> {
+    let mut text = joined_text(payload, fields)?;
+    text.truncate(picture_start(&text).map_or(text.len(), |start| start.saturating_sub(1)));
+    (!text.is_empty()).then_some(text)
 }
 
 /// Identifies the text of a computed vector in a patch. Logs contain the value.
@@ -275,6 +289,17 @@ mod tests {
         let fields = ["b", "a", "n", "missing"].map(String::from);
         assert_eq!(joined_text(&record.payload, &fields).unwrap(), "z\nx\ny");
         assert_eq!(joined_text(&record.payload, &fields[2..]), None);
+    }
+
+    #[test]
+    fn only_the_last_line_can_be_a_picture() {
+        let url = "data:image/png;base64,AAAA";
+        let record = Record::new(1_u64).field("a", "cat").field("b", url);
+        let text = |fields: [&str; 2]| readable_text(&record.payload, &fields.map(String::from));
+        assert_eq!(text(["a", "b"]).unwrap(), "cat");
+        assert_eq!(text(["b", "a"]).unwrap(), format!("{url}\ncat"));
+        assert_eq!(text(["b", "c"]), None);
+        assert_eq!(picture_start(&format!("{url} is a URL")), None);
     }
 
     #[test]
