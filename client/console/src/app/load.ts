@@ -1,12 +1,15 @@
 // Hooks that call the server. They report failures to the session, which detects a lost server or key.
 
-import { type RequestOf, type ResponseOf, stringifyJson, type UnaryMethod } from "flotilla-db";
-import { useCallback, useEffect, useMemo, useState } from "preact/hooks";
+import { FlotillaError, type RequestOf, type ResponseOf, stringifyJson, type UnaryMethod } from "flotilla-db";
+import { useCallback, useEffect, useMemo, useRef, useState } from "preact/hooks";
 
-import { client, connection, isVisible, reportFailure } from "./session";
+import { refresh, revision, signInCount } from "./refresh";
+import { hasUnsavedWork } from "./router";
+import { client, connection, hasCode, isVisible, reportFailure } from "./session";
+import { Store, useStore } from "./store";
 
 export interface Load<T> {
-  /** The last result. It remains during a reload and after an error. */
+  /** The last result. It remains during a reload and after an error, unless the key may not see it. */
   data?: T;
   error?: Error;
   /** False during polls. */
@@ -20,6 +23,8 @@ interface LoadOptions {
   enabled?: boolean;
   /** Keeps the result for the previous dependencies until the new one arrives. */
   keepData?: boolean;
+  /** Ignores refreshes and sign-ins: for local files, and for work that is too long to repeat. */
+  isFixed?: boolean;
 }
 
 interface Outcome<T> {
@@ -29,18 +34,23 @@ interface Outcome<T> {
   source?: object;
   /** The last finished load or reload, compared by identity. */
   attempt?: object;
+  /** The sign-in that has loaded `data`. */
+  owner?: number;
 }
 
-/** Runs `load` after each change of `deps`, and aborts the previous run. */
+/** Runs `load` after each change of `deps` and each refresh, and aborts the previous run. */
 export function useLoad<T>(
   load: (signal: AbortSignal) => Promise<T>,
   deps: readonly unknown[],
-  { pollMs, enabled = true, keepData = false }: LoadOptions = {},
+  { pollMs, enabled = true, keepData = false, isFixed = false }: LoadOptions = {},
 ): Load<T> {
   const [outcome, setOutcome] = useState<Outcome<T>>({});
   const [reloadCount, setReloadCount] = useState(0);
   const source = useMemo(() => ({}), [...deps, enabled]);
-  const attempt = useMemo(() => ({}), [source, reloadCount]);
+  const refreshes = useStore(revision);
+  const signIns = useStore(signInCount);
+  const owner = isFixed ? 0 : signIns;
+  const attempt = useMemo(() => ({}), [source, reloadCount, owner, isFixed || refreshes]);
 
   useEffect(() => {
     if (!enabled) {
@@ -50,18 +60,20 @@ export function useLoad<T>(
       try {
         const data = await load(signal);
         signal.throwIfAborted();
-        setOutcome({ data, source, attempt });
+        setOutcome({ data, source, attempt, owner });
       } catch (error) {
         signal.throwIfAborted();
         reportFailure(error);
-        setOutcome((previous) => ({ ...previous, error: toError(error), attempt }));
-        throw error;
+        const isDenied = hasCode(error, "permission_denied");
+        setOutcome((previous) => ({ ...(!isDenied && previous), error: toError(error), attempt }));
       }
     });
   }, [attempt, pollMs]);
 
+  // An open editor needs the data of the former key until the new one has loaded it.
+  const isPermitted = outcome.owner === owner || hasUnsavedWork();
   return {
-    data: keepData || outcome.source === source ? outcome.data : undefined,
+    data: isPermitted && (keepData || outcome.source === source) ? outcome.data : undefined,
     error: outcome.attempt === attempt ? outcome.error : undefined,
     isLoading: enabled && outcome.attempt !== attempt,
     reload: useCallback(() => setReloadCount((count) => count + 1), []),
@@ -70,37 +82,23 @@ export function useLoad<T>(
 
 /**
  * Runs `step` now and after each pause of `pollMs`, but not in a hidden tab or without a connection.
- * A failed step also runs again when the tab or the connection returns. Returns a function that stops it.
+ * A refresh follows the return of both. Returns a function that stops it.
  */
 function repeat(pollMs: number | undefined, step: (signal: AbortSignal) => Promise<void>): () => void {
   const controller = new AbortController();
   let timer: number | undefined;
-  let isDue = false;
 
   async function run() {
-    clearTimeout(timer);
-    isDue = false;
-    await step(controller.signal).catch(() => (isDue = true));
+    await step(controller.signal).catch(() => {});
     if (pollMs && !controller.signal.aborted) {
-      timer = window.setTimeout(() => {
-        isDue = true;
-        runIfDue();
-      }, pollMs);
+      timer = window.setTimeout(() => isVisible.value && connection.value === "connected" && run(), pollMs);
     }
   }
 
-  function runIfDue() {
-    if (isDue && isVisible.value && connection.value === "connected") {
-      void run();
-    }
-  }
-
-  const subscriptions = [isVisible.subscribe(runIfDue), connection.subscribe(runIfDue)];
   void run();
   return () => {
     controller.abort();
     clearTimeout(timer);
-    subscriptions.forEach((unsubscribe) => unsubscribe());
   };
 }
 
@@ -122,6 +120,17 @@ export function useModels(): string[] {
   return useCall("collections/list_models").data?.models.map(({ name }) => name) ?? [];
 }
 
+/** Whether a collection or an alias has this name. */
+export async function hasCollection(name: string, signal?: AbortSignal): Promise<boolean> {
+  return client()
+    .collection(name)
+    .info({ signal })
+    .then(
+      () => true,
+      (error) => (hasCode(error, "not_found") ? false : Promise.reject(error)),
+    );
+}
+
 function requestKey(request: unknown): string {
   try {
     return stringifyJson(request ?? {});
@@ -133,11 +142,23 @@ function requestKey(request: unknown): string {
 
 export type Action = ReturnType<typeof useAction<[]>>;
 
-/** Tracks a call that the user starts. It is never repeated automatically, and `run` never rejects. */
-export function useAction<A extends unknown[]>(action: (...args: A) => Promise<unknown>) {
+/** The error of a change whose page the user has left. */
+export const lateError = new Store<Error | undefined>(undefined);
+
+/**
+ * Tracks a call that the user starts. It is never repeated automatically, and `run` never rejects. Unless it
+ * `isRead`, a refresh follows, also after an error, which can hide an effect.
+ */
+export function useAction<A extends unknown[]>(
+  action: (...args: A) => Promise<unknown>,
+  { isRead = false } = {},
+) {
   const [state, setState] = useState<{ isRunning: boolean; error?: Error }>({ isRunning: false });
+  const isGone = useRef(false);
+  useEffect(() => () => void (isGone.current = true), []);
   return {
     ...state,
+    isRead,
     async run(...args: A) {
       setState({ isRunning: true });
       try {
@@ -146,6 +167,12 @@ export function useAction<A extends unknown[]>(action: (...args: A) => Promise<u
       } catch (error) {
         reportFailure(error);
         setState({ isRunning: false, error: toError(error) });
+        if (isGone.current && !isRead && error instanceof FlotillaError && error.name !== "AbortError") {
+          lateError.set(error);
+        }
+      }
+      if (!isRead) {
+        refresh();
       }
     },
     reset: () => setState(({ isRunning }) => ({ isRunning })),

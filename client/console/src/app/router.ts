@@ -2,7 +2,8 @@
 
 import { useCallback, useLayoutEffect } from "preact/hooks";
 
-import { Store, useStore } from "./store";
+import { refresh } from "./refresh";
+import { Store, unlessBlocked, useStore } from "./store";
 
 type Params = Record<string, string | number | bigint | undefined>;
 
@@ -27,6 +28,19 @@ export function collectionHref(name: string, tab = "records", params?: Params): 
 
 export function partitionHref(id: number | bigint): string {
   return href(`/partitions/${id}`);
+}
+
+/** Adds the parameters of the last visit to a link to a tab of a collection. */
+export function lastHref(target: string): string {
+  return unlessBlocked(() => sessionStorage.getItem(target)) ?? target;
+}
+
+function rememberParams(): void {
+  const { path, params } = split(route.value);
+  params.delete("record");
+  if (path.startsWith("/collections/")) {
+    unlessBlocked(() => sessionStorage.setItem(href(path), href(path, Object.fromEntries(params))));
+  }
 }
 
 export function navigate(target: string): void {
@@ -65,20 +79,28 @@ export function useUnsavedGuard(isDirty: boolean): void {
   }, [isDirty]);
 }
 
-export function confirmLeave(): boolean {
-  return unsavedCount === 0 || confirm("Leave this page and discard its unsaved work?");
+export function hasUnsavedWork(): boolean {
+  return unsavedCount > 0;
 }
+
+export function confirmLeave(): boolean {
+  return !hasUnsavedWork() || confirm("Leave this page and discard its unsaved work?");
+}
+
+rememberParams();
+route.subscribe(rememberParams);
 
 addEventListener("hashchange", () => {
   if (confirmLeave()) {
     route.set(location.hash);
+    refresh();
   } else {
     history.pushState(null, "", route.value || "#/");
   }
 });
 
 addEventListener("beforeunload", (event) => {
-  if (unsavedCount > 0) {
+  if (hasUnsavedWork()) {
     event.preventDefault();
   }
 });

@@ -5,6 +5,7 @@
 
 import { type Client, connect, FlotillaError, type ResponseOf, stringifyJson } from "flotilla-db";
 
+import { refresh, signInCount } from "./refresh";
 import { setParams } from "./router";
 import { persistentStore, Store, unlessBlocked, useStore } from "./store";
 
@@ -104,6 +105,7 @@ export async function signIn(key: string): Promise<void> {
   const identity = await identify(candidate, SIGN_IN_TIMEOUT_MS);
   current = candidate;
   apiKey.set(key);
+  signInCount.set(signInCount.value + 1);
   accept(identity);
 }
 
@@ -121,7 +123,7 @@ export function signOut(): void {
   void current.close();
   current = createClient("");
   apiKey.set("");
-  // Pages store the keys of selected records there.
+  // Pages store drafts and the keys of selected records there.
   unlessBlocked(() => sessionStorage.clear());
   connection.set("rejected");
   caller.set(undefined);
@@ -144,6 +146,9 @@ export function watchSession(): void {
     }
   });
   isVisible.subscribe(probeIfVisible);
+  isVisible.subscribe(() => isVisible.value && refresh());
+  connection.subscribe(() => connection.value === "connected" && refresh());
+  addEventListener("focus", refresh);
   setInterval(probeIfVisible, PROBE_INTERVAL_MS);
   void probe();
 }
@@ -187,12 +192,13 @@ function accept(identity: Caller): void {
   // A new object would render the whole page again after each probe.
   if (stringifyJson(identity) !== stringifyJson(caller.value ?? null)) {
     caller.set(identity);
+    refresh();
   }
   probeError.set(undefined);
   isSignInOpen.set(false);
   connection.set("connected");
 }
 
-function hasCode(error: unknown, ...codes: FlotillaError["code"][]): boolean {
+export function hasCode(error: unknown, ...codes: FlotillaError["code"][]): boolean {
   return error instanceof FlotillaError && codes.includes(error.code);
 }

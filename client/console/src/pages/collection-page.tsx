@@ -4,8 +4,8 @@ import { FlotillaError, stringifyJson } from "flotilla-db";
 import { ChartScatter, Database, History, ListTree, Search, Table2, Upload } from "lucide-preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 
-import { collectionHref, href, useCall, useRight } from "../app";
-import { Button, EmptyState, formatBytes, Loaded, PageHeader, plural, Tabs } from "../ui";
+import { collectionHref, hasUnsavedWork, href, lastHref, useCall, useRight } from "../app";
+import { Button, EmptyState, formatBytes, Loaded, PageHeader, plainNames, plural, Tabs } from "../ui";
 import { HistoryTab } from "./history/history-tab";
 import { MapTab } from "./map/map-tab";
 import { SearchTab } from "./search/search-tab";
@@ -40,11 +40,10 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
   useEffect(() => setChanging(progress < 1 || isPartial || isFilling), [progress, isPartial, isFilling]);
   const canWrite = useRight("write");
   const isMissing = load.error instanceof FlotillaError && load.error.code === "not_found";
-  const mayHaveEdits = collection && tab === "records";
   return (
     <>
       <PageHeader
-        title={name}
+        title={plainNames(name)}
         crumbs={[{ label: "Collections", href: href("/collections") }]}
         badge={!isMissing && status && <StateBadge progress={progress} isPartial={isPartial} />}
         description={
@@ -60,7 +59,7 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
           )
         }
       />
-      {isMissing && !mayHaveEdits ? (
+      {isMissing && !hasUnsavedWork() ? (
         <EmptyState
           icon={Database}
           title="This collection does not exist"
@@ -71,18 +70,19 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
           <Tabs
             label="Collection"
             current={tab}
-            items={COLLECTION_TABS.map((item) => ({ ...item, href: collectionHref(name, item.id) }))}
+            items={COLLECTION_TABS.map((item) => ({
+              ...item,
+              href: lastHref(collectionHref(name, item.id)),
+            }))}
           />
           <Loaded key={name} load={load}>
             {() => (
               <>
-                {tab === "records" && <RecordsTab spec={collection!.spec!} onChange={load.reload} />}
+                {tab === "records" && <RecordsTab spec={collection!.spec!} />}
                 {tab === "search" && <SearchTab name={name} spec={collection!.spec!} />}
                 {tab === "map" && <MapTab name={name} info={{ collection, status }} />}
-                {tab === "history" && <HistoryTab name={name} onChange={load.reload} />}
-                {tab === "schema" && (
-                  <SchemaTab collection={collection!} status={status!} onChange={load.reload} />
-                )}
+                {tab === "history" && <HistoryTab name={name} />}
+                {tab === "schema" && <SchemaTab collection={collection!} status={status!} />}
               </>
             )}
           </Loaded>

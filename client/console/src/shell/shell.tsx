@@ -5,10 +5,19 @@ import "./shell.css";
 import { Bug } from "lucide-preact";
 import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 
+import { lateError } from "../app/load";
 import { usePath } from "../app/router";
 import { caller, isSignInOpen } from "../app/session";
 import { useStore } from "../app/store";
-import { Button, ConnectionNotice, describeError, EmptyCard, PageHeader, ToastRegion } from "../ui";
+import {
+  Button,
+  ChangeError,
+  ConnectionNotice,
+  describeError,
+  EmptyCard,
+  PageHeader,
+  ToastRegion,
+} from "../ui";
 import { Route } from "./route";
 import { Sidebar } from "./sidebar";
 import { SignInDialog, StartPage } from "./sign-in";
@@ -16,6 +25,7 @@ import { SignInDialog, StartPage } from "./sign-in";
 export function Shell() {
   const identity = useStore(caller);
   const isSigningIn = useStore(isSignInOpen);
+  const failure = useStore(lateError);
   const path = usePath();
   const main = useRef<HTMLElement>(null);
   const previousPath = useRef(path);
@@ -44,6 +54,7 @@ export function Shell() {
       <main ref={main} class="shell-main stack" tabIndex={-1} aria-labelledby="page-title">
         <div class="shell-connection">
           <ConnectionNotice />
+          <ChangeError error={failure} onDismiss={() => lateError.set(undefined)} />
         </div>
         {/* An edit must not be saved to another tenant's collection of the same name. */}
         <ErrorBoundary key={identity.tenant} path={path} />

@@ -56,7 +56,7 @@ export function SignInDialog() {
 
 function ProviderButtons() {
   const [providers, setProviders] = useState<Provider[]>([]);
-  const action = useAction(startLogin);
+  const action = useAction(startLogin, { isRead: true });
   const returnError = useStore(loginError);
   const error = action.error ?? returnError;
   // Without the list, the form for keys still works.
@@ -79,7 +79,7 @@ function ProviderButtons() {
 
 function KeyForm() {
   const [key, setKey] = useState("");
-  const action = useAction(signIn);
+  const action = useAction(signIn, { isRead: true });
   const input = useRef<HTMLInputElement>(null);
   useEffect(() => input.current?.focus(), []);
 

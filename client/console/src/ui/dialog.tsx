@@ -7,19 +7,26 @@ import { useId, useLayoutEffect, useRef } from "preact/hooks";
 import type { Action } from "../app/load";
 import { Button, IconButton } from "./button";
 import { classes } from "./classes";
-import { ConnectionNotice, ErrorNotice } from "./feedback";
+import { ChangeError, ConnectionNotice, ErrorNotice } from "./feedback";
 import { Form } from "./field";
 
 interface DialogProps {
   title: ComponentChildren;
   /** Requests the closing. The dialog stays open until the caller unmounts it. */
   onClose(): void;
+  /** The dialog shows its error, and stays open until a change has ended. */
+  action?: Pick<Action, "isRunning" | "isRead" | "error">;
   footer?: ComponentChildren;
   class?: string;
   children: ComponentChildren;
 }
 
-export function Dialog({ title, onClose, footer, children, ...rest }: DialogProps) {
+function isChanging(action: DialogProps["action"]): boolean {
+  return Boolean(action?.isRunning && !action.isRead);
+}
+
+export function Dialog({ title, onClose, action, footer, children, ...rest }: DialogProps) {
+  const Failure = action?.isRead ? ErrorNotice : ChangeError;
   const ref = useRef<HTMLDialogElement>(null);
   const id = useId();
   useLayoutEffect(() => {
@@ -32,7 +39,9 @@ export function Dialog({ title, onClose, footer, children, ...rest }: DialogProp
   function onCancel(event: Event) {
     if (event.target === ref.current) {
       event.preventDefault();
-      onClose();
+      if (!isChanging(action)) {
+        onClose();
+      }
     }
   }
 
@@ -49,12 +58,17 @@ export function Dialog({ title, onClose, footer, children, ...rest }: DialogProp
         <h2 id={id} class="grow truncate">
           {title}
         </h2>
-        <IconButton icon={X} label="Close" onClick={() => onClose()} />
+        <IconButton icon={X} label="Close" disabled={isChanging(action)} onClick={() => onClose()} />
       </div>
       <div class="dialog-body stack" tabIndex={0}>
         <ConnectionNotice />
         {children}
       </div>
+      {action?.error && (
+        <div class="dialog-error" tabIndex={0}>
+          <Failure error={action.error} />
+        </div>
+      )}
       {footer && <div class="dialog-footer row">{footer}</div>}
     </dialog>
   );
@@ -67,22 +81,23 @@ interface ActionDialogProps extends Omit<DialogProps, "footer"> {
   variant?: "primary" | "danger";
 }
 
-/** A form that starts an action, and shows its error. */
+/** A form that starts an action. */
 export function ActionDialog({ action, verb, variant = "primary", children, ...rest }: ActionDialogProps) {
   const formId = useId();
   const footer = (
     <>
-      <Button onClick={rest.onClose}>Cancel</Button>
+      <Button disabled={isChanging(action)} onClick={rest.onClose}>
+        Cancel
+      </Button>
       <Button type="submit" form={formId} variant={variant} busy={action.isRunning}>
         {verb}
       </Button>
     </>
   );
   return (
-    <Dialog {...rest} footer={footer}>
+    <Dialog {...rest} action={action} footer={footer}>
       <Form id={formId} class="stack" onSubmit={action.run}>
         {children}
-        <ErrorNotice error={action.error} />
       </Form>
     </Dialog>
   );

@@ -74,7 +74,15 @@ export function describeError(error: unknown): string {
   if (error instanceof FlotillaError && error.code === "unavailable" && error.cause) {
     return "The request failed, because the server did not respond.";
   }
-  return sentence(truncate(error instanceof Error ? error.message : String(error), 1_000));
+  const message = truncate(error instanceof Error ? error.message : String(error), 1_000);
+  // The user has filled in a form, and does not know the structure of its request.
+  const plain = message
+    .replace(
+      /^(?:spec|plan)\.([a-z])([a-z_]*?)(?:_ms)?\b/,
+      (_, first, rest) => first.toUpperCase() + rest.replaceAll("_", " "),
+    )
+    .replace(/^(spec: |add_fields\.|add_vectors\.)/, "");
+  return sentence(plain);
 }
 
 export function ErrorNotice({ error, onRetry }: { error: unknown; onRetry?(): void }) {
@@ -89,6 +97,31 @@ export function ErrorNotice({ error, onRetry }: { error: unknown; onRetry?(): vo
   return (
     <Notice tone="danger" actions={retry}>
       <Prose text={describeError(error)} />
+    </Notice>
+  );
+}
+
+/** The error of a change, and whether the change can have an effect nevertheless. */
+export function ChangeError({ error, onDismiss }: { error?: Error; onDismiss?(): void }) {
+  if (!(error instanceof FlotillaError)) {
+    return <ErrorNotice error={error} />;
+  }
+  const isUncertain = error.mayBeApplied && error.reason !== "FAILED_PRECONDITION";
+  const dismiss = onDismiss && (
+    <Button small onClick={onDismiss}>
+      Dismiss
+    </Button>
+  );
+  return (
+    <Notice tone="danger" title={onDismiss && "A change on the previous page has failed."} actions={dismiss}>
+      <p>
+        <Prose text={describeError(error)} />
+      </p>
+      <p>
+        {isUncertain
+          ? "It may have taken effect. Check the page before you try again."
+          : "Nothing has changed."}
+      </p>
     </Notice>
   );
 }

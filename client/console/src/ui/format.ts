@@ -69,6 +69,11 @@ export function formatCaller(name: string): string {
   return name.replace(/^key \w+ \((.+)\)$/, "$1");
 }
 
+/** Replaces the internal suffix in the names of collections that only the history keeps. */
+export function plainNames(text: string): string {
+  return text.replace(/@~\d+/g, " (kept for undo)");
+}
+
 export function plural(count: Numeric, one: string, many = `${one}s`): string {
   return `${formatCount(count)} ${Number(count) === 1 ? one : many}`;
 }
@@ -79,6 +84,6 @@ export function truncate(text: string, lengthMax: number): string {
 
 /** Adds a capital and a full stop to a message of the server. Keeps a leading field path unchanged. */
 export function sentence(text: string): string {
-  const capitalized = text.replace(/^[a-z](?=[a-z]*(?: |$))/, (letter) => letter.toUpperCase());
+  const capitalized = plainNames(text).replace(/^[a-z](?=[a-z]*(?: |$))/, (letter) => letter.toUpperCase());
   return /[^.?!…]$/.test(text) && text.includes(" ") ? `${capitalized}.` : capitalized;
 }

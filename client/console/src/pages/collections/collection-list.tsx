@@ -161,7 +161,7 @@ export function CollectionList() {
           )}
         </Loaded>
       </Card>
-      {isAdmin && <DeletedCollections onChange={list.reload} />}
+      {isAdmin && <DeletedCollections pollMs={POLL_MS} />}
       {isCreating && <CreateDialog onClose={() => setCreating(false)} />}
     </>
   );

@@ -2,7 +2,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 
 import { useAction } from "../../app";
-import { Button, Dialog, ErrorNotice, Input } from "../../ui";
+import { Button, Dialog, Input } from "../../ui";
 
 interface DeleteDialogProps {
   title: string;
@@ -27,12 +27,11 @@ export function DeleteDialog({ title, confirmation = "", onDelete, onClose, chil
     </>
   );
   return (
-    <Dialog title={title} onClose={() => action.isRunning || onClose()} footer={footer}>
+    <Dialog title={title} onClose={onClose} action={action} footer={footer}>
       <p>{children} An administrator can undo this while the collection keeps its history.</p>
       {confirmation && (
         <Input label={`Type ${confirmation} to confirm`} autofocus value={typed} onValue={setTyped} />
       )}
-      <ErrorNotice error={action.error} />
     </Dialog>
   );
 }

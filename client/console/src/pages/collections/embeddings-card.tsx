@@ -65,10 +65,9 @@ function FillProgress({ name, filling, embedded = 0, pending = 0 }: EmbeddingRow
 
 interface SchemaProps {
   spec: v1.CollectionSpec;
-  onChange(): void;
 }
 
-export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { status: v1.CollectionStatus }) {
+export function EmbeddingsCard({ spec, status }: SchemaProps & { status: v1.CollectionStatus }) {
   const models = useModels();
   const isAdmin = useRight("admin");
   const [isAdding, setAdding] = useState(false);
@@ -97,7 +96,6 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
       .collection(spec.name)
       .update({ drop_vectors: [dropped] });
     toast(`Deleted the vector ${dropped}.`);
-    onChange();
   }
 
   if (rows.length === 0 && !canAdd) {
@@ -128,15 +126,13 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
         columns={isAdmin ? [...COLUMNS, actions] : COLUMNS}
         empty="No vector is derived from text. An embedding lets you search by meaning."
       />
-      {isAdding && (
-        <AddDialog spec={spec} models={models} onChange={onChange} onClose={() => setAdding(false)} />
-      )}
+      {isAdding && <AddDialog spec={spec} models={models} onClose={() => setAdding(false)} />}
       {changed && (
         <ModelDialog
           name={changed}
           spec={spec}
           models={models}
-          onChange={onChange}
+
           onClose={() => setChanged("")}
         />
       )}
@@ -159,14 +155,13 @@ interface DialogProps extends SchemaProps {
   onClose(): void;
 }
 
-function ModelDialog({ name, spec, models, onChange, onClose }: DialogProps & { name: string }) {
+function ModelDialog({ name, spec, models, onClose }: DialogProps & { name: string }) {
   const others = models.filter((model) => model !== spec.vectors[name]?.embedding?.model);
   const [model, setModel] = useState(others[0]!);
   const change = useAction(async () => {
     await client()
       .collection(spec.name)
       .update({ add_vectors: { [name]: { embedding: { model, replaces: name } } } });
-    onChange();
     onClose();
   });
   return (
@@ -181,7 +176,7 @@ function ModelDialog({ name, spec, models, onChange, onClose }: DialogProps & { 
   );
 }
 
-function AddDialog({ spec, models, onChange, onClose }: DialogProps) {
+function AddDialog({ spec, models, onClose }: DialogProps) {
   const [name, setName] = useState("");
   const [model, setModel] = useState(models[0]!);
   const [fields, setFields] = useState(embeddedFields(spec).join(", "));
@@ -189,7 +184,6 @@ function AddDialog({ spec, models, onChange, onClose }: DialogProps) {
     await client()
       .collection(spec.name)
       .update({ add_vectors: { [name.trim()]: { embedding: toEmbedding(model, fields) } } });
-    onChange();
     onClose();
   });
   return (

@@ -6,6 +6,7 @@ import { useState } from "preact/hooks";
 
 import { client, href, navigate, partitionHref, useRight } from "../../app";
 import {
+  actionsColumn,
   Badge,
   Button,
   Card,
@@ -116,15 +117,14 @@ function indexHint(status: v1.CollectionStatus): string {
 export function SchemaTab({
   collection,
   status,
-  onChange,
 }: {
   collection: v1.Collection;
   status: v1.CollectionStatus;
-  onChange(): void;
 }) {
   const spec = collection.spec!;
   const [isDeleting, setDeleting] = useState(false);
-  const [isAddingField, setAddingField] = useState(false);
+  // The path of the field in the dialog. It is empty for a new field.
+  const [field, setField] = useState<string>();
   const isAdmin = useRight("admin");
   const missing = status.coverage?.missing ?? [];
   const vectors = Object.entries(spec.vectors).map(([name, params]) => ({
@@ -132,6 +132,14 @@ export function SchemaTab({
     name,
     status: own(status.vectors, name),
   }));
+
+  function renderChange(path: string) {
+    return (
+      <Button small variant="ghost" aria-label={`Change type of ${path}`} onClick={() => setField(path)}>
+        Change type
+      </Button>
+    );
+  }
 
   async function deleteCollection() {
     await client().deleteCollection(spec.name);
@@ -164,13 +172,13 @@ export function SchemaTab({
           columns={VECTOR_COLUMNS}
         />
       )}
-      <EmbeddingsCard spec={spec} status={status} onChange={onChange} />
+      <EmbeddingsCard spec={spec} status={status} />
       <div class="columns schema-columns">
         <TableCard
           label="Indexed fields"
           actions={
             isAdmin && (
-              <Button small icon={Plus} onClick={() => setAddingField(true)}>
+              <Button small icon={Plus} onClick={() => setField("")}>
                 Add field
               </Button>
             )
@@ -188,6 +196,7 @@ export function SchemaTab({
                 </>
               ),
             },
+            ...(isAdmin ? [actionsColumn(renderChange)] : []),
           ]}
         />
         <div class="stack">
@@ -227,8 +236,8 @@ export function SchemaTab({
           </Card>
         </div>
       </div>
-      {isAddingField && (
-        <FieldDialog collection={spec.name} onChange={onChange} onClose={() => setAddingField(false)} />
+      {field !== undefined && (
+        <FieldDialog spec={spec} existing={field} onClose={() => setField(undefined)} />
       )}
       {isDeleting && (
         <DeleteDialog

@@ -18,7 +18,7 @@ import {
   Loaded,
   TableCard,
 } from "../../ui";
-import { BranchDialog, PromoteDialog, UndoDialog } from "./history-dialogs";
+import { BranchDialog, PromoteDialog, RestoreDialog, UndoDialog } from "./history-dialogs";
 
 const EVENTS_MAX = 1_000;
 
@@ -46,7 +46,7 @@ function links(names: string[]) {
   ]);
 }
 
-export function HistoryTab({ name, onChange }: { name: string; onChange(): void }) {
+export function HistoryTab({ name }: { name: string }) {
   const load = useCall("collections/history", { name, limit: EVENTS_MAX });
   const [selection, setSelection] = useState<Selection>();
   const isAdmin = useRight("admin");
@@ -60,7 +60,6 @@ export function HistoryTab({ name, onChange }: { name: string; onChange(): void 
     moment && [button(label, "undo", moment), button("Branch", "branch", moment)];
   const props = selection && {
     ...selection,
-    onChange: () => [load.reload(), onChange()],
     onClose: () => setSelection(undefined),
   };
   return (
@@ -118,38 +117,34 @@ export function HistoryTab({ name, onChange }: { name: string; onChange(): void 
 }
 
 /** Lists the deleted collections that an undo can bring back. */
-export function DeletedCollections({ onChange }: { onChange(): void }) {
-  const load = useCall("collections/history", { limit: EVENTS_MAX });
+export function DeletedCollections({ pollMs }: { pollMs: number }) {
+  const load = useCall("collections/history", { limit: EVENTS_MAX }, { pollMs });
   const [selected, setSelected] = useState<v1.HistoryEvent>();
-  const isLast = ({ collection }: v1.HistoryEvent, index: number, all: v1.HistoryEvent[]) =>
-    all.findIndex((other) => other.collection === collection) === index;
-  const rows = load.data?.events.filter(isLast).filter(({ operation }) => operation === "delete_collection");
-  if (!rows?.length) {
-    return null;
-  }
+  const rows = load.data?.events ?? [];
   return (
     <>
-      <TableCard
-        title="Recently deleted"
-        label="Recently deleted"
-        rows={rows}
-        columns={[
-          { header: "Name", cell: ({ collection }) => collection },
-          EVENT_COLUMNS[0]!,
-          EVENT_COLUMNS[3]!,
-          actionsColumn((event: v1.HistoryEvent) => (
-            <Button small variant="ghost" onClick={() => setSelected(event)}>
-              Restore
-            </Button>
-          )),
-        ]}
-        pageSize={10}
-      />
+      {rows.length > 0 && (
+        <TableCard
+          title="Recently deleted"
+          label="Recently deleted"
+          rows={rows}
+          columns={[
+            { header: "Name", cell: ({ collection }) => collection },
+            EVENT_COLUMNS[0]!,
+            EVENT_COLUMNS[3]!,
+            actionsColumn((event: v1.HistoryEvent) => (
+              <Button small variant="ghost" onClick={() => setSelected(event)}>
+                Restore
+              </Button>
+            )),
+          ]}
+          pageSize={10}
+        />
+      )}
       {selected && (
-        <UndoDialog
+        <RestoreDialog
           name={selected.collection}
           moment={selected.undo}
-          onChange={() => [load.reload(), onChange()]}
           onClose={() => setSelected(undefined)}
         />
       )}

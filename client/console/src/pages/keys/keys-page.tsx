@@ -16,6 +16,8 @@ import {
 } from "../../ui";
 import { NewKeyDialog } from "./new-key-dialog";
 
+const POLL_MS = 5_000;
+
 const COLUMNS: Column<v1.ApiKey>[] = [
   { header: "Name", cell: ({ spec }) => (spec?.tenant ? `${spec.name} (${spec.tenant})` : spec?.name) },
   { header: "Id", wide: true, cell: ({ id }) => <span class="mono">{id}</span> },
@@ -25,7 +27,7 @@ const COLUMNS: Column<v1.ApiKey>[] = [
 ];
 
 export function KeysPage() {
-  const load = useCall("cluster/list_keys", {});
+  const load = useCall("cluster/list_keys", {}, { pollMs: POLL_MS });
   const [isCreating, setCreating] = useState(false);
   const [selected, setSelected] = useState<v1.ApiKey>();
   const action: Column<v1.ApiKey> = {
@@ -61,10 +63,8 @@ export function KeysPage() {
           />
         )}
       </Loaded>
-      {isCreating && <NewKeyDialog onChange={load.reload} onClose={() => setCreating(false)} />}
-      {selected && (
-        <RevokeDialog apiKey={selected} onChange={load.reload} onClose={() => setSelected(undefined)} />
-      )}
+      {isCreating && <NewKeyDialog onClose={() => setCreating(false)} />}
+      {selected && <RevokeDialog apiKey={selected} onClose={() => setSelected(undefined)} />}
     </>
   );
 }
@@ -87,19 +87,10 @@ function KeyState({ is_revoked, spec }: v1.ApiKey) {
   return <>{expiresMs ? `Until ${formatTime(expiresMs)}` : "Active"}</>;
 }
 
-function RevokeDialog({
-  apiKey,
-  onChange,
-  onClose,
-}: {
-  apiKey: v1.ApiKey;
-  onChange(): void;
-  onClose(): void;
-}) {
+function RevokeDialog({ apiKey, onClose }: { apiKey: v1.ApiKey; onClose(): void }) {
   const revoke = useAction(async () => {
     await client().call("cluster/revoke_key", { id: apiKey.id });
     toast("Revoked the key.");
-    onChange();
     onClose();
   });
   return (

@@ -1,7 +1,15 @@
 import { useState } from "preact/hooks";
 
-import { client, useAction, useCaller } from "../../app";
-import { ActionDialog, Button, CodeBlock, Dialog, Input } from "../../ui";
+import {
+  client,
+  hasCollection,
+  useAction,
+  useCaller,
+  useDebounced,
+  useLoad,
+  useUnsavedGuard,
+} from "../../app";
+import { ActionDialog, Button, CodeBlock, Dialog, Input, Notice, toast } from "../../ui";
 
 const DAY_MS = 86_400_000;
 const DEFAULTS = {
@@ -14,7 +22,7 @@ const DEFAULTS = {
   hiddenFields: "",
 };
 
-export function NewKeyDialog({ onChange, onClose }: { onChange(): void; onClose(): void }) {
+export function NewKeyDialog({ onClose }: { onClose(): void }) {
   const caller = useCaller();
   const [form, setForm] = useState(DEFAULTS);
   const [key, setKey] = useState("");
@@ -29,8 +37,16 @@ export function NewKeyDialog({ onChange, onClose }: { onChange(): void; onClose(
       hidden_fields: split(form.hiddenFields, ","),
     };
     setKey((await client().call("cluster/create_key", { spec })).key);
-    onChange();
+    toast(`Created the key ${spec.name}.`);
   });
+  useUnsavedGuard(create.isRunning || key !== "");
+  const scope = useDebounced(JSON.stringify([form.grants, form.tenant.trim()]), 300);
+  const unknown = useLoad((signal) => unknownNames(form.grants, form.tenant.trim(), signal), [scope]).data;
+  const warning = unknown?.[0] && (
+    <Notice tone="warning">
+      No collection matches {unknown.join(" or ")}. Check the spelling, unless you create it later.
+    </Notice>
+  );
 
   function field(name: keyof typeof DEFAULTS) {
     return { value: form[name], onValue: (value: string) => setForm((old) => ({ ...old, [name]: value })) };
@@ -41,6 +57,7 @@ export function NewKeyDialog({ onChange, onClose }: { onChange(): void; onClose(
       <Dialog title="Copy the key" onClose={onClose} footer={<Button onClick={onClose}>Done</Button>}>
         <p>The server does not store the key, so the console cannot show it again.</p>
         <CodeBlock label="New API key" text={key} />
+        {warning}
       </Dialog>
     );
   }
@@ -49,10 +66,11 @@ export function NewKeyDialog({ onChange, onClose }: { onChange(): void; onClose(
       <Input label="Name" required autofocus {...field("name")} />
       <Input
         label="Grants"
-        hint="monitor, read, backup, write or admin. Example: write:orders,logs-*; read:products"
+        hint="monitor, read, backup, write or admin. A role alone covers all collections, also future ones. To limit it: write:orders,logs-*; read:products"
         required
         {...field("grants")}
       />
+      {warning}
       <Input
         label="Validity in days"
         hint="Optional."
@@ -73,6 +91,21 @@ export function NewKeyDialog({ onChange, onClose }: { onChange(): void; onClose(
       <Input label="Hidden fields" hint="Optional. Example: cost, owner.email" {...field("hiddenFields")} />
     </ActionDialog>
   );
+}
+
+/** Returns the names and the patterns in the grants that match no collection and no alias. */
+async function unknownNames(grants: string, tenant: string, signal: AbortSignal): Promise<string[]> {
+  const wanted = split(grants, ";").flatMap((grant) => split(grant.split(":")[1] ?? "", ","));
+  const unknown = [];
+  for (const name of wanted) {
+    const full = tenant ? `${tenant}/${name}` : name;
+    const exists = name.endsWith("*")
+      ? (await client().call("collections/list", { prefix: full.slice(0, -1), limit: 1 }, { signal })).total >
+        0
+      : await hasCollection(full, signal);
+    unknown.push(...(exists ? [] : [name]));
+  }
+  return unknown;
 }
 
 function split(text: string, separator: string): string[] {

@@ -13,6 +13,7 @@ import {
   EmptyState,
   ErrorNotice,
   formatCount,
+  Notice,
   plural,
   Progress,
   Select,
@@ -71,6 +72,17 @@ function VectorMap({ name, info }: MapProps) {
         </Button>
       </div>
       {!isFilterError(error) && <ErrorNotice error={error} onRetry={job.restart} />}
+      {job.isOutdated && (
+        <Notice
+          actions={
+            <Button small onClick={job.restart}>
+              Draw again
+            </Button>
+          }
+        >
+          The collection has changed since this sample. The map omits deleted records, and lacks new ones.
+        </Notice>
+      )}
       <Warnings warnings={sample?.warnings} />
       <Card
         flush
@@ -93,7 +105,7 @@ function VectorMap({ name, info }: MapProps) {
         }
       >
         {sample?.keys.length && layout ? (
-          <MapView spec={spec} keys={sample.keys} layout={layout} />
+          <MapView id={job.id} spec={spec} keys={sample.keys} layout={layout} />
         ) : (
           <div class="map-placeholder">
             <EmptyState

@@ -2,9 +2,9 @@
 
 import type { v1 } from "flotilla-db";
 import { Table2 } from "lucide-preact";
-import { useMemo, useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 
-import { useCall, useDebounced, useParam } from "../../app";
+import { useCall, useDebounced, useDraft, useParam } from "../../app";
 import { Button, ErrorNotice, formatCount, Loading, plural, Select, Swatch, truncate } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
 import { showSelection } from "../collections/records/selection";
@@ -36,19 +36,40 @@ function useColorFields(spec: v1.CollectionSpec, keys: v1.Key[]): { fields: stri
   }, [spec, data]);
 }
 
-export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys: v1.Key[]; layout: Layout }) {
+interface MapViewProps {
+  /** Identifies the options of the sample. */
+  id: string;
+  spec: v1.CollectionSpec;
+  keys: v1.Key[];
+  layout: Layout;
+}
+
+export function MapView({ id, spec, keys, layout }: MapViewProps) {
   const { fields, best } = useColorFields(spec, keys);
   const [choice, setChoice] = useParam("color", best ?? NO_FIELD);
   const field = choice === NO_FIELD ? "" : choice;
   const values = useValues(spec, keys, field);
-  const groups = useMemo<Group[]>(
-    () =>
-      values.data
-        ? groupPoints(values.data, spec.fields[field])
-        : [{ label: "All records", color: "var(--category-0)", points: [...keys.keys()] }],
-    [keys, values.data],
-  );
-  const [selected, setSelected] = useState(new Set<number>());
+  const groups = useMemo<Group[]>(() => {
+    const { data } = values;
+    const all =
+      data && field
+        ? groupPoints(
+            keys.map((key) => data.get(key)),
+            spec.fields[field],
+          )
+        : [{ label: "All records", color: "var(--category-0)", points: [...keys.keys()] }];
+    const exists = (point: number) => data?.has(keys[point]!) ?? true;
+    return all
+      .map((group) => ({ ...group, points: group.points.filter(exists) }))
+      .filter(({ points }) => points.length > 0);
+  }, [keys, values.data]);
+  const [selectedKeys, setSelectedKeys] = useDraft<v1.Key[]>("selection", [], id);
+  const selected = useMemo(() => {
+    const chosen = new Set(selectedKeys);
+    return new Set(groups.flatMap(({ points }) => points.filter((point) => chosen.has(keys[point]!))));
+  }, [groups, selectedKeys]);
+  const keysOf = (points: Set<number>) => [...points].map((point) => keys[point]!);
+  const setSelected = (points: Set<number>) => setSelectedKeys(keysOf(points));
   const [record, setRecord] = useParam("record");
   const options = [{ value: NO_FIELD, label: "No field" }, ...new Set([...fields, field].filter(Boolean))];
   return (
@@ -62,9 +83,10 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
         describe={(point) => (
           <>
             <strong class="mono">{truncate(String(keys[point]), 80)}</strong>
-            {values.data && (
+            {values.data && field && (
               <p>
-                <span class="muted">{field}</span> {formatValue(values.data[point], spec.fields[field])}
+                <span class="muted">{field}</span>{" "}
+                {formatValue(values.data.get(keys[point]!), spec.fields[field])}
               </p>
             )}
             <Texts spec={spec} recordKey={keys[point]!} />
@@ -74,7 +96,7 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
       <div class="map-panel stack">
         <Select label="Color by" value={choice} onValue={setChoice} options={options} />
         <ErrorNotice error={values.error} onRetry={values.reload} />
-        {values.isLoading ? (
+        {values.isLoading && !values.data ? (
           <Loading />
         ) : (
           <Legend groups={groups} selected={selected} onSelect={setSelected} />
@@ -89,12 +111,7 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
               variant="primary"
               icon={Table2}
               disabled={selected.size === 0}
-              onClick={() =>
-                showSelection(
-                  spec.name,
-                  [...selected].map((point) => keys[point]!),
-                )
-              }
+              onClick={() => showSelection(spec.name, keysOf(selected))}
             >
               Show records
             </Button>
@@ -104,9 +121,7 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
           </div>
         </div>
       </div>
-      {record && (
-        <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} onChange={values.reload} />
-      )}
+      {record && <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} />}
     </div>
   );
 }

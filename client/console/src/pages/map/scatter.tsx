@@ -49,10 +49,12 @@ export function Scatter({ layout, groups, selected, onSelect, onOpen, describe }
   // With the keyboard, a circle in the center replaces the pointer.
   const [cursor, setCursor] = useState<Position | "keyboard">();
   const [drag, setDrag] = useState<Position[]>();
-  const positions = useMemo(
-    () => placePoints(layout, view, { width, height }),
-    [layout, view, width, height],
-  );
+  const positions = useMemo(() => {
+    const existing = new Set(groups.flatMap(({ points }) => points));
+    return new Map(
+      [...placePoints(layout, view, { width, height })].filter(([point]) => existing.has(point)),
+    );
+  }, [layout, groups, view, width, height]);
   const hovered =
     cursor === "keyboard"
       ? nearestPoint(positions, center, BRUSH_RADIUS_PX)

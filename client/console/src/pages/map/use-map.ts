@@ -14,6 +14,8 @@ interface MapState {
   readShare?: number;
   sample?: Sample;
   layout?: Layout;
+  /** The size of the collection at the time of the sample. */
+  records?: v1.Int64;
   isStopped?: boolean;
 }
 
@@ -54,7 +56,9 @@ export function useMap(name: string, info: v1.GetCollectionResponse, options: Sa
   async function build(signal: AbortSignal) {
     const update = (next: MapState) =>
       setLatest((previous) =>
-        signal.aborted || (previous.run === run && previous.isStopped) ? previous : { ...next, run },
+        signal.aborted || (previous.run === run && previous.isStopped)
+          ? previous
+          : { ...next, run, records: info.status?.records },
       );
     const db = client();
     const cacheId = `${id} ${info.status?.records}`;
@@ -70,9 +74,11 @@ export function useMap(name: string, info: v1.GetCollectionResponse, options: Sa
     lastMap.set(db, { id: cacheId, state: { sample, layout } });
   }
 
-  const { error, isLoading } = useLoad(build, [run], { enabled: !state.isStopped });
+  const { error, isLoading } = useLoad(build, [run], { enabled: !state.isStopped, isFixed: true });
   return {
     ...state,
+    id,
+    isOutdated: state.sample && state.records !== info.status?.records,
     error,
     isRunning: isLoading,
     stop: () => setLatest({ ...state, run, isStopped: true }),
@@ -80,12 +86,12 @@ export function useMap(name: string, info: v1.GetCollectionResponse, options: Sa
   };
 }
 
-/** Loads the value of a field for each key. */
+/** Loads the value of a field, if any, for each record that still exists. */
 export function useValues(spec: v1.CollectionSpec, keys: v1.Key[], field: string) {
-  async function load(signal: AbortSignal): Promise<PointValue[]> {
+  async function load(signal: AbortSignal): Promise<Map<v1.Key, PointValue>> {
     const values = new Map<v1.Key, PointValue>();
     const source = { db: client(), collection: spec.name, signal };
-    const isComplete = await readRecords(source, { keys, fields: [field] }, (records) => {
+    const isComplete = await readRecords(source, { keys, fields: field ? [field] : [] }, (records) => {
       for (const { key, payload } of records) {
         values.set(key, pointValue(valueAt(payload, field), spec.fields[field]));
       }
@@ -93,7 +99,7 @@ export function useValues(spec: v1.CollectionSpec, keys: v1.Key[], field: string
     if (!isComplete) {
       throw new Error(`The values of ${field} exceed ${TRANSFER_BYTES_MAX / 1e6} MB. Choose another field.`);
     }
-    return keys.map((key) => values.get(key));
+    return values;
   }
-  return useLoad(load, [keys, field], { enabled: field !== "" });
+  return useLoad(load, [keys, field]);
 }

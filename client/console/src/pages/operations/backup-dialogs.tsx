@@ -131,22 +131,44 @@ export function BackupDialog({ onClose }: { onClose(): void }) {
   );
 }
 
-export function RestoreDialog({ backup, onClose }: { backup: v1.StoredBackup; onClose(): void }) {
-  const [text, setText] = useState(backup.collection_count === 1 ? backup.collections.join() : "");
-  const [name, setName] = useState("");
+export function RestoreDialog(props: { backup: v1.StoredBackup; onClose(): void }) {
+  const list = useLoad(() => client().collections(), [], { isFixed: true });
+  // Without the list, the plan names the collections that exist.
+  return !list.isLoading && <RestoreForm {...props} taken={list.data?.map(({ spec }) => spec!.name) ?? []} />;
+}
+
+/** Starts with a choice that can be restored: the missing collections, or else a copy of the first one. */
+function RestoreForm({
+  backup,
+  taken,
+  onClose,
+}: {
+  backup: v1.StoredBackup;
+  taken: string[];
+  onClose(): void;
+}) {
+  const missing = backup.collections.filter((name) => !taken.includes(name));
+  const isAll = missing.length === backup.collections.length && missing.length !== 1;
+  const [text, setText] = useState(isAll ? "" : missing.join(", ") || backup.collections[0]!);
+  const [typedName, setName] = useState<string>();
   const collections = splitNames(text);
   const isSingle = collections.length === 1;
+  const name = typedName ?? (taken.includes(collections[0]!) ? `${collections[0]}-restored` : "");
   const request = { backup: backup.id, collections, name: isSingle ? name.trim() : "" };
   return (
     <JobDialog verb="Restore" method="backups/restore" request={request} onClose={onClose}>
       <p class="muted">
         Creates collections from the backup of {formatTime(backup.time_ms)}. A restore never changes an
-        existing collection.
+        existing collection: restore those one at a time, under a new name.
       </p>
       <CollectionsField value={text} onValue={setText} suggestions={backup.collections} />
       <Input
         label="New name"
-        hint="Restores a single collection beside its original."
+        hint={
+          isSingle
+            ? "Restores the collection beside its original."
+            : "Enter a single collection above to give it a new name."
+        }
         placeholder="Original name"
         disabled={!isSingle}
         value={isSingle ? name : ""}

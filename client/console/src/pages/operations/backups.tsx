@@ -33,6 +33,8 @@ import { BackupDialog, RestoreDialog } from "./backup-dialogs";
 import { listNodes } from "./move-dialogs";
 
 const PAGE_SIZE = 10;
+/** Each listing reads the object store. */
+const LIST_POLL_MS = 10_000;
 
 export function Backups() {
   if (useClusterRight("backup")) {
@@ -52,20 +54,20 @@ function Repository() {
   // The last id of each previous page.
   const [cursors, setCursors] = useState<string[]>([]);
   const [isRunning, setRunning] = useState(false);
-  const list = useCall("backups/list", { limit: PAGE_SIZE, before: cursors.at(-1) }, { keepData: true });
+  const list = useCall(
+    "backups/list",
+    { limit: PAGE_SIZE, before: cursors.at(-1) },
+    { keepData: true, pollMs: LIST_POLL_MS },
+  );
   const repository = list.data?.repository;
   const jobs = useCall("backups/jobs", {}, { pollMs: isRunning ? 1_000 : 5_000 });
   useEffect(() => setRunning(jobs.data?.jobs.some(({ state }) => state === "running") ?? false), [jobs.data]);
-  // Each listing reads the object store, so only a new backup repeats it.
   const newest = jobs.data?.jobs.find(
     ({ kind, state }) => kind === "backup" && state === "succeeded",
   )?.backup;
   useEffect(() => void (newest && list.reload()), [newest]);
 
-  function close() {
-    setDialog(null);
-    jobs.reload();
-  }
+  const close = () => setDialog(null);
 
   function renderRestore(backup: v1.StoredBackup) {
     return (
@@ -166,7 +168,9 @@ const BACKUP_COLUMNS: Column<v1.StoredBackup>[] = [
         {error ? <Badge tone="danger">Damaged</Badge> : formatTime(time_ms)}
         {error && <p class="ring-note">{sentence(error)}</p>}
         {omitted_count > 0 && (
-          <p class="ring-note">Lacks {plural(omitted_count, "unavailable collection")}.</p>
+          <p class="ring-note">
+            <Badge tone="warning">Incomplete</Badge> Lacks {plural(omitted_count, "unavailable collection")}.
+          </p>
         )}
       </>
     ),
@@ -195,7 +199,11 @@ function JobState({ state, kind, done_bytes, total_bytes, error, warnings }: v1.
   }
   return (
     <>
-      <Badge tone={state === "failed" ? "danger" : "success"}>{sentence(state)}</Badge>
+      {state === "succeeded" && warnings.length > 0 ? (
+        <Badge tone="warning">{kind === "backup" ? "Incomplete" : "Ended with warnings"}</Badge>
+      ) : (
+        <Badge tone={state === "failed" ? "danger" : "success"}>{sentence(state)}</Badge>
+      )}
       {[error, ...warnings].map((text) => text && <p class="ring-note">{sentence(text)}</p>)}
     </>
   );

@@ -3,7 +3,7 @@
 import { stringifyJson, type v1 } from "flotilla-db";
 import { useState } from "preact/hooks";
 
-import { client, useCall, useDebounced } from "../../app";
+import { client, useCall, useCaller, useDebounced } from "../../app";
 import {
   Card,
   CodeBlock,
@@ -23,6 +23,7 @@ import { PLANNED_MOVE_COLUMNS } from "../ring/moves";
 import { type OperationProps, PlanDialog, PlanWarnings } from "./plan-dialog";
 
 const NODES_MAX = 1_000;
+const SEEDS_MAX = 3;
 
 /** Omits the sizes, which change with each write. */
 function describeEffect({ moves, scale, is_impossible }: v1.PlanResponse): string {
@@ -187,22 +188,42 @@ export function ScaleDialog({ nodes, onClose }: { nodes: v1.Node[]; onClose(): v
 
 function GrowthSteps({ nodes, count }: { nodes: v1.Node[]; count: number }) {
   const ordinal = Math.max(nodes.length, ...nodes.map((node) => (node.ordinal ?? 0) + 1));
-  const seed = nodes.find((node) => node.peer_address)?.peer_address;
+  const summary = useCall("cluster/summary").data;
+  const hasSecrets = useCaller().has_authentication;
+  if (!summary) {
+    return null;
+  }
+  const members = summary.nodes.filter(({ node, status }) => status?.responds && node?.state !== "draining");
+  const seeds = members.flatMap(({ node }) => node!.peer_address || []).slice(0, SEEDS_MAX);
+  const isLocal = seeds.every((seed) => /^(127\.|localhost:|\[::1\])/.test(seed));
+  const hasConfig = hasSecrets || !isLocal;
+  const command = [
+    `flotilla node --data ./node-${ordinal} --shard-id ${ordinal}`,
+    hasConfig && "--config node.yaml",
+    isLocal ? "--port 0 --peer-port 0" : "--bind 0.0.0.0 --advertise HOST",
+    ...(seeds.length > 0 ? seeds : ["127.0.0.1:15003"]).map((seed) => `--seed ${seed}`),
+  ];
   return (
     <>
       <Notice title={`Start ${plural(count, "more node")}, then rebalance.`}>
         The cluster cannot start processes. On Kubernetes, raise the number of shard nodes in the chart.
-        {!seed && (
+        {seeds.length === 0 && (
           <>
             {" "}
             First restart this server with <code>flotilla node</code>, so that others can join it.
           </>
         )}
+        <p>
+          Each node needs the settings of the others
+          {hasConfig && (
+            <>
+              , here in <code>node.yaml</code>
+            </>
+          )}
+          , with their cluster key (<code>security.cluster_key_file</code>) or certificates, if they have any.
+        </p>
       </Notice>
-      <CodeBlock
-        label="Command for the next node"
-        text={`flotilla node --data ./data --shard-id ${ordinal} --seed ${seed ?? "HOST:15003"}`}
-      />
+      <CodeBlock label="Command for the next node" text={command.filter(Boolean).join(" ")} />
     </>
   );
 }

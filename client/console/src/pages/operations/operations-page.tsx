@@ -11,8 +11,8 @@ import {
   ActionDialog,
   actionsColumn,
   Button,
+  ChangeError,
   type Column,
-  ErrorNotice,
   formatBytes,
   formatCount,
   Loaded,
@@ -44,8 +44,8 @@ export function OperationsPage() {
         {(data) => (
           <>
             {data.nodes.some(({ node }) => node?.state === "draining") && <ScaleProgress isAdmin={isAdmin} />}
-            <Nodes summary={data} isAdmin={isAdmin} onChange={summary.reload} />
-            <Moves summary={data} isAdmin={isAdmin} onChange={summary.reload} />
+            <Nodes summary={data} isAdmin={isAdmin} />
+            <Moves summary={data} isAdmin={isAdmin} />
           </>
         )}
       </Loaded>
@@ -57,7 +57,7 @@ export function OperationsPage() {
 
 function ScaleProgress({ isAdmin }: { isAdmin: boolean }) {
   const status = useCall("cluster/status", {}, { pollMs: POLL_MS });
-  const cancel = useAction(() => client().call("cluster/scale", {}).then(status.reload));
+  const cancel = useAction(() => client().call("cluster/scale", {}));
   if (!status.data?.target) {
     return null;
   }
@@ -80,7 +80,7 @@ function ScaleProgress({ isAdmin }: { isAdmin: boolean }) {
           ? `You can stop ${nodes} now.`
           : `Keep ${nodes} running: ${plural(remaining, "replica")} left to move.`}
       </Notice>
-      <ErrorNotice error={cancel.error} />
+      <ChangeError error={cancel.error} />
     </>
   );
 }
@@ -88,7 +88,6 @@ function ScaleProgress({ isAdmin }: { isAdmin: boolean }) {
 interface SectionProps {
   summary: v1.SummaryResponse;
   isAdmin: boolean;
-  onChange(): void;
 }
 
 const NODE_COLUMNS: Column<v1.NodeSummary>[] = [
@@ -106,25 +105,23 @@ const NODE_COLUMNS: Column<v1.NodeSummary>[] = [
   },
 ];
 
-function Nodes({ summary, isAdmin, onChange }: SectionProps) {
+function Nodes({ summary, isAdmin }: SectionProps) {
   const [dialog, setDialog] = useState<ComponentChildren>(null);
   const nodes = summary.nodes.map(({ node }) => node!);
 
-  function close() {
-    setDialog(null);
-    onChange();
-  }
+  const close = () => setDialog(null);
 
   function renderAction({ node, replicas }: v1.NodeSummary) {
     const { id, role, state } = node!;
     const isRemovable = role === "replica" || (state === "draining" && !replicas);
-    const label = isRemovable ? "Remove" : "Drain";
+    const verb = isRemovable ? "Remove" : "Drain";
+    const label = !isRemovable && state === "draining" ? "Continue to drain" : verb;
     return (
       <Button
         small
         disabled={!isAdmin || nodes.length === 1}
         aria-label={`${label} node ${id}`}
-        onClick={() => setDialog(<NodeDialog verb={label} node={id} onClose={close} />)}
+        onClick={() => setDialog(<NodeDialog verb={verb} node={id} onClose={close} />)}
       >
         {label}
       </Button>
@@ -163,19 +160,13 @@ function Nodes({ summary, isAdmin, onChange }: SectionProps) {
   );
 }
 
-function Moves({ summary, isAdmin, onChange }: SectionProps) {
+function Moves({ summary, isAdmin }: SectionProps) {
   const [moveToAbort, setMoveToAbort] = useState<v1.Int64 | undefined>(undefined);
   const isPaused = summary.moves_paused;
   const toggle = useAction(async () => {
     await client().call("cluster/control", { control: isPaused ? "resume" : "pause" });
     toast(isPaused ? "The moves continue." : "The moves are paused.");
-    onChange();
   });
-
-  function close() {
-    setMoveToAbort(undefined);
-    onChange();
-  }
 
   function renderAbort(move: v1.Move) {
     return (
@@ -207,9 +198,11 @@ function Moves({ summary, isAdmin, onChange }: SectionProps) {
   return (
     <>
       <MovesCard summary={summary} pageSize={8} actions={actions} columns={[actionsColumn(renderAbort)]}>
-        <ErrorNotice error={toggle.error} />
+        <ChangeError error={toggle.error} />
       </MovesCard>
-      {moveToAbort !== undefined && <AbortDialog move={moveToAbort} onClose={close} />}
+      {moveToAbort !== undefined && (
+        <AbortDialog move={moveToAbort} onClose={() => setMoveToAbort(undefined)} />
+      )}
     </>
   );
 }
@@ -225,7 +218,10 @@ function AbortDialog({ move, onClose }: { move: v1.Int64; onClose(): void }) {
       variant="danger"
       action={abort}
     >
-      <p>The data stays at its source. The cluster plans a move again if scaling or healing requires it.</p>
+      <p>
+        The data stays at its source. The cluster plans a move again if scaling or healing requires it. A
+        drain stops until you continue it: its node does not become active again.
+      </p>
     </ActionDialog>
   );
 }

@@ -2,7 +2,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
 
 import { type Load, useAction } from "../../app";
-import { Button, Dialog, ErrorNotice, formatCount, Loaded, Notice, sentence } from "../../ui";
+import { Button, Dialog, formatCount, Loaded, Notice, sentence } from "../../ui";
 
 const WARNINGS_MAX = 5;
 
@@ -27,21 +27,15 @@ interface PlanDialogProps<P> extends OperationProps {
 /** Shows the plan of an operation. The operation can start only while its plan is visible. */
 export function PlanDialog<P>(props: PlanDialogProps<P>) {
   const { plan, onClose } = props;
-  const start = useAction(async (shown: P) => {
-    try {
-      await props.start(shown);
-    } catch (error) {
-      plan.reload();
-      throw error;
-    }
-    onClose();
-  });
+  const start = useAction((shown: P) => props.start(shown).then(onClose));
   // The error refers to other inputs.
   useEffect(start.reset, [plan.data === undefined]);
   const isReady = plan.data !== undefined && !plan.error && props.canStart(plan.data);
   const footer = (
     <>
-      <Button onClick={onClose}>{start.isRunning ? "Close" : "Cancel"}</Button>
+      <Button disabled={start.isRunning} onClick={onClose}>
+        Cancel
+      </Button>
       <Button
         variant={props.isIrreversible ? "danger" : "primary"}
         disabled={!isReady}
@@ -53,9 +47,14 @@ export function PlanDialog<P>(props: PlanDialogProps<P>) {
     </>
   );
   return (
-    <Dialog title={props.title ?? props.verb} class="operations-dialog" onClose={onClose} footer={footer}>
+    <Dialog
+      title={props.title ?? props.verb}
+      class="operations-dialog"
+      onClose={onClose}
+      action={start}
+      footer={footer}
+    >
       {props.children}
-      <ErrorNotice error={!plan.error && start.error} />
       <section class="stack" aria-label="Plan">
         <Loaded load={plan}>{props.renderPlan}</Loaded>
       </section>

@@ -1,7 +1,7 @@
 import type { v1 } from "flotilla-db";
 import { useState } from "preact/hooks";
 
-import { collectionHref, partitionHref } from "../../app";
+import { collectionHref, href, partitionHref } from "../../app";
 import { Button, Notice, plural, Prose, sentence } from "../../ui";
 
 const COLLAPSED_COUNT = 4;
@@ -31,7 +31,14 @@ export function Attention({ notices }: { notices: v1.Notice[] }) {
   );
 }
 
-function linkToSubject({ partition, collection }: v1.Notice) {
+function linkToSubject({ code, partition, collection }: v1.Notice) {
+  if (/^(node_drain|moves_paused)/.test(code)) {
+    return (
+      <Button small href={href("/operations")}>
+        Open operations
+      </Button>
+    );
+  }
   if (partition) {
     return (
       <Button small href={partitionHref(partition)}>

@@ -5,11 +5,12 @@ import type { v1 } from "flotilla-db";
 import { client, useAction, useCall, useRight } from "../../app";
 import {
   Button,
+  ChangeError,
   type Column,
-  ErrorNotice,
   formatBytes,
   formatCount,
   formatDuration,
+  plainNames,
   TableCard,
   toast,
 } from "../../ui";
@@ -20,7 +21,7 @@ const COLUMNS: Column<v1.RunningRequest>[] = [
   { header: "Id", wide: true, cell: ({ id }) => <span class="mono">{id}</span> },
   { header: "Caller", cell: ({ caller, tenant }) => (tenant ? `${caller} (${tenant})` : caller || "–") },
   { header: "Operation", cell: ({ operation }) => operation },
-  { header: "Collection", cell: ({ collection }) => collection || "–" },
+  { header: "Collection", cell: ({ collection }) => plainNames(collection) || "–" },
   { header: "Stage", wide: true, cell: ({ stage }) => stage },
   { header: "Age", numeric: true, cell: ({ age_ms }) => formatDuration(age_ms) },
   { header: "CPU", numeric: true, cell: ({ cost }) => formatDuration(Number(cost?.cpu_micros ?? 0) / 1000) },
@@ -35,7 +36,6 @@ export function RunningRequests() {
   const cancel = useAction(async (id: string) => {
     const { was_running } = await client().call("cluster/cancel_request", { id });
     toast(was_running ? "Cancelled the request." : "The request has already ended.");
-    load.reload();
   });
   const action: Column<v1.RunningRequest> = {
     header: "Action",
@@ -51,7 +51,7 @@ export function RunningRequests() {
   }
   return (
     <>
-      {cancel.error && <ErrorNotice error={cancel.error} />}
+      <ChangeError error={cancel.error} />
       <TableCard
         label="Running now"
         description="The requests on all routers, oldest first"

@@ -9,6 +9,7 @@ import {
   formatCompact,
   formatDuration,
   formatTime,
+  plainNames,
   TableCard,
   TimeChart,
 } from "../../ui";
@@ -67,7 +68,7 @@ export function Traffic({ samples }: { samples: v1.TrafficSample[] }) {
 const SLOW_QUERY_COLUMNS: Column<v1.SlowQuery>[] = [
   {
     header: "Collection",
-    cell: ({ collection }) => collection && <a href={collectionHref(collection)}>{collection}</a>,
+    cell: ({ collection }) => collection && <a href={collectionHref(collection)}>{plainNames(collection)}</a>,
   },
   {
     header: "Operation",

@@ -6,12 +6,15 @@ import { parseExactJson } from "flotilla-db";
 import { Send } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { sendHttp, useAction, useCall, useLoad, useParam, useUnsavedGuard } from "../../app";
+import { sendHttp, useAction, useCall, useDraft, useLoad, useParam } from "../../app";
+import { signInCount } from "../../app/refresh";
+import { useStore } from "../../app/store";
 import {
   Badge,
   binder,
   Button,
   Card,
+  ChangeError,
   CodeBlock,
   EmptyState,
   ErrorNotice,
@@ -79,14 +82,15 @@ function indent(line: string): string {
 }
 
 export function RequestsPage() {
-  const operations = useLoad(loadOperations, []);
+  const operations = useLoad(loadOperations, [], { isFixed: true });
   const specs =
     useCall("collections/list", { limit: COLLECTIONS_MAX }).data?.collections.map(({ spec }) => spec!) ?? [];
   const [collection, setCollection] = useParam("collection");
   const spec = specs.find(({ name }) => name === collection) ?? specs[0];
-  const choices = examples(spec);
-  const [draft, setDraft] = useState(Object.values(choices)[0]!);
-  const [sentBody, setSentBody] = useState("");
+  const presets = examples(spec);
+  const [earlier, setEarlier] = useDraft<typeof presets>("earlier", {});
+  const choices = { ...presets, ...earlier };
+  const [draft, setDraft] = useDraft("request", Object.values(presets)[0]!);
   const [reply, setReply] = useState<Reply>();
   const controller = useRef<AbortController>(null);
   const bind = binder(draft, setDraft);
@@ -98,7 +102,7 @@ export function RequestsPage() {
   // Some methods also accept tables.
   const contentTypes = Object.keys(operation?.requestBody?.content ?? {});
   const contentType = contentTypes.find((type) => type.endsWith("json")) ?? "application/json";
-  useUnsavedGuard(!title && draft.body !== sentBody);
+  useEffect(() => setReply(undefined), [useStore(signInCount)]);
   useEffect(() => () => controller.current?.abort(), []);
 
   const send = useAction(async () => {
@@ -106,16 +110,23 @@ export function RequestsPage() {
     const { signal } = controller.current;
     const startMs = performance.now();
     setReply(undefined);
-    setSentBody(draft.body);
     const response = await sendHttp(`/v1/${method}`, { body: draft.body, contentType, signal });
     for await (const received of readReply(response, startMs)) {
       setReply(received);
     }
   });
 
+  /** The replaced request becomes a further choice. */
+  function choose(chosen: string) {
+    if (!title) {
+      setEarlier({ ...earlier, [`Your request ${Object.keys(earlier).length + 1}: ${method}`]: draft });
+    }
+    setDraft(choices[chosen]!);
+  }
+
   function chooseCollection(name: string) {
     setCollection(name);
-    if (title) {
+    if (title && title in presets) {
       const next = examples(specs.find((other) => other.name === name));
       setDraft(next[title] ?? Object.values(next)[0]!);
     }
@@ -140,7 +151,7 @@ export function RequestsPage() {
                 label="Example"
                 options={[...(title ? [] : [{ value: "", label: "Your request" }]), ...Object.keys(choices)]}
                 value={title ?? ""}
-                onValue={(chosen) => setDraft(choices[chosen]!)}
+                onValue={choose}
               />
               {spec && (
                 <Select
@@ -192,7 +203,7 @@ function ReplyCard({ reply, error }: { reply?: Reply; error?: Error }) {
         {error?.name === "AbortError" ? (
           <Notice>You stopped the request. A change can still apply.</Notice>
         ) : (
-          <ErrorNotice error={error} />
+          <ChangeError error={error} />
         )}
         {reply?.isTruncated && (
           <Notice tone="warning">

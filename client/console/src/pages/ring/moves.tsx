@@ -12,6 +12,7 @@ import {
   formatBytes,
   formatCount,
   formatPercent,
+  plainNames,
   plural,
   Progress,
   sentence,
@@ -78,7 +79,7 @@ export const PLANNED_MOVE_COLUMNS: Column<v1.Move>[] = [
     header: "Partition",
     cell: ({ collection, partition }) =>
       collection ? (
-        <a href={partitionHref(partition)}>{`${truncate(collection, 40)} / ${partition}`}</a>
+        <a href={partitionHref(partition)}>{`${truncate(plainNames(collection), 40)} / ${partition}`}</a>
       ) : (
         <span class="muted">{`${partition} (deleted)`}</span>
       ),

@@ -22,11 +22,14 @@ export function nodeAddress({ address }: v1.Node): string {
 }
 
 export function NodeState({ node, status, replicas }: v1.NodeSummary) {
+  if (node?.state === "draining" && !replicas) {
+    return <Status tone="neutral">{status?.responds ? "Drained" : "Drained and stopped"}</Status>;
+  }
   if (!status?.responds) {
     return <Status tone="danger">Down</Status>;
   }
   if (node?.state === "draining") {
-    return <Status tone="warning">{replicas > 0 ? "Draining" : "Drained"}</Status>;
+    return <Status tone="warning">Draining</Status>;
   }
   return <Status tone="success">{node?.role === "replica" ? "Read replica" : "Active"}</Status>;
 }

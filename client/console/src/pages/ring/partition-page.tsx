@@ -14,6 +14,7 @@ import {
   Loaded,
   Notice,
   PageHeader,
+  plainNames,
   plural,
   Select,
   sentence,
@@ -45,7 +46,8 @@ export function PartitionPage({ id }: { id: number }) {
         description={
           collection && (
             <>
-              Part of the collection <a href={collectionHref(collection)}>{truncate(collection, 60)}</a>
+              Part of the collection{" "}
+              <a href={collectionHref(collection)}>{truncate(plainNames(collection), 60)}</a>
             </>
           )
         }

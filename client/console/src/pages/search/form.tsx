@@ -91,15 +91,18 @@ export function QueryFields(props: QueryFieldsProps) {
   const { spec, applied, draft, error, edit, submit } = props;
   const { text } = controlsOf(props);
   const vector = spec.vectors[props.using] ? props.using : vectorNames(spec)[0];
-  const pickExample = useAction(async () => {
-    const { hits } = await client()
-      .collection(spec.name)
-      .search({ sample_seed: Date.now(), filter: { has_vector: { name: vector } }, limit: 1, fields: [] });
-    if (!hits[0]) {
-      throw new Error(`No record has the vector "${vector}".`);
-    }
-    submit({ like: keyText(hits[0].record.key) });
-  });
+  const pickExample = useAction(
+    async () => {
+      const { hits } = await client()
+        .collection(spec.name)
+        .search({ sample_seed: Date.now(), filter: { has_vector: { name: vector } }, limit: 1, fields: [] });
+      if (!hits[0]) {
+        throw new Error(`No record has the vector "${vector}".`);
+      }
+      submit({ like: keyText(hits[0].record.key) });
+    },
+    { isRead: true },
+  );
   return (
     <Form class="search-form" role="search" onSubmit={() => submit({})}>
       <div class="search-inputs">

@@ -10,11 +10,17 @@ export function splitPassage(passage: string): string[] {
   return passage.split(/\ufdd0([^\ufdd0\ufdd1]*)\ufdd1/);
 }
 
-/** The rank of each hit by its key, from 1. */
+/** Returns the key of a record, or of the document of which it is a part. */
+export function documentKey(key: v1.Key, delimiter?: string): v1.Key {
+  const end = delimiter && typeof key === "string" ? key.lastIndexOf(delimiter) : -1;
+  return end < 0 ? key : String(key).slice(0, end);
+}
+
+/** The rank of each hit by its `documentKey`, from 1. */
 export type Ranks = Map<v1.Key, number>;
 
-export function ranksOf(hits: { record: { key: v1.Key } }[]): Ranks {
-  return new Map(hits.map((hit, index) => [hit.record.key, index + 1]));
+export function ranksOf(hits: { record: { key: v1.Key } }[], delimiter?: string): Ranks {
+  return new Map(hits.map((hit, index) => [documentKey(hit.record.key, delimiter), index + 1]));
 }
 
 export function compareRanks(a: Ranks, b: Ranks): { total: number; shared: number; moved: number } {

@@ -21,7 +21,7 @@ import { isFilterError } from "../collections/filter/text";
 import { Excerpt } from "./excerpt";
 import { Bar, Explain, formatMicros } from "./explain";
 import { InputError } from "./request";
-import { type Ranks, scoreShares } from "./response";
+import { documentKey, type Ranks, scoreShares } from "./response";
 import { type SnippetLanguage, SNIPPETS } from "./snippets";
 
 export interface Outcome {
@@ -98,6 +98,7 @@ function NoResult({ error, isLoading, reload }: Load<unknown>) {
 
 function Hits({ hits, spec, other, onOpen }: HitContext & { hits: Hit<Payload>[] }) {
   const shares = scoreShares(hits.map((hit) => hit.score));
+  const nameOf = (key: v1.Key) => documentKey(key, spec.annotations.part_delimiter);
   // Large payloads must not slow down typing in the form.
   const excerpts = useMemo(() => hits.map((hit) => <Excerpt hit={hit} spec={spec} />), [hits, spec]);
   if (hits.length === 0) {
@@ -114,9 +115,11 @@ function Hits({ hits, spec, other, onOpen }: HitContext & { hits: Hit<Payload>[]
           <div class="search-hit-header">
             <span class="search-rank">{index + 1}</span>
             <button type="button" class="mono truncate" onClick={() => onOpen(String(key))}>
-              {String(key)}
+              {String(nameOf(key))}
             </button>
-            {other && <RankChange rank={index + 1} otherRank={other.ranks.get(key)} otherName={other.name} />}
+            {other && (
+              <RankChange rank={index + 1} otherRank={other.ranks.get(nameOf(key))} otherName={other.name} />
+            )}
             <span class="search-score" title={`Score ${score}`}>
               <span class="sr-only">Score </span>
               {score.toPrecision(4)}

@@ -6,7 +6,7 @@ import type { v1 } from "flotilla-db";
 import { Columns2, Search, SlidersHorizontal } from "lucide-preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
-import { client, collectionHref, setParams, useLoad, useParam } from "../../app";
+import { client, collectionHref, refresh, setParams, useDraft, useLoad, useParam } from "../../app";
 import { Button, Card, EmptyCard, Notice, plural } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
 import { textFields, vectorNames } from "../collections/schema";
@@ -29,12 +29,11 @@ function withPrefix(prefix: string, texts: Texts): Texts {
 }
 
 /** The parameters of the URL with the names of `defaults`, and a draft that follows their changes. */
-function useDraft<T extends Texts>(defaults: T, prefix = "") {
+function useForm<T extends Texts>(defaults: T, prefix = "") {
   const applied = Object.fromEntries(
     Object.keys(defaults).map((name) => [name, useParam(prefix + name)[0]]),
   ) as T;
-  const [draft, setDraft] = useState(applied);
-  useLayoutEffect(() => setDraft(applied), Object.values(applied));
+  const [draft, setDraft] = useDraft(prefix + Object.keys(defaults)[0], applied, JSON.stringify(applied));
   return { prefix, applied, draft, setDraft };
 }
 
@@ -45,9 +44,11 @@ function useSearch(name: string, spec: v1.CollectionSpec, query: Query, settings
       return undefined;
     }
     const highlight = request.highlight && { ...MARKS, length: 220 };
+    // A search by words has passages, with their pages and headings, only on request.
+    const passages = request.text && {};
     const result = await client()
       .collection(name)
-      .search({ ...request, highlight, explain: true, signal });
+      .search({ ...request, highlight, passages, explain: true, signal });
     return { request, result };
   }
   const load = useLoad(search, [JSON.stringify([name, query, settings])], { enabled, keepData: true });
@@ -66,14 +67,15 @@ function countOptions(
 }
 
 export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpec }) {
-  const query = useDraft(EMPTY_QUERY);
-  const settingsA = useDraft(DEFAULT_SETTINGS);
-  const settingsB = useDraft(DEFAULT_SETTINGS, "b.");
+  const query = useForm(EMPTY_QUERY);
+  const settingsA = useForm(DEFAULT_SETTINGS);
+  const settingsB = useForm(DEFAULT_SETTINGS, "b.");
   const isComparing = useParam("compare")[0] !== "";
   const [record, setRecord] = useParam("record");
   const a = useSearch(name, spec, query.applied, settingsA.applied);
   const b = useSearch(name, spec, query.applied, settingsB.applied, isComparing);
-  const ranks = a.data && b.data && { a: ranksOf(a.data.result.hits), b: ranksOf(b.data.result.hits) };
+  const ranked = ({ result }: Outcome) => ranksOf(result.hits, spec.annotations.part_delimiter);
+  const ranks = a.data && b.data && { a: ranked(a.data), b: ranked(b.data) };
   const [showsOptions, setShowsOptions] = useState(false);
   const optionCount = countOptions(spec, query.applied, settingsA.applied);
   // The marked input can be one of the options.
@@ -84,17 +86,12 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
     }
   }, [optionCount, isComparing, inputError]);
 
-  function reload() {
-    a.reload();
-    b.reload();
-  }
-
   function submit(changes: Texts) {
     setParams({ ...query.draft, ...settingsA.draft, ...withPrefix("b.", settingsB.draft), ...changes });
-    reload();
+    refresh();
   }
 
-  function formPart<T extends Texts>(part: ReturnType<typeof useDraft<T>>, error?: Error): FormPart<T> {
+  function formPart<T extends Texts>(part: ReturnType<typeof useForm<T>>, error?: Error): FormPart<T> {
     const edit = (changes: Partial<T>) => part.setDraft((draft) => ({ ...draft, ...changes }));
     return {
       ...part,
@@ -170,9 +167,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
           </Results>
         )}
       </div>
-      {record && (
-        <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} onChange={reload} />
-      )}
+      {record && <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} />}
     </>
   );
 }

@@ -6,7 +6,7 @@ import type { FlotillaError, v1 } from "flotilla-db";
 import { CornerDownLeft, ListFilter, X } from "lucide-preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 
-import { client, useDebounced, useLoad } from "../../../app";
+import { client, useDebounced, useDraft, useLoad } from "../../../app";
 import { IconButton, Prose, truncate } from "../../../ui";
 import { type Fields, isNumber, own, valueAt } from "../values";
 import { complete, type CompletionContext, completionContext, suggest } from "./completion";
@@ -43,12 +43,11 @@ export function FilterInput({
 }: FilterInputProps) {
   const id = useId();
   const input = useRef<HTMLInputElement>(null);
-  const [draft, setDraft] = useState(value);
+  const [draft, setDraft] = useDraft(label, value, value);
   // Absent while the list is closed.
   const [caret, setCaret] = useState<number>();
   // A text instead of an index, because values from the server can arrive after the selection.
   const [activeText, setActiveText] = useState<string>();
-  useLayoutEffect(() => setDraft(value), [value]);
 
   const context = caret === undefined ? undefined : completionContext(draft, caret);
   const values = useValues(spec, payloads, context?.expects === "value" ? context : undefined);

@@ -23,7 +23,6 @@ interface Scope {
   text: string;
   setText(text: string): void;
   /** Changes after a write. */
-  revision: number;
   /** Whether the table shows the result of `filter`. */
   isReady: boolean;
 }
@@ -106,7 +105,7 @@ function Facet(props: FacetProps & { isSuggested: boolean }) {
   const [isOpen, setOpen] = useState(props.isSuggested);
   const { data, error, isLoading } = useLoad(
     (signal) => slowRead(signal, (options) => loadDistribution(props, options)),
-    [type, scope.filter, scope.revision],
+    [type, scope.filter],
     { enabled: isOpen && scope.isReady, keepData: true },
   );
   const View = data?.bins.length ? Histogram : Terms;

@@ -15,8 +15,6 @@ interface RecordDrawerProps {
   spec: v1.CollectionSpec;
   recordKey: v1.Key;
   onClose(): void;
-  /** Without `record`, the user has deleted it. */
-  onChange?(key: v1.Key, record?: RecordRow): void;
 }
 
 export function RecordDrawer(props: RecordDrawerProps) {
@@ -24,9 +22,11 @@ export function RecordDrawer(props: RecordDrawerProps) {
   return <KeyedDrawer key={String(props.recordKey)} {...props} />;
 }
 
-function KeyedDrawer({ spec, recordKey, onClose, onChange }: RecordDrawerProps) {
+function KeyedDrawer({ spec, recordKey, onClose }: RecordDrawerProps) {
   const load = useLoad((signal) => readRecord(spec.name, recordKey, signal), [spec.name, recordKey]);
-  const [mode, setMode] = useState<"edit" | "delete">();
+  // A refresh must not change the record in the editor.
+  const [edited, setEdited] = useState<RecordRow>();
+  const [isDeleting, setDeleting] = useState(false);
   const canWrite = useRight("write");
   const record = load.data;
   const vectorName = vectorNames(spec).find((name) => record && Object.hasOwn(record.vectors, name));
@@ -34,19 +34,13 @@ function KeyedDrawer({ spec, recordKey, onClose, onChange }: RecordDrawerProps) 
   async function deleteRecord() {
     await client().collection(spec.name).delete([recordKey]);
     toast("Deleted 1 record.");
-    onChange?.(record!.key);
     onClose();
-  }
-
-  function onSave(saved: RecordRow) {
-    load.reload();
-    onChange?.(saved.key, saved);
   }
 
   const footer = record && (canWrite || vectorName) && (
     <>
       {canWrite && (
-        <Button icon={Trash2} onClick={() => setMode("delete")}>
+        <Button icon={Trash2} onClick={() => setDeleting(true)}>
           Delete
         </Button>
       )}
@@ -59,7 +53,7 @@ function KeyedDrawer({ spec, recordKey, onClose, onChange }: RecordDrawerProps) 
         </Button>
       )}
       {canWrite && (
-        <Button variant="primary" icon={Pencil} busy={load.isLoading} onClick={() => setMode("edit")}>
+        <Button variant="primary" icon={Pencil} busy={load.isLoading} onClick={() => setEdited(record)}>
           Edit
         </Button>
       )}
@@ -78,11 +72,9 @@ function KeyedDrawer({ spec, recordKey, onClose, onChange }: RecordDrawerProps) 
           }
         </Loaded>
       </Drawer>
-      {mode === "edit" && (
-        <RecordEditor spec={spec} record={record!} onSave={onSave} onClose={() => setMode(undefined)} />
-      )}
-      {mode === "delete" && (
-        <DeleteDialog title="Delete this record?" onDelete={deleteRecord} onClose={() => setMode(undefined)}>
+      {edited && <RecordEditor spec={spec} record={edited} onClose={() => setEdited(undefined)} />}
+      {isDeleting && (
+        <DeleteDialog title="Delete this record?" onDelete={deleteRecord} onClose={() => setDeleting(false)}>
           This deletes the record <code>{truncate(String(recordKey), 100)}</code> with its vectors.
         </DeleteDialog>
       )}

@@ -8,7 +8,6 @@ import {
   Button,
   Dialog,
   Drawer,
-  ErrorNotice,
   Input,
   Notice,
   plural,
@@ -73,7 +72,7 @@ interface RecordEditorProps {
   spec: v1.CollectionSpec;
   /** Absent for a new record. */
   record?: RecordRow;
-  onSave(record: RecordRow): void;
+  onSave?(): void;
   onClose(): void;
 }
 
@@ -105,7 +104,7 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
     const [conflict] = conflicts;
     if (!conflict) {
       toast(["Saved the record.", ...(coverage?.warnings ?? []).map(sentence)].join(" "));
-      onSave(edited);
+      onSave?.();
       onClose();
       return;
     }
@@ -133,7 +132,9 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
   const footer = (
     <>
       <span class="grow small muted">{isDirty && "Unsaved changes"}</span>
-      <Button onClick={requestClose}>Cancel</Button>
+      <Button disabled={save.isRunning} onClick={requestClose}>
+        Cancel
+      </Button>
       <Button variant="primary" busy={save.isRunning} onClick={save.run}>
         Save
       </Button>
@@ -154,9 +155,9 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
       <Drawer
         title={record ? `Edit record ${record.key}` : "New record"}
         onClose={requestClose}
+        action={save}
         footer={footer}
       >
-        <ErrorNotice error={save.error} />
         {record && !base && (
           <Notice tone="warning" title="Not saved: the record was deleted while you edited it.">
             Save again to create it.

@@ -6,7 +6,7 @@ import type { v1 } from "flotilla-db";
 import { Columns3, Download, Plus, RefreshCw, SearchX, Table2 } from "lucide-preact";
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 
-import { client, setParams, useLoad, useParam, useRight } from "../../../app";
+import { client, refresh, setParams, useLoad, useParam, useRight } from "../../../app";
 import {
   Button,
   Card,
@@ -32,7 +32,7 @@ import { RecordEditor } from "./record-editor";
 import { RecordTable } from "./record-table";
 import { keysFilter, selectedKeys } from "./selection";
 import { slowRead } from "./slow-reads";
-import { type RecordRow, useScan } from "./use-scan";
+import { useScan } from "./use-scan";
 
 /** Returns the scan that the URL describes. */
 function useRequest(collection: string) {
@@ -52,7 +52,7 @@ function useRequest(collection: string) {
   return { request, text, setText, selection };
 }
 
-export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChange(): void }) {
+export function RecordsTab({ spec }: { spec: v1.CollectionSpec }) {
   const { request, text, setText, selection } = useRequest(spec.name);
   const { filter } = request;
   const scan = useScan(request);
@@ -63,38 +63,26 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
   const [openKey, setOpenKey] = useParam("record");
   const [dialog, setDialog] = useState<"columns" | "export" | "new">();
   const [checked, setChecked] = useState<v1.Key[]>([]);
-  useLayoutEffect(() => setChecked([]), [scan.records]);
+  const isShown = (key: v1.Key) => scan.records.some((record) => record.key === key);
+  useLayoutEffect(() => setChecked(checked.filter(isShown)), [scan.records]);
 
-  // Counts and facets start after the table has arrived, and again after each write.
-  const [revision, setRevision] = useState(0);
+  // Counts and facets start after the table has arrived.
   const isReady = page !== undefined && page.position.request.filter === filter;
   const count = useLoad(
     (signal) => slowRead(signal, (options) => client().collection(spec.name).count(filter, options)),
-    [filter, revision],
+    [filter],
     { enabled: isReady },
   );
 
-  function recount() {
-    setRevision(revision + 1);
-    onChange();
-  }
+  const matchCount = count.isLoading || count.error ? undefined : count.data;
 
-  function refresh() {
+  function restart() {
     scan.restart();
-    recount();
+    refresh();
   }
 
   function closeDialog() {
     setDialog(undefined);
-  }
-
-  function showWrite(keys?: v1.Key[], record?: RecordRow) {
-    if (keys) {
-      scan.showWrite(keys, record);
-    } else {
-      scan.restart();
-    }
-    recount();
   }
 
   const offset = page?.position.offset ?? 0;
@@ -114,7 +102,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
         <FilterInput
           spec={spec}
           value={text}
-          onApply={(next) => (next === text ? refresh() : setText(next))}
+          onApply={(next) => (next === text ? restart() : setText(next))}
           error={error}
           paths={columns.paths}
           payloads={payloads}
@@ -132,7 +120,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
         )}
       </div>
       {selection && <SelectionNotice keys={selectedKeys(selection)} />}
-      <ErrorNotice error={!isFilterError(error) && error} onRetry={refresh} />
+      <ErrorNotice error={!isFilterError(error) && error} onRetry={restart} />
       {scan.isCurrent && <Warnings warnings={page?.coverage?.warnings} />}
       {page?.state_changed && (
         <Notice>
@@ -143,7 +131,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
         <Card flush class="records-card">
           <div class="row records-bar">
             <strong class="grow" role="status">
-              {count.data !== undefined && plural(count.data, filter ? "matching record" : "record")}
+              {matchCount !== undefined && plural(matchCount, filter ? "matching record" : "record")}
               {count.isLoading && "Counting…"}
               {count.error && "The count failed"}
               {error && !isReady && page && "Result of the previous filter"}
@@ -153,11 +141,11 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
                 collection={spec.name}
                 checked={checked}
                 filter={filter}
-                matchCount={count.data}
-                onDelete={showWrite}
+                matchCount={matchCount}
+                onDelete={(keys) => keys || scan.restart()}
               />
             )}
-            <IconButton small icon={RefreshCw} label="Refresh" onClick={refresh} />
+            <IconButton small icon={RefreshCw} label="Refresh" onClick={restart} />
             {isLoading && <Progress label="Loading records" />}
           </div>
           {page ? (
@@ -187,19 +175,12 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
             spec={spec}
             paths={columns.shown}
             payloads={payloads}
-            scope={{ collection: spec.name, filter, text, setText, revision, isReady }}
+            scope={{ collection: spec.name, filter, text, setText, isReady }}
           />
         )}
       </div>
-      {openKey && (
-        <RecordDrawer
-          spec={spec}
-          recordKey={openKey}
-          onClose={() => setOpenKey("")}
-          onChange={(key, record) => showWrite([key], record)}
-        />
-      )}
-      {dialog === "new" && <RecordEditor spec={spec} onSave={refresh} onClose={closeDialog} />}
+      {openKey && <RecordDrawer spec={spec} recordKey={openKey} onClose={() => setOpenKey("")} />}
+      {dialog === "new" && <RecordEditor spec={spec} onSave={scan.restart} onClose={closeDialog} />}
       {dialog === "columns" && <ColumnsDialog spec={spec} columns={columns} onClose={closeDialog} />}
       {dialog === "export" && (
         <ExportDialog

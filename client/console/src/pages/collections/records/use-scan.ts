@@ -24,27 +24,23 @@ export function useScan(request: v1.ScanRequest) {
   const first = useMemo((): Position => ({ request, offset: 0 }), [request]);
   const [chosen, setChosen] = useState(first);
   const position = chosen.request === request ? chosen : first;
-  // All pages show the state of the first one, which lacks the user's later writes.
-  const [writes, setWrites] = useState(new Map<v1.Key, RecordRow | undefined>());
   const load = useLoad(
     async (signal) => {
       const message = { ...request, next: position.next, limit: PAGE_SIZE, with_payload: true };
       const page = await client().call("records/scan", message, { signal, timeoutMs: SLOW_TIMEOUT_MS });
-      if (!position.next) {
-        setWrites(new Map());
+      let records = page.records as RecordRow[];
+      // A later page has the state of the first one, which lacks newer writes.
+      if (position.next && records.length > 0) {
+        const keys = records.map(({ key }) => key);
+        records = await client().collection(request.collection!).get(keys, { signal });
       }
-      return { ...page, records: page.records as RecordRow[], position };
+      return { ...page, records, position };
     },
     [position],
     { keepData: true },
   );
   const page = load.data;
-  const records = useMemo(
-    () =>
-      page?.records.flatMap((record) => (writes.has(record.key) ? (writes.get(record.key) ?? []) : record)) ??
-      [],
-    [page, writes],
-  );
+  const records = useMemo(() => page?.records ?? [], [page]);
   const isCurrent = page?.position === position;
   return {
     load,
@@ -63,12 +59,5 @@ export function useScan(request: v1.ScanRequest) {
             })
         : undefined,
     restart: () => setChosen({ ...first }),
-    /** Shows a write and stays on the page. Without `record`, the keys were deleted. */
-    showWrite(keys: v1.Key[], record?: RecordRow) {
-      setWrites(new Map([...writes, ...keys.map((key) => [key, record] as const)]));
-      if (!position.next) {
-        load.reload();
-      }
-    },
   };
 }
