@@ -20,7 +20,7 @@ FEATURES = "operator,gpu,onnx,mcp,documents,postgres"
 
 def compile_program(workspace: Path) -> str:
     if not shutil.which("cargo"):
-        raise SystemExit("this build requires Rust, but cargo is missing; see docs/src/install.md")
+        raise SystemExit("this build requires Rust, but cargo is missing; see docs/src/getting-started.md")
     command = ["cargo", "rustc", "--release", "--locked", "--package=flotilla", "--bin=flotilla"]
     # Symbols would add a fifth to the size of the wheel.
     command += [f"--features={FEATURES}", "--message-format=json-render-diagnostics", "--", "-Cstrip=symbols"]

@@ -1,4 +1,4 @@
-"""Runs the examples of `docs/src/keys.md`, and uses their tokens as a page of another origin does."""
+"""Runs the examples for keys in `docs/src/security.md`, and uses their tokens from another origin."""
 
 import re
 import subprocess
@@ -7,7 +7,8 @@ import requests
 
 from servers import BINARY, ROOT, TIMEOUT_S, run_javascript, single_server
 
-EXAMPLES = dict(re.findall(r"^```(\w+)\n(.*?)^```", (ROOT / "docs/src/keys.md").read_text(), re.M | re.S))
+SECTION = (ROOT / "docs/src/security.md").read_text().split("\n### Keys of the cluster\n")[1].split("\n## ")[0]
+EXAMPLES = dict(re.findall(r"^```(\w+)\n(.*?)^```", SECTION, re.M | re.S))
 ORIGIN = "http://app.test"
 
 

@@ -449,7 +449,7 @@ def test_printed_statements_suffice_with_a_password_and_tls(tmp_path):
 
 
 def test_tutorial_prints_the_shown_output(postgres, tmp_path, monkeypatch):
-    page = (ROOT / "docs/src/tutorials/postgres.md").read_text()
+    page = (ROOT / "docs/src/postgres.md").read_text()
     blocks = re.findall(r"^```(\w+)\n(.*?)^```$", page, re.M | re.S)
     monkeypatch.setenv("PATH", str(BINARY.parent), prepend=":")
     model = re.search(r"(FLOTILLA_MODELS_LOCAL)='(.*?)' flotilla up", page)

@@ -15,8 +15,8 @@ use super::certificates::Authority;
 use super::*;
 
 const CLUSTER_KEY: &str = "canary-cluster-key-0123456789";
-/// The page with an example of a cluster with TLS.
-const PAGE: &str = include_str!("../../../docs/src/security.md");
+/// The page that sets up a protected cluster, and restores it elsewhere.
+const PAGE: &str = include_str!("../../../docs/src/production.md");
 
 fn member(folder: &Path, name: &str, extra_settings: &str) -> PathBuf {
     let path = |file: &str| folder.join(file).display().to_string();
@@ -281,11 +281,8 @@ async fn documented_cluster_with_tls_works_as_written() {
         println!("skipped: the example needs OpenSSL 3");
         return;
     }
-    let example = PAGE.split("\n### Example: three nodes with TLS\n").nth(1).unwrap();
-    let example = example.split("\n## ").next().unwrap();
-    let blocks = example.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
-    let commands = with_free_ports(blocks.collect());
-    let script = format!("trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT\n{commands}");
+    let commands = with_free_ports(crate::quick_start::blocks(PAGE, "sh").concat());
+    let script = format!("trap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\n{commands}");
     let dir = crate::folder();
     // After the timeout, also stops the members.
     let mut shell = command(Path::new("timeout"), &["150", "bash", "-ec", &script]);
@@ -294,6 +291,9 @@ async fn documented_cluster_with_tls_works_as_written() {
     let finished = run(shell).unwrap();
     assert_eq!(finished.code, Some(0), "{finished:?}");
     assert_eq!(finished.stdout.matches(" shard  active ").count(), 3, "{finished:?}");
+    for text in ["is intact", "added 2 API keys", "restored docs: 1 record", "Disk full"] {
+        assert!(finished.stdout.contains(text), "{text:?} is missing in {finished:?}");
+    }
 }
 
 #[test]

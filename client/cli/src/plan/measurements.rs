@@ -1,7 +1,7 @@
 //! Measured values that a plan shows next to the rules of thumb, with their sources.
 //!
 //! Each value appears in a file under `benches/results`, and a test checks this. After a change,
-//! `UPDATE_GENERATED=1 cargo test -p flotilla-cli --lib sizing` updates the page "Sizing".
+//! `UPDATE_GENERATED=1 cargo test -p flotilla-cli --lib sizing` updates the page "Cluster".
 
 /// The costs of a collection with clusters, with default settings.
 #[derive(Clone, Copy, Debug, PartialEq)]

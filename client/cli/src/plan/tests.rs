@@ -109,14 +109,6 @@ fn plan_args(arguments: &str) -> PlanArgs {
     parsed(&arguments.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).unwrap()
 }
 
-/// Returns the command and its output as Markdown.
-fn example(arguments: &str) -> String {
-    let args = plan_args(arguments);
-    let workload = args.workload().unwrap();
-    let output = table(&workload, &args.node(), &estimate::calculate(&workload, &args.node()));
-    format!("```sh\nflotilla plan {arguments}\n```\n\n```text\n{output}```\n")
-}
-
 /// Returns a Markdown table of the plans for several sizes.
 fn sizes_table() -> String {
     let options = "--qps 500 --p99-ms 50 --node-memory-gb 32 --node-cpus 16 --node-disk-gb 1000";
@@ -155,17 +147,11 @@ fn sizes_table() -> String {
 
 #[test]
 fn sizing_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/sizing.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/cluster.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let billion = "--vectors 1000000000 --dims 768 --qps 500 --p99-ms 50 --node-memory-gb 32 --node-cpus 16 --node-disk-gb 1000";
-    let mut rest = page.as_str();
-    let mut expected = String::new();
-    for block in [example("--preset medium"), sizes_table(), example(billion)] {
-        let (before, block_and_rest) = rest.split_once("<!-- generated -->").unwrap();
-        rest = block_and_rest.split_once("<!-- /generated -->").unwrap().1;
-        expected += &format!("{before}<!-- generated -->\n\n{block}\n<!-- /generated -->");
-    }
-    expected += rest;
+    let (before, rest) = page.split_once("<!-- generated -->").unwrap();
+    let (_, after) = rest.split_once("<!-- /generated -->").unwrap();
+    let expected = format!("{before}<!-- generated -->\n\n{}\n<!-- /generated -->{after}", sizes_table());
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(path, expected).unwrap();
     } else {
