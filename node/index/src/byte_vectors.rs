@@ -106,13 +106,18 @@ impl ByteVectors {
 /// Appends the finite `values` as multiples of a unit, and returns that unit. Values near the smallest float
 /// become zeros.
 pub(crate) fn quantize(values: &[f32], bytes: &mut Vec<i8>) -> f32 {
+    quantize_coarsely(values, 0.0, bytes)
+}
+
+/// Like [`quantize`], with a unit of at least `unit_min`.
+pub(crate) fn quantize_coarsely(values: &[f32], unit_min: f32, bytes: &mut Vec<i8>) -> f32 {
     vectorized(
         #[inline(always)]
         || {
             // The magnitudes of floats have the order of their bits, and the compiler vectorizes the maximum
             // of integers.
             let largest = values.iter().fold(0, |largest, value| largest.max(value.to_bits() & !(1 << 31)));
-            let unit = Some(f32::from_bits(largest) / 127.0).filter(|unit| unit.is_normal());
+            let unit = Some(unit_min.max(f32::from_bits(largest) / 127.0)).filter(|unit| unit.is_normal());
             let scale = unit.map_or(0.0, f32::recip);
             let start = bytes.len();
             bytes.resize(start + values.len(), 0);

@@ -76,7 +76,7 @@ impl CodeStore for PackedChunks {
 
     fn write(&self, chunk: usize, rows: ByteVectors) {
         self.0[chunk].get_or_init(|| PackedChunk {
-            matrix: PackedMatrix::new(&rows.bytes, rows.width),
+            matrix: PackedMatrix::for_coarse_rows(&rows.bytes, rows.width),
             terms: rows.terms.chunks(GROUP_ROWS).map(TermGroup::new).collect(),
         });
     }
@@ -161,7 +161,8 @@ struct ProcessorScan<'a, 'q> {
 impl ProcessorScan<'_, '_> {
     /// Offers the rows that their codes do not exclude.
     fn multiply(&mut self, codes: &BlockCodes<PackedChunks>) {
-        let (bytes, bounds) = codes.quantizer.queries(self.queries.iter().map(|query| query.vector));
+        let vectors = self.queries.iter().map(|query| query.vector);
+        let (bytes, bounds) = codes.quantizer.coarse_queries(vectors, PackedMatrix::coarse_unit);
         for (list, bounds) in self.lists.iter_mut().zip(&bounds) {
             list.take_if(|_| bounds.is_none());
         }

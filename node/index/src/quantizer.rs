@@ -28,7 +28,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::byte_vectors::{BoundTerms, ByteVectors, Finalist, quantize};
+use crate::byte_vectors::{BoundTerms, ByteVectors, Finalist, quantize_coarsely};
 use crate::distance::vectorized::vectorized;
 use crate::widened::{self, Metric, RowSample, squared_length};
 use crate::{Distance, Rows};
@@ -41,6 +41,9 @@ const SQUARE_MIN: f32 = 1e-20;
 pub(crate) const LENGTH_MIN: f32 = 1e-14;
 /// The median of this number of rows lengthens the centred rows by about 1 %.
 const SAMPLE_ROWS: usize = 63;
+
+/// Returns the smallest unit that a kernel accepts for these values.
+type UnitMin = fn(&[f32]) -> f32;
 
 /// Returns `ρ`: see the module.
 pub(crate) fn rounding_error(width: usize) -> f32 {
@@ -102,7 +105,7 @@ impl Quantizer {
                 Metric::Euclidean => squared_length(&values),
                 Metric::Dot | Metric::Manhattan => 0.0,
             };
-            let terms = append_bytes(&mut values, &mut vectors.bytes);
+            let terms = append_bytes(&mut values, |_| 0.0, &mut vectors.bytes);
             vectors.terms.push(BoundTerms { length: terms.length + terms.error, base, ..terms });
         }
         vectors
@@ -114,6 +117,15 @@ impl Quantizer {
         &self,
         queries: impl ExactSizeIterator<Item = &'a [f32]>,
     ) -> (ByteVectors, Vec<Option<QueryBounds>>) {
+        self.coarse_queries(queries, |_| 0.0)
+    }
+
+    /// Like [`Quantizer::queries`], with a minimum for the unit of each query.
+    pub(crate) fn coarse_queries<'a>(
+        &self,
+        queries: impl ExactSizeIterator<Item = &'a [f32]>,
+        unit_min: UnitMin,
+    ) -> (ByteVectors, Vec<Option<QueryBounds>>) {
         let mut vectors = ByteVectors::with_capacity(queries.len(), self.width());
         let mut values = vec![0.0; self.width()];
         let bounds = queries.map(|query| {
@@ -121,20 +133,26 @@ impl Quantizer {
                 push_unbounded(&mut vectors);
                 return None;
             };
-            Some(self.push_query(&mut values, query_length, &mut vectors))
+            Some(self.push_query(&mut values, query_length, unit_min, &mut vectors))
         });
         let bounds = bounds.collect();
         (vectors, bounds)
     }
 
-    fn push_query(&self, values: &mut [f32], query_length: f32, vectors: &mut ByteVectors) -> QueryBounds {
+    fn push_query(
+        &self,
+        values: &mut [f32],
+        query_length: f32,
+        unit_min: UnitMin,
+        vectors: &mut ByteVectors,
+    ) -> QueryBounds {
         let rounding = rounding_error(self.width());
         let metric = widened::metric(self.distance);
         if metric == Metric::Euclidean {
             self.subtract_centre(values);
             let base = squared_length(values);
             widened::scale(values, 2.0);
-            let terms = append_bytes(values, &mut vectors.bytes);
+            let terms = append_bytes(values, unit_min, &mut vectors.bytes);
             vectors.terms.push(terms);
             return QueryBounds {
                 base,
@@ -152,7 +170,7 @@ impl Quantizer {
             absolute_error = 8.0 * f32::EPSILON;
         }
         absolute_error += rounding * magnitude * self.centre_length;
-        let terms = append_bytes(values, &mut vectors.bytes);
+        let terms = append_bytes(values, unit_min, &mut vectors.bytes);
         vectors.terms.push(BoundTerms { error: terms.error + rounding * magnitude, ..terms });
         QueryBounds { base, absolute_error, relative_error: 0.0 }
     }
@@ -188,10 +206,10 @@ fn push_unbounded(vectors: &mut ByteVectors) {
 }
 
 /// Appends the bytes of `values`, and returns their terms without a base. Overwrites the values.
-fn append_bytes(values: &mut [f32], bytes: &mut Vec<i8>) -> BoundTerms {
+fn append_bytes(values: &mut [f32], unit_min: UnitMin, bytes: &mut Vec<i8>) -> BoundTerms {
     let whole_length = length(values);
     let start = bytes.len();
-    let unit = quantize(values, bytes);
+    let unit = quantize_coarsely(values, unit_min(values), bytes);
     vectorized(
         #[inline(always)]
         || values.iter_mut().zip(&bytes[start..]).for_each(|(value, byte)| *value -= unit * f32::from(*byte)),

@@ -13,6 +13,8 @@ mod avx2;
 mod avx512;
 #[cfg(target_arch = "aarch64")]
 mod dotprod;
+#[cfg(target_arch = "x86_64")]
+mod narrow;
 
 #[cfg(target_arch = "x86_64")]
 use std::arch::is_x86_feature_detected;
@@ -38,6 +40,9 @@ enum MatrixKernel {
     /// Tiles of signed bytes.
     #[cfg(target_arch = "x86_64")]
     Avx2,
+    /// Tiles of bytes plus 128, only for narrow left rows.
+    #[cfg(target_arch = "x86_64")]
+    Narrow,
     /// Tiles of signed bytes.
     #[cfg(target_arch = "aarch64")]
     Dotprod,
@@ -62,11 +67,15 @@ impl MatrixKernel {
         .flatten()
     }
 
+    fn best() -> MatrixKernel {
+        MatrixKernel::supported().next().unwrap_or(MatrixKernel::Portable)
+    }
+
     /// Returns the bits that are inverted in each packed byte.
     fn sign_flip(self) -> i8 {
         match self {
             #[cfg(target_arch = "x86_64")]
-            MatrixKernel::Avx512 => i8::MIN,
+            MatrixKernel::Avx512 | MatrixKernel::Narrow => i8::MIN,
             _ => 0,
         }
     }
@@ -95,7 +104,28 @@ impl PackedMatrix {
 
     /// Like [`PackedMatrix::new`], for rows that are not contiguous. Each row has `width` values.
     pub fn from_rows<'a>(rows: impl ExactSizeIterator<Item = &'a [i8]>, width: usize) -> PackedMatrix {
-        PackedMatrix::pack(MatrixKernel::supported().next().unwrap_or(MatrixKernel::Portable), rows, width)
+        PackedMatrix::pack(MatrixKernel::best(), rows, width)
+    }
+
+    /// Like [`PackedMatrix::new`], but faster on some processors. The products are right only for left rows
+    /// with a unit of at least [`PackedMatrix::coarse_unit`].
+    pub fn for_coarse_rows(rows: &[i8], width: usize) -> PackedMatrix {
+        let kernel = match MatrixKernel::best() {
+            #[cfg(target_arch = "x86_64")]
+            MatrixKernel::Avx2 => MatrixKernel::Narrow,
+            other => other,
+        };
+        PackedMatrix::pack(kernel, rows.chunks_exact(width), width)
+    }
+
+    /// See [`PackedMatrix::for_coarse_rows`]. It is 0 if the processor gains nothing from coarse rows.
+    #[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables))]
+    pub fn coarse_unit(values: &[f32]) -> f32 {
+        match MatrixKernel::best() {
+            #[cfg(target_arch = "x86_64")]
+            MatrixKernel::Avx2 => narrow::unit_min(values),
+            _ => 0.0,
+        }
     }
 
     fn pack<'a>(
@@ -161,6 +191,8 @@ impl PackedMatrix {
             MatrixKernel::Avx512 => unsafe { avx512::multiply(self, left, products) },
             #[cfg(target_arch = "x86_64")]
             MatrixKernel::Avx2 => unsafe { avx2::multiply(self, left, products) },
+            #[cfg(target_arch = "x86_64")]
+            MatrixKernel::Narrow => unsafe { narrow::multiply(self, left, products) },
             #[cfg(target_arch = "aarch64")]
             MatrixKernel::Dotprod => unsafe { dotprod::multiply(self, left, products) },
             MatrixKernel::Portable => self.multiply_portable(left, products),
@@ -181,6 +213,34 @@ impl PackedMatrix {
 mod tests {
     use super::*;
     use crate::rotation::next;
+
+    /// Each row has the signs of a left row, or the opposite ones, so its sums reach their limits.
+    #[cfg(target_arch = "x86_64")]
+    #[test]
+    fn narrow_rows_have_exact_products() {
+        if !is_x86_feature_detected!("avx2") {
+            return;
+        }
+        let (mut state, mut left, width) = (7, Vec::new(), 96);
+        for row in 0..203 {
+            let values = (0..width).map(|column| {
+                let random = (next(&mut state) % 2_001) as f32 / 1_000.0 - 1.0;
+                let is_large = column % 32 < row % 7;
+                [random, 1.0 + random / 1e3, random.powi(9), -f32::from(is_large)][row % 4]
+            });
+            let values: Vec<f32> = values.collect();
+            crate::byte_vectors::quantize_coarsely(&values, narrow::unit_min(&values), &mut left);
+        }
+        let rows = [127, -127].map(|value| left.iter().map(|byte| byte.signum() * value).collect::<Vec<_>>());
+        let (rows, left) = (rows.concat(), Vec::from_iter(left.chunks(width)));
+        let [products, expected] = [MatrixKernel::Narrow, MatrixKernel::Portable].map(|kernel| {
+            let mut products = Vec::new();
+            PackedMatrix::pack(kernel, rows.chunks(width), width).multiply(&left, &mut products);
+            products
+        });
+        assert!(products == expected);
+        assert!(expected.iter().any(|product| *product > 6 * 32_000));
+    }
 
     #[test]
     fn all_kernels_return_exact_products() {
