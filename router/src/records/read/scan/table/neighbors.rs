@@ -7,6 +7,7 @@
 //! Without a limit, a search first requests few hits. If all of them reach the threshold, a later part
 //! repeats it with more. So the size of a part is bounded, whatever the threshold is.
 
+mod common_hits;
 mod searched_records;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use flotilla_model::Violation;
 use flotilla_model::action::Scan;
 use flotilla_model::limits::{LIMIT_DEFAULT, LIMIT_MAX};
 use flotilla_model::query::Effort;
+use flotilla_model::record::Vector;
 use flotilla_model::schema::{TargetRecall, VectorForm};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -25,6 +27,7 @@ use flotilla_table::{Pair, PairTable, TableShape, ipc};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::Status;
 
+use self::common_hits::CommonHits;
 use self::searched_records::{ComparedVector, SearchedRecords};
 use super::{ATTEMPTS_MAX, STREAM_PAGE, TableScan, WARNINGS_METADATA, add_shapes, state_lost};
 use crate::Router;
@@ -34,6 +37,8 @@ use crate::request::record_request::RecordRequest;
 
 /// Maximum number of neighbors of a record.
 const NEIGHBORS_MAX: usize = LIMIT_MAX as usize / 2;
+/// Besides the record itself, one further hit shows that it has too many.
+const HITS_MAX: usize = NEIGHBORS_MAX + 2;
 const TARGET_RECALL_DEFAULT: f32 = 0.99;
 /// The hits that a search without a limit requests first, and the factor for each repetition.
 const FIRST_HITS: usize = 16;
@@ -134,6 +139,7 @@ struct NeighborScan {
     vector: ComparedVector,
     searched: SearchedRecords,
     limit: Option<usize>,
+    has_threshold: bool,
     is_one_collection: bool,
     /// Whether the larger key of a pair omits the smaller one.
     is_pair_once: bool,
@@ -187,6 +193,7 @@ impl NeighborScan {
             vector,
             searched,
             limit: options.limit,
+            has_threshold: options.score_threshold.is_some(),
             is_one_collection,
             is_pair_once: last == 0 && options.limit.is_none() && is_symmetric,
             table,
@@ -240,28 +247,46 @@ impl NeighborScan {
             let vector = record.vectors.remove(&self.vector.name);
             if let Some(vector) = vector.filter(|vector| !self.vector.spec.lacks_direction(vector)) {
                 keys.push((record.key, encoded));
-                vectors.push(vector.pooled());
+                vectors.push(match vector {
+                    // The mean is far from each passage, so even a copy would miss a threshold.
+                    Vector::Passages(passages) if self.has_threshold => {
+                        passages.into_iter().map(|passage| Vector::Dense(passage.values)).collect()
+                    }
+                    vector => vec![vector.pooled()],
+                });
             } else {
                 self.records_without_vector += 1;
             }
         }
-        let lists = self.searched.search(router, &vectors, hits_max, deadline).await?;
-        schedule::prepare(bytes).await;
+        let mut lists = vec![CommonHits::default(); keys.len()];
+        loop {
+            let open = (0..keys.len()).filter(|record| lists[*record].is_open());
+            let (open, queries): (Vec<_>, Vec<_>) =
+                open.filter_map(|record| Some((record, vectors[record].pop()?))).unzip();
+            if open.is_empty() {
+                break;
+            }
+            let found = self.searched.search(router, &queries, hits_max, deadline).await?;
+            schedule::prepare(bytes).await;
+            for (record, mut hits) in open.into_iter().zip(found) {
+                let cut_at = hits.get(hits_max - 1).map(|hit| hit.distance);
+                hits.retain(|hit| !self.is_one_collection || hit.key != keys[record].0);
+                lists[record].add(hits, cut_at);
+            }
+        }
         let mut pairs = Vec::new();
-        for ((key, encoded), mut hits) in keys.into_iter().zip(lists) {
-            let has_more = self.limit.is_none() && hits.len() == hits_max;
-            hits.retain(|hit| !self.is_one_collection || hit.key != key);
-            if has_more && hits.len() > NEIGHBORS_MAX {
+        for ((key, encoded), list) in keys.into_iter().zip(lists) {
+            let hits = list.finish(self.limit).filter(|hits| hits.len() <= NEIGHBORS_MAX);
+            if hits.is_none() && hits_max >= HITS_MAX {
                 let reason = format!(
                     "record `{key}` has more than {NEIGHBORS_MAX} neighbors that reach the score threshold: raise it, or set a limit"
                 );
                 return Err(ApiError::LimitReached(reason).into());
-            } else if has_more {
-                // Besides the record itself, one further hit shows that it has too many.
-                self.repeated.push(((hits_max * HITS_GROWTH).min(NEIGHBORS_MAX + 2), encoded));
-                continue;
             }
-            hits.truncate(self.limit.unwrap_or(hits_max));
+            let Some(mut hits) = hits else {
+                self.repeated.push(((hits_max * HITS_GROWTH).min(HITS_MAX), encoded));
+                continue;
+            };
             hits.retain(|hit| !self.is_pair_once || hit.key > key);
             pairs.extend(hits.into_iter().map(|hit| Pair {
                 key: key.clone(),
