@@ -214,6 +214,20 @@ async fn erasure_ends_the_history_and_names_the_holders() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_waits_for_the_files_of_an_interrupted_branch() {
+    let database = Database::new(1).await;
+    let data = database.server.data();
+    let partition = std::fs::read_dir(data.join("partitions")).unwrap().next().unwrap().unwrap().file_name();
+    let marker = data.join("restores/0b6f3c1e-5a4d-4c8e-9f27-3d1a7e5b9c02-0.fork");
+    std::fs::create_dir_all(marker.join(partition)).unwrap();
+    database.ok("collections create other --vector default:4");
+    database.ok("collections compact other --wait");
+    database.assert_fails("collections compact docs --wait --timeout-s 3", "an unfinished branch has files");
+    std::fs::remove_dir_all(&marker).unwrap();
+    database.ok("collections compact docs --wait");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn space_returns_when_the_history_ends() {
     let database = Database::new(1).await;

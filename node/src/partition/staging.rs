@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use flotilla_env::{clock, fs, task, transfer};
 use flotilla_model::Violation;
-use flotilla_model::ids::{CollectionId, NodeId};
+use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
@@ -41,7 +41,7 @@ const FORK_IDLE_MAX: Duration = Duration::from_secs(900);
 /// Maximum number of partitions that are staged at once.
 const PARTITIONS_MAX: usize = 1_024;
 const READY_SUFFIX: &str = ".ready";
-/// An empty folder with this suffix marks the partition of a branch.
+/// A folder with this suffix marks the partition of a branch. It contains the id of the parent's partition.
 const FORK_SUFFIX: &str = ".fork";
 
 /// Identifies a staged partition.
@@ -262,28 +262,39 @@ impl Staging {
         Ok(response)
     }
 
+    /// Iterates over the staged folders that no replica in the map needs, and whether each marks a branch.
+    fn unneeded<'a>(&'a self, map: &'a PlacementMap) -> impl Iterator<Item = (StagedId, bool)> + 'a {
+        fs::read_dir(&self.dir).unwrap_or_default().into_iter().filter_map(|name| {
+            let stem = name.trim_end_matches(READY_SUFFIX).trim_end_matches(FORK_SUFFIX);
+            let (collection, ordinal) = stem.rsplit_once('-')?;
+            let id = StagedId { collection: collection.parse().ok()?, ordinal: ordinal.parse().ok()? };
+            let partition =
+                map.collection_by_id(id.collection).and_then(|c| c.partitions.get(id.ordinal as usize));
+            // A voter that has not finished its files in time receives a Raft snapshot instead.
+            let is_needed = partition.is_some_and(|partition| partition.replicas.contains(&self.node))
+                && self.is_ready(id).unwrap_or(true);
+            (!is_needed).then(|| (id, name.ends_with(FORK_SUFFIX)))
+        })
+    }
+
+    /// Returns the partitions whose files unfinished branches link. A router may still commit such a branch,
+    /// so an erasure must wait instead of removing it.
+    pub fn linked_partitions(&self, map: &PlacementMap) -> Vec<PartitionId> {
+        let markers = self.unneeded(map).filter(|(_, is_fork)| *is_fork).map(|(id, _)| self.fork_marker(id));
+        let names = markers.flat_map(|marker| fs::read_dir(&marker).unwrap_or_default());
+        names.filter_map(|name| name.parse().ok().map(PartitionId)).collect()
+    }
+
     /// Deletes the data of abandoned restores. `map` must be current.
     pub async fn remove_abandoned(self: &Arc<Staging>, map: &PlacementMap) {
-        for name in fs::read_dir(&self.dir).unwrap_or_default() {
-            let is_fork = name.ends_with(FORK_SUFFIX);
-            let name = name.trim_end_matches(READY_SUFFIX).trim_end_matches(FORK_SUFFIX);
-            let Some((Ok(collection), Ok(ordinal))) =
-                name.rsplit_once('-').map(|(a, b)| (a.parse(), b.parse()))
-            else {
-                continue;
-            };
-            let staged = self.partitions.lock().get(name).cloned();
+        for (id, is_fork) in self.unneeded(map) {
+            let staged = self.partitions.lock().get(&id.name()).cloned();
             let used_at = match staged {
                 Some(staged) => staged.try_lock().map_or_else(|_| clock::now(), |staged| staged.used_at),
                 None => self.started_at,
             };
-            let partition = map.collection_by_id(collection).and_then(|c| c.partitions.get(ordinal as usize));
-            // A voter that has not finished its files in time receives a Raft snapshot instead.
-            let is_needed = partition.is_some_and(|partition| partition.replicas.contains(&self.node))
-                && self.is_ready(StagedId { collection, ordinal }).unwrap_or(true);
             if used_at.elapsed() >= if is_fork { FORK_IDLE_MAX } else { IDLE_MAX }
-                && !is_needed
-                && let Err(error) = self.step(StagedId { collection, ordinal }, StagingStep::Discard).await
+                && let Err(error) = self.step(id, StagingStep::Discard).await
             {
                 tracing::warn!(%error, "could not delete the data of an abandoned restore");
             }

@@ -105,7 +105,18 @@ impl Registry {
             .pending
             .extend(former.iter().map(|id| format!("the former replica of partition {id} is being removed")));
         progress.pending.extend(self.deleted_objects(map).filter(|_| only.is_none()));
+        let is_erased = |id| only.is_none() || map.partition(id).is_some_and(|(c, _)| Some(c.id) == only);
+        progress.pending.extend(self.unfinished_branch(map, is_erased));
         Ok(progress)
+    }
+
+    fn unfinished_branch(
+        &self,
+        map: &PlacementMap,
+        is_erased: impl Fn(PartitionId) -> bool,
+    ) -> Option<String> {
+        let id = self.staging.linked_partitions(map).into_iter().find(|id| is_erased(*id))?;
+        Some(format!("an unfinished branch has files of partition {id}, for at most 25 minutes"))
     }
 
     /// Returns the progress of the removal of deleted collections. Opens no replica.
@@ -114,7 +125,8 @@ impl Registry {
         let count = on_disk.iter().filter(|id| map.partition(**id).is_none()).count();
         let pending =
             (count > 0).then(|| format!("{count} replicas of deleted collections are being removed"));
-        let pending = pending.into_iter().chain(self.deleted_objects(map)).collect();
+        let branch = self.unfinished_branch(map, |id| map.partition(id).is_none());
+        let pending = pending.into_iter().chain(self.deleted_objects(map)).chain(branch).collect();
         ErasureProgress { pending, ..Default::default() }
     }
 

@@ -63,7 +63,7 @@ impl Staging {
         let store = replica.store.clone();
         let dir = self.dir.join(id.name());
         let parent = self.dir.clone();
-        let marker = self.fork_marker(id);
+        let marker = self.fork_marker(id).join(replica.id().to_string());
         let forked = task::spawn_cpu(move || {
             Store::destroy(&dir)?;
             fs::make_dir(&parent)
