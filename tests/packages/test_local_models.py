@@ -63,7 +63,7 @@ def embed(server, texts):
     return [record["vectors"]["default"] for record in stored], coverage.get("warnings", [])
 
 
-@pytest.mark.parametrize("file", [None, "onnx/model_quantized.onnx"])
+@pytest.mark.parametrize("file", [None, "onnx/model.onnx"])
 def test_vectors_equal_reference_and_do_not_depend_on_batch(file):
     settings = {name: value for name, value in os.environ.items() if not name.startswith("FLOTILLA_")}
     settings["FLOTILLA_MODELS_LOCAL"] = json.dumps({"m": {"hub": MODEL, "file": file}})
@@ -77,11 +77,44 @@ def test_vectors_equal_reference_and_do_not_depend_on_batch(file):
         cut, warnings = embed(server, [long_text])
         assert len(warnings) == 1
         expected = list(reference_vectors([*TEXTS, long_text]))
-        np.testing.assert_allclose(vectors + cut, expected, rtol=0, atol=0.05 if file else 1e-5)
+        np.testing.assert_allclose(vectors + cut, expected, rtol=0, atol=1e-5 if file else 0.05)
 
         with pytest.raises(AssertionError, match="requires a cross-encoder"):
             server.call("records/upsert", {"collection": "c", "records": [{"key": 1, "payload": {"text": "a"}}]})
             server.call("search/search", {"collection": "c", "near_text": "a", "rerank": {"model": "m"}})
+
+
+def identity(server):
+    return server.call("collections/get", {"name": "c"})["collection"]["spec"]["vectors"]["default"]["embedding"]["identity"]
+
+
+def test_collection_keeps_its_weights_and_bad_8_bit_weights_are_not_used(tmp_path):
+    import onnx
+
+    for name in ["config.json", "tokenizer.json", "onnx/model.onnx"]:
+        (tmp_path / Path(name).name).symlink_to(download(name))
+    model = {"folder": str(tmp_path), "pooling": "mean"}
+    with single_server({"FLOTILLA_MODELS_LOCAL": json.dumps({"m": model})}) as server:
+
+        def restart_with(weights):
+            server.kill()
+            onnx.save(weights, tmp_path / "model_quantized.onnx")
+            server.start()
+            wait_until(server.is_ready, "the server is ready")
+
+        weights = onnx.load(download("onnx/model_quantized.onnx"))
+        bias = next(each for each in weights.graph.initializer if each.name == "embeddings.LayerNorm.bias")
+        bias.CopyFrom(onnx.numpy_helper.from_array(np.full(384, 3, "f4"), bias.name))
+        restart_with(weights)
+        wait_until(lambda: create(server, "c").ok, "the model is loaded")
+        original, vectors = identity(server), embed(server, TEXTS[:2])
+        assert not original.startswith("8bit-")
+
+        restart_with(onnx.load(download("onnx/model_quantized.onnx")))
+        wait_until(lambda: '"8bit-' in create(server, "new").text, "a new collection has the 8-bit weights")
+        same = {"default": {"embedding": {"model": "m", "replaces": "default"}}}
+        assert "8bit-" not in json.dumps(server.call("collections/update", {"name": "c", "add_vectors": same}))
+        assert (identity(server), embed(server, TEXTS[:2])) == (original, vectors)
 
 
 def write_cross_encoder(folder):
@@ -170,7 +203,7 @@ def test_download_is_atomic_retried_shared_and_final(hub, tmp_path):
     models = {"m": {"hub": "org/model", "pooling": "mean"}}
     settings = {"HF_ENDPOINT": f"http://127.0.0.1:{hub.server_port}", "HF_TOKEN": TOKEN, "HF_HOME": str(tmp_path)}
     settings["FLOTILLA_MODELS_LOCAL"] = json.dumps(models)
-    errors = {"org/torch": "no ONNX weights", "org/model": "set `pooling`", "no/model": "status 404"}
+    errors = {"org/torch": "no ONNX weights", "no/model": "status 404"}
     others = {"FLOTILLA_MODELS_ALLOWED": ",".join(errors)}
     with single_server(settings) as first, single_server(settings | others) as second:
         for model, expected in (errors | {"m": "the connection failed"}).items():

@@ -11,6 +11,9 @@ use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
 
+/// The static model of `flotilla ingest`. The server of a folder allows it without a setting.
+pub const DEFAULT_MODEL: &str = "minishlab/potion-retrieval-32M";
+
 /// Arguments of `flotilla models`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  flotilla models\n  flotilla models --output json")]

@@ -32,11 +32,12 @@ impl FolderModels {
         Ok(FolderModels { folder: folder.to_owned(), stored, merged })
     }
 
-    /// Adds the stored models to the configuration.
+    /// Adds the stored models and the default one to the configuration.
     pub fn allow(&self, config: &mut ModelsSection) -> anyhow::Result<()> {
         // A build without local models must still open the folder.
         if cfg!(feature = "onnx") {
             config.allowed = None;
+            config.has_default_model = true;
             config.local = Some(serde_json::to_string(&self.merged)?);
         }
         Ok(())

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clap::Args;
+use flotilla_cli::models::DEFAULT_MODEL;
 use flotilla_models::{Endpoint, Model, Models};
 
-use crate::config::ModelsSection;
+use crate::config::{LocalModelConfig, ModelsSection};
 
 // The flag of all commands that start a server. A doc comment would replace their descriptions.
 #[derive(Args, Clone, Debug, Default)]
@@ -29,21 +30,31 @@ pub(crate) fn open(config: &ModelsSection) -> anyhow::Result<Models> {
     if let Err(error) = config.check_files() {
         tracing::warn!("{error}");
     }
-    let mut models = local_models(config)?;
+    let mut entries = config.local_models()?;
+    let is_missing = entries.iter().all(|(name, _)| name != DEFAULT_MODEL);
+    let unlisted = (config.has_default_model && is_missing).then_some(DEFAULT_MODEL);
+    entries.extend(
+        unlisted.map(|name| (name.into(), LocalModelConfig { hub: Some(name.into()), ..Default::default() })),
+    );
+    let mut models = local_models(config, entries)?;
     for (name, settings) in config.endpoints()? {
         let endpoint = Endpoint::new(&name, settings)
             .map_err(|error| anyhow::anyhow!("models.endpoints: {name}: {error}"))?;
         models.insert(name, Arc::new(endpoint));
     }
-    Ok(Models::new(models))
+    Ok(Models::new(models).with_unlisted(unlisted))
 }
 
 #[cfg(feature = "onnx")]
-fn local_models(config: &ModelsSection) -> anyhow::Result<BTreeMap<String, Arc<dyn Model>>> {
+fn local_models(
+    config: &ModelsSection,
+    entries: Vec<(String, LocalModelConfig)>,
+) -> anyhow::Result<BTreeMap<String, Arc<dyn Model>>> {
     use flotilla_onnx::{LocalModel, ModelSource, Options, Runtime};
 
-    let runtime = Runtime::new(Options { threads: config.threads, cache_dir: config.cache_dir.clone() });
-    let models = config.local_models()?.into_iter().map(|(name, settings)| {
+    let runtime =
+        Runtime::new(Options { threads: config.threads, cache_dir: config.cache_dir.clone(), decoder });
+    let models = entries.into_iter().map(|(name, settings)| {
         let model = LocalModel {
             source: match settings.folder {
                 Some(folder) => ModelSource::Folder(folder),
@@ -60,9 +71,21 @@ fn local_models(config: &ModelsSection) -> anyhow::Result<BTreeMap<String, Arc<d
     Ok(models.collect())
 }
 
+/// Decodes a picture in a process of its own. Its memory is outside the budget, so only one runs at a time.
+#[cfg(feature = "onnx")]
+#[expect(unused_variables)]
+fn decoder(file: &[u8], shape: flotilla_onnx::PictureShape) -> Result<Vec<u8>, flotilla_models::Error> {
+    use flotilla_models::Error;
+
+    Err(Error::Faulty("only the program `flotilla` with the feature `documents` reads pictures".to_owned()))
+}
+
 #[cfg(not(feature = "onnx"))]
-fn local_models(config: &ModelsSection) -> anyhow::Result<BTreeMap<String, Arc<dyn Model>>> {
-    if let Some((name, _)) = config.local_models()?.first() {
+fn local_models(
+    _: &ModelsSection,
+    entries: Vec<(String, LocalModelConfig)>,
+) -> anyhow::Result<BTreeMap<String, Arc<dyn Model>>> {
+    if let Some((name, _)) = entries.first() {
         anyhow::bail!(
             "models: this build cannot run the local model `{name}`: use a package or the image, or build with `--features onnx`"
         );

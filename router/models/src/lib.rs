@@ -14,5 +14,5 @@ mod tokens;
 pub use endpoint::{Endpoint, EndpointConfig, client_builder};
 pub use error::Error;
 pub use model::{Model, ModelDescription, Outcome, Output, Priority};
-pub use models::Models;
+pub use models::{Models, QUANTIZED_PREFIX};
 pub use tokens::{TokenCount, estimate_tokens};

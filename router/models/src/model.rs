@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -21,6 +22,16 @@ tokio::task_local! {
 pub trait Model: Debug + Send + Sync {
     /// Returns `local` or `endpoint`.
     fn provider(&self) -> &'static str;
+
+    /// Returns the same model with 8-bit weights, which fails to load if it has none.
+    fn quantized(&self) -> Option<Arc<dyn Model>> {
+        None
+    }
+
+    /// Whether `embed` reads a data URL as a picture. Requires a description.
+    fn reads_pictures(&self) -> bool {
+        false
+    }
 
     /// Describes an embedding model. The first call may load the model; later calls are cheap.
     fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>>;
@@ -80,7 +91,7 @@ pub struct ModelDescription {
     pub identity: String,
     /// Number of components of each vector.
     pub dims: u32,
-    /// `mean`, `cls` or `last`; empty for an endpoint.
+    /// `mean`, `cls`, `last`, `graph` or `static`; empty for an endpoint.
     pub pooling: String,
     /// Number of tokens after which texts are cut; 0 for an endpoint.
     pub tokens_max: u32,

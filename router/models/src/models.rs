@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_meter as meter;
+use flotilla_model::schema::picture_start;
 use flotilla_port::schedule;
 use futures::{StreamExt as _, stream};
 use prometheus::{IntCounterVec, Opts, Registry};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::model::{DEADLINE, check_count};
@@ -23,27 +25,61 @@ const COUNTED_WORDS_MAX: usize = 20_000;
 /// The work to tokenize one word.
 const WORD_WORK: usize = 2_000;
 
+/// The start of the identity of 8-bit weights.
+pub const QUANTIZED_PREFIX: &str = "8bit-";
+/// New vectors use 8-bit weights if these texts keep [`QUANTIZED_COSINE_MIN`] with the original vectors.
+const PROBE_TEXTS: [&str; 3] = [
+    "How many holidays do I get?",
+    "The upload failed at 03:15, because the disk of the second server was full. Restart it after the repair.",
+    "fn parse(line: &str) -> Result<Header, Error>",
+];
+const QUANTIZED_COSINE_MIN: f32 = 0.98;
+
 /// The allowed models by name. Each error names its model. Clones share the models.
 #[derive(Clone, Debug, Default)]
 pub struct Models {
     by_name: Arc<BTreeMap<String, AllowedModel>>,
     texts: Arc<OnceLock<IntCounterVec>>,
     paid: Arc<PaidVectors>,
+    uses_quantized: bool,
+    unlisted: Option<&'static str>,
 }
 
 #[derive(Debug)]
 struct AllowedModel {
     model: Arc<dyn Model>,
+    quantized: Option<Arc<dyn Model>>,
+    keeps_quality: OnceCell<bool>,
     limit: BatchLimit,
 }
 
 impl Models {
     /// Loads and contacts no model.
     pub fn new(by_name: BTreeMap<String, Arc<dyn Model>>) -> Models {
-        let by_name = by_name
-            .into_iter()
-            .map(|(name, model)| (name, AllowedModel { model, limit: BatchLimit::default() }));
+        let by_name = by_name.into_iter().map(|(name, model)| {
+            (
+                name,
+                AllowedModel {
+                    quantized: model.quantized(),
+                    model,
+                    keeps_quality: OnceCell::new(),
+                    limit: BatchLimit::default(),
+                },
+            )
+        });
         Models { by_name: Arc::new(by_name.collect()), ..Models::default() }
+    }
+
+    /// Omits a model from the list and from the preload. Callers who know its name can use it.
+    #[must_use]
+    pub fn with_unlisted(self, name: Option<&'static str>) -> Models {
+        Models { unlisted: name, ..self }
+    }
+
+    /// Returns models that use the kind of weights that a collection has recorded as `identity`.
+    #[must_use]
+    pub fn with_weights(&self, identity: &str) -> Models {
+        Models { uses_quantized: identity.starts_with(QUANTIZED_PREFIX), ..self.clone() }
     }
 
     /// Starts to count texts.
@@ -55,16 +91,15 @@ impl Models {
             "Texts sent to a model for embedding or reranking, by outcome: complete, truncated or failed";
         let texts = IntCounterVec::new(Opts::new("flotilla_model_texts_total", help), &["model", "outcome"])?;
         registry.register(Box::new(self.texts.get_or_init(|| texts).clone()))?;
-        self.by_name.keys().for_each(|name| self.count::<()>(name, 0, &[]));
+        self.list().for_each(|(name, _)| self.count::<()>(name, 0, &[]));
         Ok(())
     }
 
     /// Downloads and loads the local models, so that the first request does not wait for that. Logs each
     /// failure.
     pub async fn preload(self) {
-        for (name, allowed) in self.by_name.iter().filter(|(_, allowed)| allowed.model.provider() == "local")
-        {
-            match allowed.model.describe().await {
+        for (name, _) in self.list().filter(|(_, provider)| *provider == "local") {
+            match self.by_name[name].describe_best().await {
                 // A reranker is loaded, but has no description.
                 Ok(_) | Err(Error::Rejected(_)) => {}
                 Err(error) => tracing::warn!(model = name, %error, "cannot load a model"),
@@ -74,7 +109,8 @@ impl Models {
 
     /// Returns the name and the provider of each model, sorted by name.
     pub fn list(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        self.by_name.iter().map(|(name, allowed)| (name.as_str(), allowed.model.provider()))
+        let all = self.by_name.iter().map(|(name, allowed)| (name.as_str(), allowed.model.provider()));
+        all.filter(|(name, _)| Some(*name) != self.unlisted)
     }
 
     /// Returns a random number that identifies the cache of paid vectors, and so this process.
@@ -94,7 +130,7 @@ impl Models {
         query: &str,
         texts: &[String],
     ) -> Result<Vec<u64>, Error> {
-        let model = &self.find(name)?.model;
+        let model = self.model(name)?;
         schedule::prepare(text_bytes(texts) + texts.len() * query.len()).await;
         Ok(texts.iter().map(|text| model.estimate_tokens(query, text)).collect())
     }
@@ -106,7 +142,7 @@ impl Models {
         name: &str,
         prefix: &str,
     ) -> Result<(usize, impl FnMut(&str) -> usize), Error> {
-        let model = &self.find(name)?.model;
+        let model = self.model(name)?;
         let tokens_max = model.text_tokens_max().saturating_sub(model.word_tokens(prefix));
         let tokens_max = tokens_max.clamp(PASSAGE_TOKENS.0, PASSAGE_TOKENS.1);
         let is_local = model.provider() == "local";
@@ -126,7 +162,17 @@ impl Models {
 
     /// Describes an embedding model. Only the first successful call is expensive.
     pub async fn describe(&self, name: &str, deadline: Instant) -> Result<ModelDescription, Error> {
-        TimeLimit::until(deadline).enforce(name, self.find(name)?.model.describe()).await
+        TimeLimit::until(deadline).enforce(name, self.model(name)?.describe()).await
+    }
+
+    /// Describes the weights for a new derived vector: the 8-bit ones, if they keep the quality.
+    pub async fn describe_best(&self, name: &str, deadline: Instant) -> Result<ModelDescription, Error> {
+        TimeLimit::until(deadline).enforce(name, self.find(name)?.describe_best()).await
+    }
+
+    /// Whether the model reads pictures. Requires a [description](Models::describe).
+    pub fn reads_pictures(&self, name: &str) -> bool {
+        self.model(name).is_ok_and(|model| model.reads_pictures())
     }
 
     /// Returns the vectors of the texts. All have the dimensions of the model, are finite, and are not zero.
@@ -144,7 +190,7 @@ impl Models {
         priority: Priority,
         deadline: Instant,
     ) -> Result<Outcome<Vec<f32>>, Error> {
-        let model = &self.find(name)?.model;
+        let model = self.model(name)?;
         let mut time_limit = TimeLimit::until(deadline);
         if priority == Priority::Background {
             time_limit.deadline = None;
@@ -157,6 +203,10 @@ impl Models {
             let keys: Vec<_> = texts.iter().filter_map(key).collect();
             time_limit.enforce(name, async move {
                 let dims = model.describe().await?.dims;
+                let is_picture = |text: &String| picture_start(text) == Some(0);
+                if priority == Priority::Search && !model.reads_pictures() && texts.iter().any(is_picture) {
+                    return Err(Error::Rejected("reads no pictures; use a model such as SigLIP".to_owned()));
+                }
                 let count = texts.len();
                 let outputs = model.embed(texts, priority).await?;
                 check_count(count, outputs.len())?;
@@ -190,7 +240,7 @@ impl Models {
         texts: Vec<String>,
         deadline: Instant,
     ) -> Result<Outcome<f32>, Error> {
-        let model = &self.find(name)?.model;
+        let model = self.model(name)?;
         let time_limit = TimeLimit::until(deadline);
         let send = |texts: Vec<String>| {
             time_limit.enforce(name, async move {
@@ -219,7 +269,7 @@ impl Models {
     where
         F: Future<Output = Result<Vec<Output<T>>, Error>>,
     {
-        let AllowedModel { model, limit } = self.find(name)?;
+        let AllowedModel { model, limit, .. } = self.find(name)?;
         let mut outcome = Outcome::default();
         let count = batches.iter().map(Vec::len).sum();
         if count == 0 {
@@ -260,15 +310,39 @@ impl Models {
         }
     }
 
+    fn model(&self, name: &str) -> Result<&Arc<dyn Model>, Error> {
+        let AllowedModel { model, quantized, .. } = self.find(name)?;
+        Ok(quantized.as_ref().filter(|_| self.uses_quantized).unwrap_or(model))
+    }
+
     fn find(&self, name: &str) -> Result<&AllowedModel, Error> {
         if let Some(allowed) = self.by_name.get(name) {
             return Ok(allowed);
         }
-        let names: Vec<&str> = self.by_name.keys().map(String::as_str).collect();
+        let names: Vec<&str> = self.list().map(|(name, _)| name).collect();
         let allowed = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         Err(Error::Rejected(format!(
             "model `{name:.200}` is not allowed on this server (allowed: {allowed:.1000}); an operator can add it to the setting `models`"
         )))
+    }
+}
+
+impl AllowedModel {
+    async fn describe_best(&self) -> Result<ModelDescription, Error> {
+        let original = self.model.describe().await?;
+        let Some(quantized) = &self.quantized else { return Ok(original) };
+        let Ok(description) = quantized.describe().await else { return Ok(original) };
+        let keeps_quality = self.keeps_quality.get_or_try_init(|| async {
+            let texts = || PROBE_TEXTS.map(str::to_owned).to_vec();
+            let expected = self.model.embed(texts(), Priority::Search).await?;
+            let found = quantized.embed(texts(), Priority::Search).await?;
+            let dot = |a: &[f32], b: &[f32]| a.iter().zip(b).map(|(a, b)| a * b).sum::<f32>();
+            let mut pairs = expected.iter().zip(&found).map(|(a, b)| (&a.value, &b.value));
+            Ok::<_, Error>(
+                pairs.all(|(a, b)| dot(a, b) >= QUANTIZED_COSINE_MIN * (dot(a, a) * dot(b, b)).sqrt()),
+            )
+        });
+        Ok(if *keeps_quality.await? { description } else { original })
     }
 }
 

@@ -1,18 +1,20 @@
-//! A loaded model: its tokenizer, its graph, and the pooling of the graph's output.
+//! A loaded model: its tokenizer, its weights, and the steps that follow them.
 
 use std::sync::Arc;
 
-use flotilla_models::{Error, ModelDescription};
+use flotilla_model::schema::picture_start;
+use flotilla_models::{Error, ModelDescription, Output, QUANTIZED_PREFIX};
 use ring::digest::{Context, SHA256};
-use rten::{ModelOptions, NodeId, RunOptions, ThreadPool, Value};
-use rten_onnx::onnx::ModelProto;
+use rten::{NodeId, ThreadPool};
 
 use crate::failure::OrFaulty;
-use crate::files::ModelFiles;
-use crate::options::LocalModel;
-use crate::settings::{Settings, Task};
-use crate::sublayers::sublayer_results;
+use crate::files::{Kind, ModelFiles};
+use crate::graph::{Graph, PIXELS_INPUT};
+use crate::options::{LocalModel, PictureDecoder};
+use crate::pictures::{PREPROCESSOR_FILE, Preprocessor};
+use crate::settings::{Pooling, Settings, Task};
 use crate::tokenizer::{Sequence, Tokenizer};
+use crate::weights::{DenseLayer, TokenTable};
 
 /// Larger batches are no faster, and delay other calls.
 const BATCH_TOKENS_MAX: usize = 256;
@@ -20,27 +22,43 @@ const BATCH_TOKENS_MAX: usize = 256;
 const SINGLE_STEP_TOKENS_MAX: usize = 48;
 const IDENTITY_BYTES: usize = 16;
 const PROBE_TEXT: &str = "Seven small boats left the harbour before sunrise.";
+const TOKEN_OUTPUTS: [&str; 2] = ["last_hidden_state", "token_embeddings"];
+const TEXT_OUTPUT: &str = "sentence_embedding";
 
 pub(crate) struct Encoder {
     pub tokenizer: Tokenizer,
     pub settings: Settings,
-    graph: rten::Model,
-    output: NodeId,
-    /// The values at which a run can stop, in order.
-    sublayers: Vec<NodeId>,
+    texts: TextWeights,
+    /// They follow the pooling.
+    layers: Vec<DenseLayer>,
+    /// The graph for pictures, and its output.
+    pictures: Option<(Preprocessor, Graph, NodeId)>,
     identity: String,
     dims: usize,
     /// Whether the results in a batch equal those of single texts.
     is_batchable: bool,
 }
 
+enum TextWeights {
+    Static(TokenTable),
+    /// With its output.
+    Graph(Graph, NodeId),
+}
+
 impl Encoder {
     /// Downloads, loads and tests a model. It blocks the thread meanwhile.
-    pub fn load(files: &ModelFiles, model: &LocalModel) -> Result<Encoder, Error> {
+    pub fn load(
+        files: &ModelFiles,
+        model: &LocalModel,
+        is_quantized: bool,
+        decoder: PictureDecoder,
+    ) -> Result<Encoder, Error> {
         // The checks of the small files precede the download of the weights.
-        let graph_name = files.graph(model.file.as_deref())?;
-        let settings = Settings::read(files, model)?;
-        let tokenizer_json = files.read("tokenizer.json")?;
+        let kind = Kind::read(files)?;
+        let graph_name = files.graph(model.file.as_deref(), &kind, is_quantized)?;
+        let settings = Settings::read(files, model, kind)?;
+        let folder = if let Kind::Static { folder, .. } = &settings.kind { folder.as_str() } else { "" };
+        let tokenizer_json = files.read(&format!("{folder}tokenizer.json"))?;
         let tokenizer = Tokenizer::new(&tokenizer_json, &settings)?;
 
         // Collections store the hash, so its input must never change. It includes the settings that affect
@@ -49,13 +67,44 @@ impl Encoder {
         let is_normalized = matches!(settings.task, Task::Embed { is_normalized: true, .. });
         hash.update(&[is_normalized.into(), settings.is_lowercased.into()]);
         hash.update(&tokenizer_json);
-        let (graph, sublayers) = load_graph(files, graph_name, &mut hash)?;
+        let mut layers = Vec::new();
+        let mut pictures = None;
+        let texts = if let Kind::Static { .. } = settings.kind {
+            TextWeights::Static(TokenTable::load(files, folder, &mut hash)?)
+        } else {
+            let graph = Graph::load(files, graph_name, &mut hash)?;
+            let output = match (&settings.kind, settings.task) {
+                (Kind::Towers { is_siglip }, _) => {
+                    // SigLIP has no projection after its pooling.
+                    let names = |name| [name, if *is_siglip { "pooler_output" } else { name }];
+                    let name = graph_name.replace("text_model", "vision_model");
+                    let tower = if name == graph_name {
+                        graph.clone()
+                    } else {
+                        Graph::load(files, &name, &mut hash)?
+                    };
+                    hash.update(&files.read(PREPROCESSOR_FILE)?);
+                    let output = tower.find(&names("image_embeds"))?;
+                    pictures = Some((Preprocessor::read(files, decoder)?, tower, output));
+                    graph.find(&names("text_embeds"))
+                }
+                (_, Task::Rerank) => graph.find(&["logits"]),
+                _ => graph.find(&[TEXT_OUTPUT]).or_else(|_| graph.find(&TOKEN_OUTPUTS)),
+            }?;
+            TextWeights::Graph(graph, output)
+        };
+        if matches!(&texts, TextWeights::Graph(graph, _) if graph.find(&[TEXT_OUTPUT]).is_err()) {
+            let pipeline = if settings.dense_folders.is_empty() { None } else { files.pipeline()? };
+            for folder in &settings.dense_folders {
+                layers.push(DenseLayer::load(pipeline.as_ref().unwrap_or(files), folder, &mut hash)?);
+            }
+        }
         let hash = hash.finish();
-        let identity = hash.as_ref()[..IDENTITY_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut identity = if is_quantized { QUANTIZED_PREFIX } else { "" }.to_owned();
+        identity.extend(hash.as_ref()[..IDENTITY_BYTES].iter().map(|byte| format!("{byte:02x}")));
 
-        let output = find_output(&graph, settings.task)?;
         let mut encoder =
-            Encoder { tokenizer, settings, graph, output, sublayers, identity, dims: 0, is_batchable: false };
+            Encoder { tokenizer, settings, texts, layers, pictures, identity, dims: 0, is_batchable: false };
         encoder.probe()?;
         files.pin()?;
         Ok(encoder)
@@ -83,6 +132,24 @@ impl Encoder {
         if self.is_batchable { (BATCH_TOKENS_MAX / tokens).max(1) } else { 1 }
     }
 
+    /// Returns the vector of one text or picture, and the number of its tokens.
+    pub fn embed(&self, text: &str, pool: &Arc<ThreadPool>) -> Result<(Output<Vec<f32>>, usize), Error> {
+        if self.pictures.is_some() && picture_start(text) == Some(0) {
+            let value = self.embed_picture(Some(text), pool)?;
+            return Ok((Output { value, is_truncated: false }, self.settings.tokens_max));
+        }
+        let sequence = self.tokenizer.encode(None, text)?;
+        let value = self.run(std::slice::from_ref(&sequence), pool, &|| false)?.pop().unwrap_or_default();
+        Ok((Output { value, is_truncated: sequence.is_truncated }, sequence.ids.len()))
+    }
+
+    fn embed_picture(&self, url: Option<&str>, pool: &Arc<ThreadPool>) -> Result<Vec<f32>, Error> {
+        let Some((preprocessor, graph, output)) = &self.pictures else { return Ok(Vec::new()) };
+        let inputs = vec![(graph.find(&[PIXELS_INPUT])?, preprocessor.pixels(url)?)];
+        let output = graph.run(inputs, &[], *output, pool, &|| false)?;
+        Ok(normalize(output.into_shape_vec::<f32, 2>().or_faulty("unsupported output")?.1))
+    }
+
     /// Returns a vector for each of the sequences, which have equal lengths. The vectors of a cross-encoder
     /// have one component: the score. Fails between two sublayers if `is_cancelled` returns true.
     pub fn run(
@@ -91,121 +158,67 @@ impl Encoder {
         pool: &Arc<ThreadPool>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Vec<Vec<f32>>, Error> {
-        let tokens: usize = batch.iter().map(|sequence| sequence.ids.len()).sum();
-        let steps = if tokens > SINGLE_STEP_TOKENS_MAX { &self.sublayers[..] } else { &[] };
-        let output = self.run_steps(batch, steps, pool, is_cancelled)?;
-
-        let Task::Embed { pooling, is_normalized } = self.settings.task else {
-            let ([_, labels], scores) = output.into_shape_vec::<f32, 2>().or_faulty("unsupported output")?;
-            if labels != 1 {
-                return Err(Error::Faulty(format!("has {labels} labels, but reranking requires 1")));
+        let vectors: Vec<Vec<f32>> = match &self.texts {
+            TextWeights::Static(table) => {
+                batch.iter().map(|text| table.mean(&text.ids)).collect::<Result<_, _>>()?
             }
-            return Ok(scores.into_iter().map(|score| vec![score]).collect());
-        };
-        let ([_, tokens, dims], values) =
-            output.into_shape_vec::<f32, 3>().or_faulty("unsupported output")?;
-        let vectors = values.chunks_exact(tokens * dims).map(|text| pooling.apply(text, dims));
-        Ok(if is_normalized { vectors.map(normalize).collect() } else { vectors.collect() })
-    }
-
-    fn run_steps(
-        &self,
-        batch: &[Sequence],
-        steps: &[NodeId],
-        pool: &Arc<ThreadPool>,
-        is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<Value, Error> {
-        let mut values = Vec::new();
-        for id in self.graph.input_ids() {
-            values.push((*id, self.input(*id, batch)?));
-        }
-        for step in steps {
-            let value = self.compute(*step, &values, pool)?;
-            values.truncate(self.graph.input_ids().len());
-            values.push((*step, value));
-            if is_cancelled() {
-                return Err(Error::Overloaded("the caller has left".to_owned()));
-            }
-        }
-        self.compute(self.output, &values, pool)
-    }
-
-    fn compute(
-        &self,
-        id: NodeId,
-        values: &[(NodeId, Value)],
-        pool: &Arc<ThreadPool>,
-    ) -> Result<Value, Error> {
-        let inputs = values.iter().map(|(id, value)| (*id, value.into())).collect();
-        let options = RunOptions::default().with_thread_pool(Some(pool.clone()));
-        let [value] = self.graph.run_n(inputs, [id], Some(options)).or_faulty("the graph failed")?;
-        Ok(value)
-    }
-
-    fn input(&self, id: NodeId, batch: &[Sequence]) -> Result<Value, Error> {
-        let tokens = batch.first().map_or(0, |sequence| sequence.ids.len());
-        let values: Vec<i32> = match self.graph.node_info(id).and_then(|node| node.name()).unwrap_or_default()
-        {
-            "input_ids" => batch.iter().flat_map(|text| &text.ids).map(|id| *id as i32).collect(),
-            "token_type_ids" => batch.iter().flat_map(|text| &text.type_ids).map(|id| *id as i32).collect(),
-            "attention_mask" => vec![1; batch.len() * tokens],
-            other => {
-                return Err(Error::Faulty(format!("the input `{other:.80}` of its graph is not supported")));
+            TextWeights::Graph(graph, output) => {
+                let tokens: usize = batch.iter().map(|sequence| sequence.ids.len()).sum();
+                let steps = if tokens > SINGLE_STEP_TOKENS_MAX { &graph.sublayers[..] } else { &[] };
+                let inputs = graph.inputs(batch, self.settings.first_position)?;
+                self.settings.task.vectors(graph.run(inputs, steps, *output, pool, is_cancelled)?)?
             }
         };
-        Value::from_shape([batch.len(), tokens], values).or_faulty("invalid batch")
+        let is_normalized = matches!(self.settings.task, Task::Embed { is_normalized: true, .. });
+        let vectors = vectors.into_iter().map(|vector| {
+            let vector = self.layers.iter().try_fold(vector, |vector, layer| layer.apply(vector))?;
+            Ok(if is_normalized { normalize(vector) } else { vector })
+        });
+        vectors.collect()
     }
 
-    /// Runs the graph to find its dimensions, and whether batches change its results. They do with dynamic
+    /// Runs the model to find its dimensions, and whether batches change its results. They do with dynamic
     /// quantization, which computes one scale for the whole batch.
     fn probe(&mut self) -> Result<(), Error> {
         let pool = Arc::new(ThreadPool::with_num_threads(1));
         let mut batch = vec![self.tokenizer.encode(None, PROBE_TEXT)?; 2];
         batch[1].ids.reverse();
-        let [whole, stepped] =
-            [&[], &self.sublayers[..]].map(|steps| self.run_steps(&batch[..1], steps, &pool, &|| false));
-        if whole != stepped {
-            self.sublayers.clear();
+        if let TextWeights::Graph(graph, output) = &mut self.texts {
+            let inputs = graph.inputs(&batch[..1], self.settings.first_position)?;
+            let run = |steps, output| graph.run(inputs.clone(), steps, output, &pool, &|| false);
+            let whole = run(&[], *output)?;
+            let has_steps = run(&graph.sublayers, *output).as_ref() == Ok(&whole);
+            if let (Ok(_), Task::Embed { pooling, is_normalized }) =
+                (graph.find(&[TEXT_OUTPUT]), self.settings.task)
+            {
+                // Collections have recorded the pooling. It remains if the graph computes the same.
+                let own = Task::Embed { pooling: Pooling::Graph, is_normalized };
+                let expected = normalize(own.vectors(whole)?.concat());
+                let same = graph.find(&TOKEN_OUTPUTS).ok().filter(|tokens| {
+                    let pooled = run(&[], *tokens).and_then(|tokens| self.settings.task.vectors(tokens));
+                    let pooled = normalize(pooled.unwrap_or_default().concat());
+                    let differs = pooled.iter().zip(&expected).any(|(a, b)| (a - b).abs() > 1e-3);
+                    pooling != Pooling::Graph && pooled.len() == expected.len() && !differs
+                });
+                match same {
+                    Some(tokens) => *output = tokens,
+                    None => self.settings.task = own,
+                }
+            }
+            if !has_steps {
+                graph.sublayers.clear();
+            }
         }
         let single =
             [self.run(&batch[..1], &pool, &|| false)?, self.run(&batch[1..], &pool, &|| false)?].concat();
         self.dims = single.first().map_or(0, Vec::len);
-        self.is_batchable = self.run(&batch, &pool, &|| false) == Ok(single);
+        if self.pictures.is_none() {
+            self.is_batchable = self.run(&batch, &pool, &|| false) == Ok(single);
+        } else if self.embed_picture(None, &pool)?.len() != self.dims {
+            return Err(Error::Faulty("its vectors of pictures and of texts have different sizes".into()));
+        }
         Ok(())
     }
-}
-
-/// Loads the graph from memory, so that `hash` receives exactly the weights that it uses. Also returns the
-/// results of its sublayers.
-fn load_graph(
-    files: &ModelFiles,
-    name: &str,
-    hash: &mut Context,
-) -> Result<(rten::Model, Vec<NodeId>), Error> {
-    let graph = files.read(name)?;
-    hash.update(&graph);
-    let mut options = ModelOptions::with_all_ops();
-    for data_name in files.external_data(name) {
-        let data = files.read(&data_name)?;
-        hash.update(&data);
-        options.external_data(data_name.rsplit('/').next().unwrap_or_default(), data);
-    }
-    let names = ModelProto::parse_buf(&graph).ok().and_then(|model| model.graph).map(|graph| {
-        let weights = graph.initializer.into_iter().filter_map(|tensor| tensor.name);
-        sublayer_results(&graph.node, &weights.collect())
-    });
-    let graph = options.prepack_weights(true).load(graph).or_faulty(&format!("cannot load `{name}`"))?;
-    let sublayers = names.iter().flatten().filter_map(|name| graph.find_node(name)).collect();
-    Ok((graph, sublayers))
-}
-
-fn find_output(graph: &rten::Model, task: Task) -> Result<NodeId, Error> {
-    let names: &[&str] = match task {
-        Task::Embed { .. } => &["last_hidden_state", "token_embeddings"],
-        Task::Rerank => &["logits"],
-    };
-    let output = names.iter().find_map(|name| graph.find_node(name));
-    output.ok_or_else(|| Error::Faulty(format!("its graph has no output `{}`", names.join("` or `"))))
 }
 
 fn normalize(vector: Vec<f32>) -> Vec<f32> {

@@ -12,7 +12,29 @@ use crate::hub::{Hub, Repository, is_plain_path};
 use crate::options::ModelSource;
 
 const DEFAULT_GRAPHS: [&str; 2] = ["onnx/model.onnx", "model.onnx"];
+/// A model with two towers can have a graph for each.
+const TOWER_GRAPHS: [&str; 4] = ["onnx/text_model.onnx", "text_model.onnx", "onnx/model.onnx", "model.onnx"];
+/// The names from Transformers.js, Optimum and sentence-transformers. They must not depend on the processor,
+/// because all machines of a cluster need the same weights.
+const QUANTIZED_GRAPHS: [&str; 3] =
+    ["onnx/model_quantized.onnx", "model_quantized.onnx", "onnx/model_quint8_avx2.onnx"];
 const JSON_BYTES_MAX: u64 = 16 << 20;
+
+/// The family of a model, which determines its files.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Transformer,
+    CrossEncoder,
+    /// `folder` is empty or ends with `/`. Model2Vec omits unknown tokens.
+    Static {
+        folder: String,
+        is_model2vec: bool,
+    },
+    /// CLIP or SigLIP.
+    Towers {
+        is_siglip: bool,
+    },
+}
 
 /// All names of files are relative, with `/` as the separator.
 pub(crate) enum ModelFiles {
@@ -68,9 +90,23 @@ impl ModelFiles {
         serde_json::from_reader(BufReader::new(file.take(JSON_BYTES_MAX))).or_faulty(&context)
     }
 
-    /// Returns the name of the ONNX file.
-    pub fn graph<'a>(&self, configured: Option<&'a str>) -> Result<&'a str, Error> {
-        let graph = configured.or_else(|| DEFAULT_GRAPHS.into_iter().find(|name| self.contains(name)));
+    /// Returns the name of the ONNX file for texts, which is empty for a static model.
+    pub fn graph<'a>(
+        &self,
+        configured: Option<&'a str>,
+        kind: &Kind,
+        is_quantized: bool,
+    ) -> Result<&'a str, Error> {
+        let find = |names: &[&'static str]| names.iter().copied().find(|name| self.contains(name));
+        let graph = match kind {
+            _ if is_quantized => {
+                let graph = find(&QUANTIZED_GRAPHS).filter(|_| *kind == Kind::Transformer);
+                return graph.ok_or_else(|| Error::Faulty("has no 8-bit weights".to_owned()));
+            }
+            Kind::Static { .. } => Some(""),
+            Kind::Towers { .. } => configured.or(find(&TOWER_GRAPHS)),
+            Kind::Transformer | Kind::CrossEncoder => configured.or(find(&DEFAULT_GRAPHS)),
+        };
         graph.ok_or_else(|| {
             Error::Faulty(format!(
                 "has no ONNX weights ({}); use a conversion of the model to ONNX, or set `file` in `models.local`",
@@ -86,9 +122,12 @@ impl ModelFiles {
         first.into_iter().chain(further).filter(|name| self.contains(name)).collect()
     }
 
-    /// See [`Repository::original`].
-    pub fn original(&self) -> Result<Option<ModelFiles>, Error> {
-        let ModelFiles::Hub(repository) = self else { return Ok(None) };
+    /// Conversions to ONNX usually omit the files of sentence-transformers. Returns the
+    /// [original](Repository::original) in that case.
+    pub fn pipeline(&self) -> Result<Option<ModelFiles>, Error> {
+        let (ModelFiles::Hub(repository), false) = (self, self.contains("modules.json")) else {
+            return Ok(None);
+        };
         Ok(repository.original()?.map(Box::new).map(ModelFiles::Hub))
     }
 

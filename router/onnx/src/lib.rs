@@ -1,7 +1,7 @@
-//! Local ONNX models for embeddings and reranking, on `rten` and `tokenizers`.
+//! Local models for embeddings and reranking: static ones, and ONNX graphs on `rten`.
 //!
 //! ```text
-//! load:  hub (download once)  ->  files  ->  settings  ->  encoder
+//! load:  hub (download once)  ->  files  ->  settings  ->  encoder (graph, weights, pictures)
 //! call:  model (small units of work)  ->  workers  ->  tokenizer  ->  encoder
 //! ```
 //!
@@ -18,16 +18,19 @@
 mod encoder;
 mod failure;
 mod files;
+mod graph;
 mod hub;
 mod model;
 mod options;
+mod pictures;
 mod settings;
 mod sublayers;
 mod tokenizer;
+mod weights;
 mod workers;
 
 #[cfg(test)]
 mod tests;
 
 pub use model::Runtime;
-pub use options::{LocalModel, ModelSource, Options};
+pub use options::{LocalModel, ModelSource, Options, PictureDecoder, PictureShape};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::encoder::Encoder;
 use crate::failure::{OrFaulty, catch_panic};
-use crate::files::ModelFiles;
+use crate::files::{Kind, ModelFiles};
 use crate::options::{LocalModel, Options};
 use crate::settings::Task;
 use crate::tokenizer::Sequence;
@@ -29,6 +28,8 @@ const WINDOW_TEXTS: usize = 512;
 const JOB_TEXTS: usize = 32;
 /// Maximum size of these texts, unless there is only one. They need about 10 ms.
 const JOB_BYTES: usize = 16 << 10;
+/// A static model reads each text only once, so its jobs are larger.
+const STATIC_JOB_FACTOR: usize = 4;
 /// The memory of a token in a [`Sequence`].
 const TOKEN_BYTES: usize = 8;
 
@@ -36,24 +37,25 @@ const TOKEN_BYTES: usize = 8;
 #[derive(Clone)]
 pub struct Runtime {
     workers: Arc<Workers>,
-    cache_dir: Option<PathBuf>,
+    options: Options,
 }
 
 impl Runtime {
     /// Starts no thread and reads no file.
     pub fn new(options: Options) -> Runtime {
-        Runtime { workers: Arc::new(Workers::new(options.threads)), cache_dir: options.cache_dir }
+        Runtime { workers: Arc::new(Workers::new(options.threads)), options }
     }
 
     /// Returns a model that loads at its first call, and remains usable after the runtime is dropped.
     pub fn model(&self, config: LocalModel) -> Arc<dyn Model> {
-        Arc::new(LazyModel { runtime: self.clone(), config, load: Mutex::new(None) })
+        Arc::new(LazyModel { runtime: self.clone(), config, is_quantized: false, load: Mutex::new(None) })
     }
 }
 
 struct LazyModel {
     runtime: Runtime,
     config: LocalModel,
+    is_quantized: bool,
     /// The latest attempt.
     load: Mutex<Option<Load>>,
 }
@@ -88,10 +90,12 @@ impl LazyModel {
         // A separate thread survives a cancelled caller, and does not delay the end of the process.
         let (sender, receiver) = oneshot::channel();
         let config = self.config.clone();
-        let cache_dir = self.runtime.cache_dir.clone();
+        let Options { cache_dir, decoder, .. } = self.runtime.options.clone();
+        let is_quantized = self.is_quantized;
         let thread = std::thread::Builder::new().name("model-load".to_owned()).spawn(move || {
-            let result =
-                catch_panic(|| Encoder::load(&ModelFiles::open(&config.source, cache_dir)?, &config));
+            let result = catch_panic(|| {
+                Encoder::load(&ModelFiles::open(&config.source, cache_dir)?, &config, is_quantized, decoder)
+            });
             drop(sender.send(LoadOutcome { result: result.map(Arc::new), ended_at: Instant::now() }));
         });
         thread.or_faulty("cannot start a thread")?;
@@ -110,6 +114,20 @@ impl Model for LazyModel {
         "local"
     }
 
+    fn quantized(&self) -> Option<Arc<dyn Model>> {
+        let config = Some(self.config.clone()).filter(|config| config.file.is_none())?;
+        Some(Arc::new(LazyModel {
+            runtime: self.runtime.clone(),
+            config,
+            is_quantized: true,
+            load: Mutex::new(None),
+        }))
+    }
+
+    fn reads_pictures(&self) -> bool {
+        self.loaded().is_some_and(|encoder| matches!(encoder.settings.kind, Kind::Towers { .. }))
+    }
+
     fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>> {
         Box::pin(async { self.encoder().await?.describe() })
     }
@@ -125,8 +143,8 @@ impl Model for LazyModel {
     }
 
     fn word_tokens(&self, word: &str) -> usize {
-        let count = self.loaded().and_then(|encoder| catch_panic(|| encoder.tokenizer.count(word)).ok());
-        count.unwrap_or(word.len())
+        let tokens = self.loaded().and_then(|encoder| catch_panic(|| encoder.tokenizer.tokens(word)).ok());
+        tokens.map_or(word.len(), |tokens| tokens.len())
     }
 
     fn embed(
@@ -184,6 +202,16 @@ impl Call<'_> {
                 .grow(TOKEN_BYTES * window.len() * bytes_max.min(self.encoder.settings.tokens_max))
                 .map_err(|error| Error::Overloaded(error.to_string()))?;
             let job_texts = (JOB_BYTES / bytes_max).clamp(1, JOB_TEXTS);
+            let unbatched_texts = match self.encoder.settings.kind {
+                Kind::Static { .. } => Some(job_texts * STATIC_JOB_FACTOR),
+                Kind::Towers { .. } => Some(1),
+                Kind::Transformer | Kind::CrossEncoder => None,
+            };
+            if let Some(job_texts) = unbatched_texts {
+                let jobs = stream::iter(into_chunks(window, job_texts)).map(|texts| self.embed_each(texts));
+                outputs.extend(jobs.buffered(jobs_max).try_concat().await?);
+                continue;
+            }
             let jobs = stream::iter(into_chunks(window, job_texts)).map(|texts| self.tokenize(texts));
             let sequences = jobs.buffered(jobs_max).try_concat().await?;
             let jobs = stream::iter(self.batches(sequences)).map(|batch| self.encode(batch));
@@ -191,6 +219,16 @@ impl Call<'_> {
             results.sort_unstable_by_key(|(position, _)| *position);
             outputs.extend(results.into_iter().map(|(_, output)| output));
         }
+        Ok(outputs)
+    }
+
+    async fn embed_each(&self, texts: Vec<String>) -> Result<Vec<Output<Vec<f32>>>, Error> {
+        let encoder = self.encoder.clone();
+        let job = self.lane.run(self.is_background, move |pool| {
+            texts.iter().map(|text| encoder.embed(text, pool)).collect::<Result<(Vec<_>, Vec<_>), _>>()
+        });
+        let (outputs, tokens) = job.await?;
+        TokenCount::add(tokens.iter().sum::<usize>() as u64);
         Ok(outputs)
     }
 

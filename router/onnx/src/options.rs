@@ -2,14 +2,34 @@
 
 use std::path::PathBuf;
 
+use flotilla_models::Error;
+
+/// Converts a file to the red, green and blue bytes of each pixel, row by row. It may block.
+pub type PictureDecoder = fn(&[u8], PictureShape) -> Result<Vec<u8>, Error>;
+
+/// The size in which a model reads a picture.
+#[derive(Clone, Copy, Debug)]
+pub struct PictureShape {
+    /// In pixels.
+    pub width: u32,
+    /// In pixels.
+    pub height: u32,
+    /// The model reads the middle of the picture, scaled to this short side. `None`: all of it, stretched.
+    pub short_side: Option<u32>,
+    /// Otherwise, the filter is bilinear.
+    pub is_bicubic: bool,
+}
+
 /// The settings that all local models of a process share.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// Number of threads for each of queries, reranking and records. With 0, records use half of the cores,
     /// and the others use all cores.
     pub threads: usize,
     /// The folder for downloads. `None` selects the cache of Hugging Face's own tools.
     pub cache_dir: Option<PathBuf>,
+    /// For the models that read pictures.
+    pub decoder: PictureDecoder,
 }
 
 /// The location of the files of a model.

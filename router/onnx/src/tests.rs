@@ -8,7 +8,7 @@ use flotilla_port::budget::{Owner, RequestAccount};
 use futures::FutureExt;
 use serde_json::{Value, json};
 
-use crate::files::ModelFiles;
+use crate::files::{Kind, ModelFiles};
 use crate::hub::is_plain_path;
 use crate::settings::{Pooling, Settings, Task};
 use crate::tokenizer::Tokenizer;
@@ -37,7 +37,8 @@ fn settings(changes: Value, tokens_max: Option<u32>) -> Result<Settings, Error> 
         query_prefix: None,
         passage_prefix: None,
     };
-    Settings::read(&ModelFiles::open(&model.source, None)?, &model)
+    let files = ModelFiles::open(&model.source, None)?;
+    Settings::read(&files, &model, Kind::read(&files)?)
 }
 
 /// Returns a tokenizer with a limit of 8 tokens. Its file pads to 20 tokens and cuts at 4.
@@ -73,8 +74,11 @@ fn settings_follow_the_files() {
 fn unknown_and_unsupported_settings_are_errors() {
     let two_modes = json!({"pooling_mode_cls_token": true, "pooling_mode_mean_tokens": true});
     for (files, expected) in [
-        (json!({"modules.json": []}), "set `pooling`"),
-        (json!({"modules.json": [{"path": "2_Dense", "type": "models.Dense"}]}), "`Dense`"),
+        (json!({"modules.json": [{"path": "", "type": "models.LSTM"}]}), "`LSTM`"),
+        (
+            json!({"modules.json": [{"path": "", "type": "Normalize"}, {"path": "", "type": "Dense"}]}),
+            "`Dense`",
+        ),
         (json!({"modules.json": 1}), "cannot read `modules.json`"),
         (json!({"pool/config.json": two_modes}), "`cls_token+mean_tokens`"),
         (json!({"pool/config.json": {"include_prompt": false}}), "include_prompt"),

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
-use crate::request::embedding::record_models;
+use crate::request::embedding::{check_model, record_models};
 
 /// Completes the new vectors of a request, and renames those that replace themselves. A repeated request
 /// changes nothing, and one for the present model cancels an open change.
@@ -36,6 +36,19 @@ pub(super) async fn prepare_vectors(
             )));
         };
         request.add_vectors.entry(name.clone()).and_modify(|new| inherit(new, old));
+        // The model keeps the weights that the collection has recorded, while the server has them.
+        let Some(new) = request.add_vectors.get_mut(name).and_then(|new| new.embedding.as_mut()) else {
+            continue;
+        };
+        for known in [name.clone(), next_name(name)] {
+            if let Some(recorded) = placement.spec.embeddings.get(&known)
+                && recorded.model == new.model
+                && new.identity.is_empty()
+                && check_model(router, &placement.spec, &known, deadline).await.is_ok()
+            {
+                new.identity.clone_from(&recorded.identity);
+            }
+        }
     }
     record_models(router, "add_vectors", &mut request.add_vectors, deadline).await?;
     for name in changed {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::passages;
 use flotilla_model::record::{PassageVector, Vector};
-use flotilla_model::schema::check_max;
+use flotilla_model::schema::{check_max, picture_start};
 use flotilla_models::{Outcome, Output, Priority};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
@@ -149,19 +149,29 @@ async fn split(request: &VectorRequest<'_>, texts: &[&str]) -> Result<Vec<TextSp
     let VectorRequest { context: ReadContext { router, placement, deadline, .. }, name, .. } = *request;
     let spec = &placement.spec;
     let vector = &spec.vectors[name];
-    if !vector.form.has_passages() || texts.is_empty() {
-        let whole = texts.iter().map(|text| std::iter::once(0..text.len()).collect());
-        return Ok(whole.map(|value| Output { value, is_truncated: false }).collect());
+    if texts.is_empty() {
+        return Ok(Vec::new());
     }
     let definition = &spec.embeddings[name];
     embedding::check_model(router, spec, name, deadline).await?;
     let prefix = definition.passage_prefix.as_deref().unwrap_or_default();
-    let (tokens_max, mut count) =
-        router.models.passage_limit(&definition.model, prefix).map_err(model_status)?;
+    let models = router.models.with_weights(&definition.identity);
+    let (tokens_max, mut count) = models.passage_limit(&definition.model, prefix).map_err(model_status)?;
     let mut split = Vec::with_capacity(texts.len());
     for text in texts {
-        schedule::prepare(SPLIT_WORK * text.len()).await;
-        let mut value = passages::split(text, tokens_max, &mut count);
+        // A model reads either the picture or the words before it.
+        charge_pass(text.len()).await;
+        let (bytes, is_picture) = match picture_start(text) {
+            Some(start) if models.reads_pictures(&definition.model) => (start..text.len(), true),
+            Some(start @ 1..) if !text[..start].trim().is_empty() => (0..start - 1, false),
+            _ => (0..text.len(), false),
+        };
+        if is_picture || !vector.form.has_passages() {
+            split.push(Output { value: vec![bytes], is_truncated: false });
+            continue;
+        }
+        schedule::prepare(SPLIT_WORK * bytes.len()).await;
+        let mut value = passages::split(&text[bytes], tokens_max, &mut count);
         let is_truncated = value.len() > vector.passages_max();
         value.truncate(vector.passages_max());
         value.shrink_to_fit();

@@ -8,8 +8,8 @@ use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::{RERANKED_HIT_TOKENS_MIN, VECTORS_MAX};
 use flotilla_model::query::rerank::Reranker;
-use flotilla_model::schema::{CollectionSpec, check_max};
-use flotilla_models::{Error, ModelDescription, Outcome, Priority};
+use flotilla_model::schema::{CollectionSpec, check_max, picture_start};
+use flotilla_models::{Error, ModelDescription, Models, Outcome, Priority};
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -60,12 +60,13 @@ where
 /// Reserves the tokens of the texts. A reranker has a query.
 async fn reserve_tokens(
     router: &Router,
+    models: &Models,
     model: &str,
     query: Option<&str>,
     texts: &[String],
     deadline: Deadline,
 ) -> Result<TokenReservation, Status> {
-    let estimates = router.models.estimate_tokens(model, query.unwrap_or_default(), texts).await;
+    let estimates = models.estimate_tokens(model, query.unwrap_or_default(), texts).await;
     let estimates = estimates.map_err(model_status)?;
     let text_tokens_min = if query.is_some() { RERANKED_HIT_TOKENS_MIN } else { 0 };
     let _lent = router.admission.lend_permit()?;
@@ -80,7 +81,8 @@ pub(crate) async fn rerank(
     deadline: Deadline,
 ) -> Result<Outcome<f32>, Status> {
     let Reranker { model, query, .. } = reranker;
-    let tokens = Box::pin(reserve_tokens(router, model, Some(query), &texts, deadline)).await?;
+    let tokens =
+        Box::pin(reserve_tokens(router, &router.models, model, Some(query), &texts, deadline)).await?;
     call_model(router, deadline, |deadline| {
         tokens.used.scope(router.models.rerank(model, query, texts, deadline))
     })
@@ -103,16 +105,20 @@ pub(crate) async fn embed_with_prefix(
         Priority::Search => String::new(),
         _ => format!("{:?}", (placement.id, placement.spec.column_name(name), &options.restriction)),
     };
+    let identity = placement.spec.embeddings.get(name).map_or("", |embedding| &embedding.identity);
+    let models = router.models.with_weights(identity);
     let mut memory = Reservation::empty();
     memory.grow(texts.len() * prefix.len())?;
     for text in &mut texts {
         charge_pass(prefix.len() + text.len()).await;
-        *text = [prefix, text.as_str()].concat();
+        if picture_start(text) != Some(0) {
+            *text = [prefix, text.as_str()].concat();
+        }
     }
-    let tokens = Box::pin(reserve_tokens(router, model, None, &texts, deadline)).await?;
+    let tokens = Box::pin(reserve_tokens(router, &models, model, None, &texts, deadline)).await?;
     texts.truncate(tokens.texts);
     call_model(router, deadline, |deadline| {
-        tokens.used.scope(router.models.embed(model, &scope, texts, priority, deadline))
+        tokens.used.scope(models.embed(model, &scope, texts, priority, deadline))
     })
     .await
 }
@@ -180,7 +186,8 @@ pub(crate) async fn check_model(
     let model = &embedding.model;
     // The collection has chosen the model, so the request is not at fault.
     router.models.check_name(model).map_err(|error| Status::failed_precondition(error.to_string()))?;
-    let present = call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
+    let models = router.models.with_weights(&embedding.identity);
+    let present = call_model(router, deadline, |deadline| models.describe(model, deadline)).await?;
     let recorded = ModelDescription {
         identity: embedding.identity.clone(),
         dims: spec.vectors[name].dims,
@@ -213,8 +220,12 @@ pub(crate) async fn record_models(
             .models
             .check_name(model)
             .map_err(|error| invalid(Violation::new(&location, error.to_string())))?;
-        let present =
-            call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
+        let present = if embedding.identity.is_empty() {
+            call_model(router, deadline, |deadline| router.models.describe_best(model, deadline)).await?
+        } else {
+            let models = router.models.with_weights(&embedding.identity);
+            call_model(router, deadline, |deadline| models.describe(model, deadline)).await?
+        };
         let requested = ModelDescription {
             identity: embedding.identity.clone(),
             dims: params.dims,

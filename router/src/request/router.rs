@@ -519,7 +519,8 @@ impl Router {
         audited_collection: Option<String>,
         request: Pin<&mut (dyn Future<Output = Result<(), Status>> + Send + '_)>,
     ) -> Result<(), Status> {
-        let payer = self.models.list().next().map(|_| Payer::Request(scope.for_steps()));
+        let payer = (scope.member().is_some() || self.models.list().next().is_some())
+            .then(|| Payer::Request(scope.for_steps()));
         let result = self.metrics.measure(operation.name, paid_by(payer, request)).await;
         let result = result.map_err(|status| self.status_for_caller(scope, status));
         match operation.class {

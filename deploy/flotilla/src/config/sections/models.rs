@@ -32,6 +32,9 @@ pub struct ModelsSection {
     #[default(500)]
     #[schemars(range(min = 1, max = 1_000_000), extend("unit" = "records per second"))]
     pub fill_records_per_second: u32,
+    /// Whether the server of a folder also has the default model of `flotilla ingest`. It is not a key.
+    #[serde(skip)]
+    pub has_default_model: bool,
 }
 
 /// An entry of `models.local`. The files of the model provide the defaults.
