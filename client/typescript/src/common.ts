@@ -30,5 +30,6 @@ export type {
   ReadPreference,
   TlsOptions,
 } from "./options.js";
+export { picture } from "./picture.js";
 export { deriveToken, type TokenOptions } from "./token.js";
 export type * from "./types.js";

@@ -49,6 +49,7 @@ from ._models import (
     VectorParams,
     WriteResult,
 )
+from ._pictures import picture
 from ._results import Buckets, Hits, Records, Table
 from ._scan import AsyncScan, Scan
 from ._token import derive_token
@@ -62,6 +63,7 @@ __all__ = [
     "connect_async",
     "migrate",
     "derive_token",
+    "picture",
     "Client",
     "AsyncClient",
     "Collection",
