@@ -225,6 +225,13 @@ impl Aggregation {
         self
     }
 
+    /// In a search, ignores the conditions of the filter on this field, so that a facet also counts the
+    /// values that are not selected.
+    pub fn ignore_own_filter(mut self) -> Aggregation {
+        self.0.ignore_own_filter = true;
+        self
+    }
+
     /// Groups text by its first `chars` characters. Only for terms.
     pub fn prefix(mut self, chars: u32) -> Aggregation {
         if let Some(Kind::Terms(terms)) = &mut self.0.kind {

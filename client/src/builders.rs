@@ -46,6 +46,36 @@ impl_for_each! {
         }
     }
 
+    Scan, Search => {
+        /// Orders by the smallest value of this field instead of by key or score. Records without a value
+        /// come last. A search sorts all its matches.
+        pub fn order_by(mut self, field: &str) -> Self {
+            self.wire.order_by = field.to_owned();
+            self.wire.descending = false;
+            self
+        }
+
+        /// Orders by the largest value of this field, descending. Records without a value come last.
+        pub fn order_by_descending(mut self, field: &str) -> Self {
+            self.wire.order_by = field.to_owned();
+            self.wire.descending = true;
+            self
+        }
+
+        /// Orders the records that are equal so far by this field. Requires an order by field, and adds at
+        /// most 7 further ones. An empty name is the key.
+        pub fn then_by(mut self, field: &str) -> Self {
+            self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: false });
+            self
+        }
+
+        /// Like [`Self::then_by`], descending.
+        pub fn then_by_descending(mut self, field: &str) -> Self {
+            self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: true });
+            self
+        }
+    }
+
     Query, Search => {
         /// Adds highlighted text fragments to the hits; see [`crate::Hit::highlights`].
         pub fn highlight(mut self, highlight: Highlight) -> Self {
@@ -74,6 +104,19 @@ impl_for_each! {
         /// Counts all matches; see [`crate::SearchResult::total`].
         pub fn with_total(mut self) -> Self {
             self.wire.with_total = true;
+            self
+        }
+
+        /// Corrects the typing errors of the full-text query; see [`crate::SearchResult::suggestion`].
+        pub fn with_suggestion(mut self) -> Self {
+            self.wire.with_suggestion = true;
+            self
+        }
+
+        /// Adds up to `count` [lines](crate::Hit::lines) to each hit, at most 1,000: those that match a
+        /// regular expression or a pattern `*...*` of the filter.
+        pub fn lines(mut self, count: u32) -> Self {
+            self.wire.lines = count;
             self
         }
 

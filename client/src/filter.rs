@@ -63,6 +63,11 @@ pub fn glob_ignoring_case(field: &str, pattern: &str) -> Filter {
     Filter::GlobIgnoringCase(field.to_owned(), pattern.to_owned())
 }
 
+/// A part of the text matches the regular expression. `^` and `$` match at each line.
+pub fn regex(field: &str, pattern: &str) -> Filter {
+    Filter::Regex(field.to_owned(), pattern.to_owned())
+}
+
 /// The text contains all words of `query`, in any order.
 pub fn matches(field: &str, query: &str) -> Filter {
     Filter::Match { field: field.to_owned(), query: query.to_owned(), any: false }

@@ -85,7 +85,7 @@ pub use flotilla_model::schema::{
 };
 pub use flotilla_proto::v1::{
     AnalyzeResponse, ApiKey, ApiKeySpec, ChangeKind, CollectionStatus, CompactCollectionResponse, Coverage,
-    ModelInfo, PartitionPlan, Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
+    Line, ModelInfo, PartitionPlan, Passage, PassageOptions, ReplicaDigest, TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
 pub use flotilla_security::derived_token::TokenScope;

@@ -68,36 +68,9 @@ impl Scan {
         self
     }
 
-    /// Orders by the smallest value of this field instead of by key. Records without a value come last.
-    pub fn order_by(mut self, field: &str) -> Scan {
-        self.wire.order_by = field.to_owned();
-        self.wire.descending = false;
-        self
-    }
-
     /// Orders by descending key. Each page reads all keys, so it takes longer than one in ascending order.
     pub fn order_by_descending_key(self) -> Scan {
         self.order_by_descending("")
-    }
-
-    /// Orders by the largest value of this field, descending. Records without a value come last.
-    pub fn order_by_descending(mut self, field: &str) -> Scan {
-        self.wire.order_by = field.to_owned();
-        self.wire.descending = true;
-        self
-    }
-
-    /// Orders the records that are equal so far by this field. Requires an order by field, and adds at most 7
-    /// further ones. An empty name is the key.
-    pub fn then_by(mut self, field: &str) -> Scan {
-        self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: false });
-        self
-    }
-
-    /// Like [`Scan::then_by`], descending.
-    pub fn then_by_descending(mut self, field: &str) -> Scan {
-        self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: true });
-        self
     }
 
     /// Maximum number of records. Pages: 1 to 10,000, default 100. Streams: default unlimited.

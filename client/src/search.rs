@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Record, Value, Vector};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, value_from_wire, vector_to_wire};
@@ -258,7 +259,8 @@ fn example(kind: v1::example::Kind) -> v1::Example {
     v1::Example { kind: Some(kind) }
 }
 
-/// A search by vector, by examples, by words, or by a combination of both.
+/// A search by vector, by examples, by words, or by a combination of both. The default one matches all
+/// records, and needs [`Search::order_by`] or [`Search::lines`].
 #[derive(Clone, Debug, Default)]
 pub struct Search {
     pub(crate) wire: v1::SearchRequest,
@@ -280,6 +282,11 @@ impl Search {
     /// [`Embedding`](crate::Embedding).
     pub fn near_text(text: &str) -> Search {
         Search::of(v1::SearchRequest { near_text: text.to_owned(), ..Default::default() })
+    }
+
+    /// Like [`Search::near_text`] for the bytes of a JPEG, PNG or WebP file. The model must read pictures.
+    pub fn near_picture(file: &[u8]) -> Search {
+        Search::near_text(&format!("data:image/*;base64,{}", BASE64_STANDARD.encode(file)))
     }
 
     /// Finds the ten records nearest to the mean of the positive examples, shifted away from the mean of the
@@ -411,6 +418,10 @@ pub struct Hit {
     pub highlight_fields: Vec<String>,
     /// The best passages of the searched derived vector, the best first.
     pub passages: Vec<v1::Passage>,
+    /// The first lines that match a pattern of the filter, if requested.
+    pub lines: Vec<v1::Line>,
+    /// The number of further such lines.
+    pub more_lines: u32,
 }
 
 /// The hits that share a field value.
@@ -429,7 +440,7 @@ pub struct SearchResult {
     pub hits: Vec<Hit>,
     /// The groups, if requested, ordered by their best hits.
     pub groups: Vec<Group>,
-    /// Whether the search stopped early, so that groups may be missing or incomplete.
+    /// Whether a stage has reached its limit, so that groups may be missing or incomplete.
     pub groups_truncated: bool,
     /// Which partitions responded.
     pub coverage: v1::Coverage,
@@ -441,8 +452,11 @@ pub struct SearchResult {
     pub results: BTreeMap<String, AggregationResult>,
     /// The number of records that would be hits without any limit, if requested.
     pub total: Option<u64>,
-    /// Whether the total and the aggregations may lack matches, because a stage has reached a limit.
+    /// Whether the total, the aggregations and an order by fields may lack matches, because a stage has
+    /// reached a limit.
     pub matches_truncated: bool,
+    /// The corrected text of the query, if requested and if it seems to have typing errors.
+    pub suggestion: Option<String>,
     /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its
     /// inputs.
     pub stages: Vec<v1::StagePlan>,
@@ -492,6 +506,7 @@ impl SearchResult {
             results: results_from_response(response.results)?,
             total: response.total,
             matches_truncated: response.matches_truncated,
+            suggestion: Some(response.suggestion).filter(|text| !text.is_empty()),
             stages: response.stages,
             cost: response.cost,
         })
@@ -500,8 +515,16 @@ impl SearchResult {
 
 fn hit_from_response(hit: v1::Hit) -> Result<Hit> {
     let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
-    let v1::Hit { score, highlights, highlight_fields, passages, .. } = hit;
-    Ok(Hit { record: record_from_response(record)?, score, highlights, highlight_fields, passages })
+    let v1::Hit { score, highlights, highlight_fields, passages, lines, more_lines, .. } = hit;
+    Ok(Hit {
+        record: record_from_response(record)?,
+        score,
+        highlights,
+        highlight_fields,
+        passages,
+        lines,
+        more_lines,
+    })
 }
 
 fn group_from_response(group: v1::Group) -> Result<Group> {

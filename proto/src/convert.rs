@@ -43,7 +43,9 @@ pub use encoded::{
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
 pub use enums::WireEnum;
 pub use fields::{WireFields, fields_to_wire};
-pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire};
+pub use filter::{
+    check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire, node_filter_from_wire,
+};
 pub use fulltext::text_query_from_wire;
 pub use map_transfer::{MapParts, MapReceiver, map_from_wire};
 pub use order::{scan_order_from_wire, scan_to_wire};

@@ -177,6 +177,12 @@ pub struct Hit {
     /// The best passages of the derived vector.
     #[prost(message, repeated, tag = "5")]
     pub passages: Vec<v1::Passage>,
+    /// The lines that match a pattern.
+    #[prost(message, repeated, tag = "6")]
+    pub lines: Vec<v1::Line>,
+    /// The number of further such lines.
+    #[prost(uint32, tag = "7")]
+    pub more_lines: u32,
 }
 
 /// [`v1::Group`].
@@ -226,6 +232,9 @@ pub struct SearchResponse {
     /// Only with `explain`.
     #[prost(message, optional, tag = "11")]
     pub cost: Option<v1::RequestCost>,
+    /// The corrected query.
+    #[prost(string, tag = "12")]
+    pub suggestion: String,
 }
 
 /// [`v1::SearchBatchResponse`].
@@ -318,6 +327,8 @@ mod tests {
     fn search_responses_match_the_service_messages() {
         let highlights = || vec!["a <em>b</em>".to_owned()];
         let expected_hit = |n| v1::Hit {
+            lines: vec![v1::Line { number: 2, ..Default::default() }],
+            more_lines: 3,
             passages: vec![v1::Passage { line: 1, ..Default::default() }],
             record: Some(record(n)),
             score: n as f32 - 0.5,
@@ -325,6 +336,8 @@ mod tests {
             highlight_fields: vec!["t".into()],
         };
         let hit = |n| Hit {
+            lines: vec![v1::Line { number: 2, ..Default::default() }],
+            more_lines: 3,
             passages: vec![v1::Passage { line: 1, ..Default::default() }],
             record: record(n).encode_to_vec().into(),
             score: n as f32 - 0.5,
@@ -349,6 +362,7 @@ mod tests {
                 total: Some(0),
                 matches_truncated: true,
                 stages: stages.clone(),
+                suggestion: "s".into(),
                 cost,
             }],
         };
@@ -364,6 +378,7 @@ mod tests {
                 total: Some(0),
                 matches_truncated: true,
                 stages,
+                suggestion: "s".into(),
                 cost,
             }],
         };

@@ -213,7 +213,7 @@ async def test_tools_and_collections_are_described(owner):
     assert {"field": "team", "type": "keyword", "values": ["core", "web"]} in notes["fields"]
     assert {"field": "links.host", "type": "undeclared", "examples": ["a"]} in notes["fields"]
     filters = re.findall(r'`([^`]+"[^`]*)`(?=[.,])', tools["search"].input_schema["properties"]["filter"]["description"])
-    assert len(filters) == 4
+    assert len(filters) == 5
     for example in filters:
         owner.api("records/count", collection="notes", filter=example)
 
@@ -226,6 +226,10 @@ async def test_searches(owner):
         assert keys((await agent.call("search", **query, mode="words"))["hits"]) == [1, 2]
         assert keys((await agent.call("search", **query, mode="meaning", filter="stars > 2"))["hits"]) == [1, 3]
         assert keys((await agent.call("search", **query, rerank_model="ranker", limit=2))["hits"]) == [2, 1]
+        typo = await agent.call("search", collection="notes", query="dsik", mode="words")
+        assert (typo["hits"], typo["did_you_mean"]) == ([], "disk")
+        ordered = await agent.call("search", collection="notes", query="dsik", mode="words", fuzzy=True, order_by="stars")
+        assert (keys(ordered["hits"]), ordered["total"]) == ([2, 1], 2)
         found = await agent.call("find_records", collection="notes", order_by="stars", descending=True, limit=2)
         assert (keys(found["records"]), found["total"], found["next_offset"]) == ([3, 1], 4, 2)
         [record] = (await agent.call("get_records", collection="notes", keys=[1, "absent"], with_vectors=True))["records"]
@@ -386,7 +390,10 @@ async def test_documents_are_added_and_cited(owner, transport):
         assert await agent.call("add_documents", **short) == {"written": 0, "not_written": ["a.md"]}
         [hit] = (await agent.call("search", collection="docs", query="replace the toner"))["hits"]
         assert hit["passages"][0] == {"text": "# Printer\nReplace the toner", "heading": "Printer", "page": 2, "line": 5002}
-        assert hit["payload"]["file"] == "a.md" and len(hit["payload"]["text"]) < 400
+        assert hit["payload"]["file"] == "a.md" and not {"text", "origin", "ingest"} & set(hit["payload"])
+        for pattern in ['text regex "^Replace \\w+"', 'text ~* "*THE TONER*"']:
+            [found] = (await agent.call("find_records", collection="docs", filter=pattern))["records"]
+            assert found["lines"] == {"text": ["5003: Replace the toner"]} and "text" not in found["payload"]
         assert await agent.call("add_documents", **short, overwrite=True) == {"written": 1}
         assert await agent.call("aggregate", collection="docs") == {"count": 1}
         await agent.call("add_documents", **long, overwrite=True)

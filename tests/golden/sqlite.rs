@@ -220,7 +220,11 @@ impl Vocabulary for ColumnArguments<'_> {
 
     fn accepts(&self, condition: &Filter) -> bool {
         let has_sql = match condition {
-            Filter::Match { .. } | Filter::Phrase(..) | Filter::Slice(_) | Filter::Within { .. } => false,
+            Filter::Match { .. }
+            | Filter::Phrase(..)
+            | Filter::Regex(..)
+            | Filter::Slice(_)
+            | Filter::Within { .. } => false,
             Filter::WithinBox { field, .. } | Filter::WithinPolygon(field, _) => {
                 class_of(field) == Class::Point
             }
@@ -276,6 +280,7 @@ impl Condition {
                 self.join(parts, " + ", "0");
                 self.text.push_str(&format!(" >= {count})"));
             }
+            Filter::Regex(..) | Filter::Words(..) => panic!("SQLite has no such condition"),
             Filter::Slice(_) => panic!("SQLite cannot hash keys"),
             Filter::ValueAt(..) => panic!("the generator creates no JSON paths"),
             Filter::HasVector(_) => self.text.push_str("has_vector"),

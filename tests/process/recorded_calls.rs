@@ -96,8 +96,10 @@ fn difference(pointer: &str, old: Option<&Value>, new: Option<&Value>, versions:
             .find_map(|n| difference(&format!("{pointer}/{n}"), old.get(n), new.get(n), versions)),
         (Some(old), Some(new)) if pointer.ends_with("/score") && is_same_score(old, new) => None,
         (Some(old), Some(new)) if pointer.contains("/vectors/") && is_now_exact(old, new) => None,
-        // This field of a hit is newer than the recordings. Their collections have no passages.
+        // These fields of a hit are newer than the recordings, which have neither passages nor lines.
         (None, Some(Value::Array(new))) if pointer.ends_with("/passages") && new.is_empty() => None,
+        (None, Some(Value::Array(new))) if pointer.ends_with("/lines") && new.is_empty() => None,
+        (None, Some(new)) if pointer.ends_with("/more_lines") && *new == 0 => None,
         _ => Some(format!("{pointer} was {old:?}, and is {new:?}")),
     }
 }

@@ -1,7 +1,7 @@
 //! Options for the order of records, shared by `scan` and `query`.
 
 use clap::Args;
-use flotilla_client::Scan;
+use flotilla_client::{Scan, Search};
 
 use crate::field_arg;
 
@@ -57,6 +57,22 @@ impl OrderArgs {
             }
         }
         scan
+    }
+
+    /// Adds the order to a search.
+    pub fn apply_to_search(&self, search: Search) -> anyhow::Result<Search> {
+        let mut targets = self.order_by.iter().enumerate();
+        targets.try_fold(search, |search, (index, SortTarget { field, is_descending })| {
+            Ok(match (index, is_descending.unwrap_or(self.descending)) {
+                (0, _) if field.is_empty() => {
+                    anyhow::bail!("--order-by: a search sorts by a field first, not by key")
+                }
+                (0, false) => search.order_by(field),
+                (0, true) => search.order_by_descending(field),
+                (_, false) => search.then_by(field),
+                (_, true) => search.then_by_descending(field),
+            })
+        })
     }
 }
 

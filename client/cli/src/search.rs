@@ -19,6 +19,7 @@ use self::text_query_args::TextQueryArgs;
 use crate::aggregate::facets::FacetArgs;
 use crate::aggregate::json_output::results_json;
 use crate::collection_name::SourceCollection;
+use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target;
@@ -41,13 +42,15 @@ use crate::{field_arg, filter_arg, json};
   flotilla search docs --text 'disk full' --text-field 'subject^2' --text-field body --fuzzy auto
   flotilla search docs --text '\"disk full\" -backup subject:upl*' --syntax
   flotilla search docs --text 'disk full' --text-field subject --facet author --facet created:month
+  flotilla search shop --text 'red shoe' --fuzzy auto --suggest --order-by price --total
+  flotilla search docs --filter 'text regex \"def \\w+_class\"' --lines 20
   flotilla search docs --key 42 --highlight 'disk full' --text-field subject
   flotilla search docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
   flotilla search docs --key 42 --text 'disk full' --text-field subject --text-weight 0.5
 
 Filters support and, or, not, parentheses, = != < <= > >=, ~ (a pattern with * and ?), in (..),
-between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", and key = .. for the record key.
-Fields with one of these names need backquotes:
+between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", regex \"expression\", and key = ..
+for the record key. Fields with one of these names need backquotes:
   owner is null or 8 <= cpu < 64 and tags in (\"prod\", \"dmz\") and key != 7
 Datetimes are text such as \"2025-01-31 08:00\". A day, month or year, as in created = 2025, covers the whole period.
 
@@ -66,6 +69,8 @@ pub struct SearchArgs {
     words: TextQueryArgs,
     #[command(flatten)]
     reranking: RerankArgs,
+    #[command(flatten)]
+    order: OrderArgs,
     /// Name of the vector to search, if the collection has several
     #[arg(long, value_name = "NAME", default_value = "")]
     vector_name: String,
@@ -119,6 +124,12 @@ pub struct SearchArgs {
     /// Also count all records that would be hits without the limit
     #[arg(long)]
     total: bool,
+    /// Also show --text with corrected typing errors, if it seems to have any
+    #[arg(long, requires = "text")]
+    suggest: bool,
+    /// Show up to N lines of each hit that match a regular expression or a pattern *...* of --filter
+    #[arg(long, value_name = "N", requires = "filter", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    lines: Option<u32>,
     /// Show the time of each stage, and how each partition executed the search
     #[arg(long)]
     explain: bool,
@@ -163,7 +174,7 @@ impl RerankArgs {
     ArgGroup::new("query")
         .required(true)
         .multiple(true)
-        .args(["vector", "vector_file", "key", "positive", "text", "near_text"])
+        .args(["vector", "vector_file", "key", "positive", "text", "near_text", "picture", "order_by", "lines"])
 ))]
 struct SearchQueryArgs {
     /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...],
@@ -194,6 +205,9 @@ struct SearchQueryArgs {
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["vector", "vector_file", "key", "positive"])]
     near_text: Option<String>,
+    /// Search by a JPEG, PNG or WebP file, if the model of the collection reads pictures
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["vector", "vector_file", "key", "positive", "near_text"])]
+    picture: Option<PathBuf>,
 }
 
 impl SearchArgs {
@@ -214,7 +228,7 @@ impl SearchArgs {
             }
         }
         let query = self.build_query(&client).await?;
-        let request = self.request(query);
+        let request = self.request(query)?;
         let started = Instant::now();
         let hits = client.search(self.collection.get(), request).await?;
         let millis = started.elapsed().as_secs_f64() * 1e3;
@@ -227,7 +241,7 @@ impl SearchArgs {
     pub(crate) async fn lines(client: &Client, arguments: &[String]) -> anyhow::Result<Vec<String>> {
         let args: SearchArgs = crate::tests::parsed(arguments)?;
         let query = args.build_query(client).await?;
-        let result = client.search(args.collection.get(), args.request(query)).await?;
+        let result = client.search(args.collection.get(), args.request(query)?).await?;
         let lines = result.hits.iter().map(|hit| {
             let highlights = args.words.fragments(hit).into_iter().map(|fragment| format!(" | {fragment}"));
             format!("{} | {:.4}{}", json::key_to(&hit.record.key), hit.score, highlights.collect::<String>())
@@ -240,7 +254,9 @@ impl SearchArgs {
     /// Builds the vector, text or hybrid query.
     async fn build_query(&self, client: &Client) -> anyhow::Result<Search> {
         let vector_search = self.query.search(client, self.collection.get(), &self.vector_name);
-        let Some(text) = &self.query.text else { return vector_search.await };
+        let Some(text) = &self.query.text else {
+            return if self.query.has_vector() { vector_search.await } else { Ok(Search::default()) };
+        };
         let text = self.words.query(text);
         let fusion = self.words.fusion()?;
         if self.query.has_vector() {
@@ -253,9 +269,9 @@ impl SearchArgs {
         Ok(Search::text(text))
     }
 
-    fn request(&self, query: Search) -> Search {
+    fn request(&self, query: Search) -> anyhow::Result<Search> {
         let request = query.vector_name(&self.vector_name).limit(self.limit).offset(self.offset);
-        let mut request = request.ef(self.ef.unwrap_or(0));
+        let mut request = request.ef(self.ef.unwrap_or(0)).lines(self.lines.unwrap_or(0));
         if let Some(filter) = &self.filter {
             request = request.filter(filter.clone());
         }
@@ -281,10 +297,11 @@ impl SearchArgs {
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
+        let request = if self.suggest { request.with_suggestion() } else { request };
         let request = self.reranking.add_to(request);
         let request = self.facets.add_to(request.fields(&self.fields));
         let request = self.words.with_highlight(request, self.query.text.is_some());
-        if self.explain { request.explain() } else { request }
+        self.order.apply_to_search(if self.explain { request.explain() } else { request })
     }
 
     fn table(&self, result: &SearchResult, millis: f64) -> String {
@@ -310,6 +327,9 @@ impl SearchArgs {
             let bound = if result.matches_truncated { "at least " } else { "" };
             text.push_str(&format!("{bound}{} in total\n", output::counted(total, "matching record")));
         }
+        text.extend(
+            result.suggestion.as_ref().map(|query| format!("did you mean: {}\n", output::one_line(query))),
+        );
         text.push_str(&self.facets.format(result));
         if self.explain {
             if result.stages.len() > 1 {
@@ -333,6 +353,7 @@ impl SearchArgs {
             .passages
             .unwrap_or(u32::from(self.passages_as_hits || fields.is_empty() && !self.with_payload));
         for hit in hits {
+            text.push_str(&format_lines(hit));
             text.extend(
                 hit.passages
                     .iter()
@@ -361,6 +382,9 @@ impl SearchArgs {
         if let Some(total) = result.total {
             document["total"] = total.into();
             document["matches_truncated"] = result.matches_truncated.into();
+        }
+        if self.suggest {
+            document["suggestion"] = result.suggestion.clone().into();
         }
         if !result.results.is_empty() {
             document["results"] = results_json(&result.results);
@@ -398,6 +422,13 @@ impl SearchArgs {
             json["highlights"] = hit.highlights.clone().into();
             json["highlight_fields"] = hit.highlight_fields.clone().into();
         }
+        if self.lines.is_some() {
+            let lines = hit.lines.iter();
+            json["lines"] = lines
+                .map(|line| json!({"field": line.field, "number": line.number, "text": line.text}))
+                .collect();
+            json["more_lines"] = hit.more_lines.into();
+        }
         if !hit.passages.is_empty() {
             json["passages"] = hit.passages.iter().map(passage_json).collect();
         }
@@ -419,6 +450,14 @@ fn format_passage(key: &Key, passage: &v1::Passage) -> String {
     let source = output::one_line(&format!("{key}, {place}{separator}{}", passage.heading));
     let lines = passage.text.lines().filter(|line| !line.trim().is_empty());
     lines.fold(format!("\n  {source}\n"), |text, line| text + "    " + &output::one_line(line) + "\n")
+}
+
+fn format_lines(hit: &Hit) -> String {
+    let key = output::one_line(&hit.record.key.to_string());
+    let lines =
+        hit.lines.iter().map(|line| format!("\n  {key}:{}: {}", line.number, output::one_line(&line.text)));
+    let more = (hit.more_lines > 0).then(|| format!("\n  {key}: {} more; increase --lines", hit.more_lines));
+    lines.chain(more).chain(hit.lines.first().map(|_| "\n".to_owned())).collect()
 }
 
 fn format_cost(cost: v1::RequestCost) -> String {
@@ -473,11 +512,17 @@ impl SearchQueryArgs {
             || self.key.is_some()
             || !self.positive.is_empty()
             || self.near_text.is_some()
+            || self.picture.is_some()
     }
 
     async fn search(&self, client: &Client, collection: &str, name: &str) -> anyhow::Result<Search> {
         if let Some(text) = &self.near_text {
             return Ok(Search::near_text(text));
+        }
+        if let Some(path) = &self.picture {
+            let file =
+                std::fs::read(path).with_context(|| format!("--picture: cannot read {}", path.display()))?;
+            return Ok(Search::near_picture(&file));
         }
         if self.positive.is_empty() {
             return Ok(Search::new(self.vector(client, collection, name).await?));

@@ -14,7 +14,6 @@
 //! * A round returns the nearest rows of each group without gaps. So the hits of a group are always taken
 //!   from a single round.
 //! * A round that returns fewer rows than its limit has returned all rows.
-//! * The number of rounds is limited. A search that reaches the limit sets [`SearchResult::is_cut`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +34,6 @@ const ROWS_PER_ROUND: (usize, usize) = (64, 10_000);
 const OPEN_ROUNDS_MAX: u64 = 2;
 /// Factor by which the number of rows grows from round to round.
 const GROWTH: usize = 4;
-pub(super) const ROUNDS_MAX: u64 = 64;
 
 /// Parameters of a grouped search. The maximum number of groups is the limit of the search.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,9 +66,8 @@ enum Stage {
     Done,
 }
 
-/// Returns the nearest groups of the view, after at most `rounds_max` rounds.
-pub(super) fn search_groups_within(
-    rounds_max: u64,
+/// Returns the nearest groups of the view.
+pub(super) fn search_groups(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     search: &PartitionSearch,
@@ -81,7 +78,7 @@ pub(super) fn search_groups_within(
     let mut plan = PlanReport::default();
     let mut limit = search.limit.saturating_mul(grouping.size).clamp(ROWS_PER_ROUND.0, ROWS_PER_ROUND.1);
     let search_filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
-    while plan.rounds < rounds_max && !matches!(stage, Stage::Done) {
+    while !matches!(stage, Stage::Done) {
         meter::charge(200 * collector.groups.len());
         let stage_filter = collector.next_filter(&stage, search.filter.as_ref());
         let stage_filter = stage_filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
@@ -94,8 +91,7 @@ pub(super) fn search_groups_within(
         stage = collector.next(stage, is_exhausted, plan.rounds);
         limit = limit.saturating_mul(GROWTH).min(ROWS_PER_ROUND.1);
     }
-    let is_cut = !matches!(stage, Stage::Done);
-    Ok(SearchResult { groups: collector.finish(), is_cut, plan, ..SearchResult::default() })
+    Ok(SearchResult { groups: collector.finish(), plan, ..SearchResult::default() })
 }
 
 /// The groups found so far.

@@ -250,7 +250,7 @@ pub fn search(
         return self::search(segments, spec, &weighted);
     }
     if let Some(grouping) = &search.grouping {
-        return group::search_groups_within(group::ROUNDS_MAX, segments, spec, search, grouping);
+        return group::search_groups(segments, spec, search, grouping);
     }
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     run_round(segments, spec, SearchRound::new(search, filter.as_ref()))

@@ -15,8 +15,6 @@ pub struct SearchResult {
     pub hits: Vec<PartialHit>,
     /// The groups of a grouped search, sorted by their best hits, ties in order of group.
     pub groups: Vec<Group>,
-    /// Whether a grouped search reached its limit of rounds, so that groups or hits may be missing.
-    pub is_cut: bool,
     /// The execution plan and its statistics.
     pub plan: PlanReport,
     /// Set if a [share](crate::PartitionSearch::is_share), or a search of several partitions, has reached its

@@ -57,11 +57,22 @@ pub(super) fn segment(
         }
     }
     let mut found = Vec::new();
-    for pass in passes(query) {
-        let mut best = BestRows::new(segment, rows.as_ref(), round.limit, bound);
-        plan.visited += search_parts(&pass, &parts, &mut best)?;
-        bound = Some(best.bound());
-        found.extend(best.finish()?);
+    let by_language = query.by_language();
+    let mut groups = Vec::new();
+    for (language, query) in &by_language {
+        let mut own = segment.matching(language)?;
+        if let Some(rows) = &rows {
+            own = own.within(rows);
+        }
+        groups.extend((own.count() > 0).then_some((Some(own), query)));
+    }
+    for (rows, query) in groups.into_iter().chain(by_language.is_empty().then_some((rows, query))) {
+        for pass in passes(query) {
+            let mut best = BestRows::new(segment, rows.as_ref(), round.limit, bound);
+            plan.visited += search_parts(&pass, &parts, &mut best)?;
+            bound = Some(best.bound());
+            found.extend(best.finish()?);
+        }
     }
     // A row that several passes have found keeps its best score.
     found.sort_unstable_by_key(|neighbor| (neighbor.row, *neighbor));
@@ -138,8 +149,11 @@ fn for_each_combination<'a>(
 }
 
 /// Estimates the cost of searching a segment without pruning, in postings. Returns `None` if it exceeds
-/// `cost_max`, or if the search may have to build an index.
+/// `cost_max`, or if the search may have to build an index or to walk a dictionary.
 pub(super) fn estimated_postings(segment: &dyn SegmentView, query: &TermQuery, cost_max: u64) -> Option<u64> {
+    if query.clauses.iter().any(|clause| !clause.unscored.is_empty()) {
+        return None;
+    }
     let mut cost = 0;
     for (number, field) in query.fields.iter().enumerate() {
         let field = Some(text_field(field))

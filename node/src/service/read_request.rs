@@ -17,7 +17,7 @@ use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::node_query::{HitRecords, NodeQuery, Ranking};
-use flotilla_proto::convert::{filter_from_wire, key_from_wire, scan_order_from_wire, value_from_wire};
+use flotilla_proto::convert::{key_from_wire, node_filter_from_wire, scan_order_from_wire, value_from_wire};
 use flotilla_proto::shared_query::SharedFilter;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, KeyRange, PartitionSearch, RecallGoal, Statistics, UnknownFields};
@@ -130,7 +130,7 @@ pub(super) async fn compiled(
     schedule::prepare(encoded_bytes * FILTER_BYTE_WORK).await;
     let filter = match shared {
         Some(SharedFilter(filter)) => filter,
-        None => Arc::new(filter_from_wire(message.unwrap_or_default())?),
+        None => Arc::new(node_filter_from_wire(message.unwrap_or_default())?),
     };
     // Short patterns and texts can take long too.
     let compiled = match schedule::try_inline(|| CompiledFilter::new(&filter, spec)) {

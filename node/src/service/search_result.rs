@@ -24,7 +24,6 @@ pub(super) fn search_result_to_wire(
         log_index: found.view.at,
         plan: explain.then(|| plan_to_wire(partition, &result.plan, found.cache_duration)),
         groups: result.groups.iter().map(group_to_wire).collect(),
-        groups_truncated: result.is_cut,
         records,
         last_hit: result.last_hit.as_ref().map(hit_to_wire),
     }

@@ -300,6 +300,10 @@ pub(super) fn cached_bytes(filter: &CompiledFilter) -> usize {
                 values.iter().map(|value| if let Scalar::Text(text) = value { text.len() } else { 0 });
             2 * field.len() + size_of_val(&values[..]) + texts.sum::<usize>()
         }
+        CompiledFilter::Leaf(FieldCondition { test: Predicate::Regex(regex), .. }) => regex.memory_bytes(),
+        CompiledFilter::Leaf(FieldCondition { test: Predicate::Words(set), .. }) => {
+            2_000 * (1 + set.expansions.len()) + 100 * (set.start.len() + set.words.len())
+        }
         // The printed form covers all kinds of conditions, which take far longer to evaluate.
         other => {
             let mut length = PrintedLength(0);

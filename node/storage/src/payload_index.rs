@@ -49,7 +49,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_index::Bitset;
 use flotilla_meter as meter;
-use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
+use flotilla_model::filter::{CompiledFilter, FieldCondition};
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
 use tantivy::directory::error::{OpenReadError, OpenWriteError};
@@ -210,8 +210,7 @@ impl PayloadIndex {
     /// anyway.
     fn uses_words(&self, leaf: &FieldCondition) -> bool {
         leaf.kind.as_ref().is_some_and(FieldType::is_text)
-            && (matches!(leaf.test, Predicate::Match { .. } | Predicate::Phrase(_))
-                || self.stored_words(&TextField::of(leaf)).is_some())
+            && (leaf.test.tests_words() || self.stored_words(&TextField::of(leaf)).is_some())
     }
 
     /// Converts an error of the index to a [`Fault`].

@@ -12,7 +12,7 @@
 //! for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]). An undeclared field
 //! compares by time if an operand has a date and a time (`instants`).
 //!
-//! `prefix`, `glob`, `match` and `phrase` apply to text values, the last two to their words
+//! `prefix`, `glob`, `regex`, `match` and `phrase` apply to text values, the last two to their words
 //! ([`crate::fulltext`]). `exists` holds for any value except null; a map counts, an empty list does not.
 //! `within` and `within_box` apply to points ([`crate::geo`]) in `geo` fields and undeclared fields. A `geo`
 //! field supports only these two and `exists`.
@@ -32,11 +32,13 @@ pub(crate) mod instants;
 mod key_slice;
 mod operand;
 mod predicate;
+mod regex;
 mod selector;
 mod structure;
 pub mod text;
 mod traversal;
 mod value_list;
+mod word_match;
 
 use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
@@ -46,10 +48,12 @@ pub use self::key_slice::KeySlice;
 use self::operand::range;
 use self::predicate::analyzer_of;
 pub use self::predicate::{FieldCondition, Predicate};
+pub use self::regex::Regex;
 pub use self::selector::{CompiledSelector, ValueSelector, ValueType};
 pub use self::structure::{StructureCondition, StructureTest};
 use self::value_list::{any_value, except};
-use crate::fulltext::{MatchMode, query_runs, query_words};
+use self::word_match::{match_all, match_any};
+use crate::fulltext::{MatchMode, WordSet, query_words};
 use crate::geo::{BadArgument, Region, Ring};
 use crate::limits::*;
 use crate::record::{Key, PathRoot, Payload, Value};
@@ -155,6 +159,10 @@ pub enum Filter {
     /// One of the selected values satisfies the filter. The filter uses dotted paths, as in
     /// [`Filter::Element`].
     ValueAt(ValueSelector, #[serde(deserialize_with = "crate::nesting::deeper")] Box<Filter>),
+    /// The field has a text with a part that matches the expression: see [`Regex`].
+    Regex(String, String),
+    /// The field has a text with one of the words. Only routers create this condition, for reads.
+    Words(String, Box<WordSet>),
 }
 closed!(Filter);
 
@@ -207,7 +215,7 @@ impl CompiledFilter {
     /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid
     /// condition.
     pub fn new(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-        compile(filter, spec, FilterPosition { depth: 1, list: None, is_exact: false }, &mut 0)
+        compile(filter, spec, FilterPosition { depth: 1, list: None, is_exact: false }, &mut Count::default())
     }
 
     /// Returns whether a record without vectors matches.
@@ -265,28 +273,35 @@ struct FilterPosition<'a> {
     is_exact: bool,
 }
 
+/// The size of the conditions so far.
+#[derive(Default)]
+struct Count {
+    nodes: usize,
+    regexes: usize,
+}
+
 fn compile(
     filter: &Filter,
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    nodes: &mut usize,
+    count: &mut Count,
 ) -> Result<CompiledFilter, Violation> {
     meter::charge(200);
     // A selector counts as a part of its condition.
-    *nodes += usize::from(!matches!(filter, Filter::ValueAt(..)));
+    count.nodes += usize::from(!matches!(filter, Filter::ValueAt(..)));
     check_max("filter", "levels", FILTER_DEPTH_MAX, position.depth)?;
-    check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
+    check_max("filter", "conditions", FILTER_NODES_MAX, count.nodes)?;
     position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
-    let is_in_large_filter = *nodes > SMALL_FILTER_NODES_MAX;
-    let mut compiled = compile_condition(filter, spec, position, nodes)?;
+    let is_in_large_filter = count.nodes > SMALL_FILTER_NODES_MAX;
+    let mut compiled = compile_condition(filter, spec, position, count)?;
     let is_undeclared = filter.field().is_some_and(|field| !spec.fields.contains_key(field));
     if is_undeclared && !position.is_exact && filter.field_compared_with_time().is_some() {
         instants::compare_by_time(&mut compiled);
     }
     if is_in_large_filter && filter.parts().is_empty() {
         // A condition with many words or a long path takes much more memory than its message.
-        *nodes += compiled.weight().saturating_sub(1);
-        check_max("filter", "conditions (large ones count several times)", FILTER_NODES_MAX, *nodes)?;
+        count.nodes += compiled.weight().saturating_sub(1);
+        check_max("filter", "conditions (large ones count several times)", FILTER_NODES_MAX, count.nodes)?;
     }
     Ok(compiled)
 }
@@ -295,19 +310,19 @@ fn compile_condition(
     filter: &Filter,
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    nodes: &mut usize,
+    count: &mut Count,
 ) -> Result<CompiledFilter, Violation> {
     let deeper = FilterPosition { depth: position.depth + filter.level_step(), ..position };
     Ok(match filter {
-        Filter::All(parts) => CompiledFilter::All(compile_all(parts, spec, deeper, nodes)?),
-        Filter::Any(parts) => CompiledFilter::Any(compile_all(parts, spec, deeper, nodes)?),
-        Filter::Not(part) => CompiledFilter::Not(Box::new(compile(part, spec, deeper, nodes)?)),
-        Filter::AtLeast(count, parts) => {
-            CompiledFilter::AtLeast(*count as usize, compile_all(parts, spec, deeper, nodes)?)
+        Filter::All(parts) => CompiledFilter::All(compile_all(parts, spec, deeper, count)?),
+        Filter::Any(parts) => CompiledFilter::Any(compile_all(parts, spec, deeper, count)?),
+        Filter::Not(part) => CompiledFilter::Not(Box::new(compile(part, spec, deeper, count)?)),
+        Filter::AtLeast(min, parts) => {
+            CompiledFilter::AtLeast(*min as usize, compile_all(parts, spec, deeper, count)?)
         }
         Filter::Element { field, index, filter } => {
             check_field(field, spec)?;
-            let inner = compile(filter, spec, FilterPosition { list: Some(field), ..deeper }, nodes)?;
+            let inner = compile(filter, spec, FilterPosition { list: Some(field), ..deeper }, count)?;
             let condition = StructureCondition::new(field, StructureTest::Element(*index, inner));
             // The outermost condition includes the inner ones.
             if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
@@ -318,7 +333,7 @@ fn compile_condition(
             let field = selector.path.without_brackets();
             check_field(&field, spec)?;
             let within = FilterPosition { list: Some(&field), is_exact: true, ..deeper };
-            let inner = compile(filter, spec, within, nodes)?;
+            let inner = compile(filter, spec, within, count)?;
             let condition = StructureCondition::new(&field, StructureTest::ValueAt(selector, inner));
             if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
         }
@@ -361,9 +376,9 @@ fn compile_condition(
             check_max(&location, "values", FILTER_VALUES_MAX, values.len())?;
             let compiled = any_leaf(field, spec, |kind| any_value(field, "in", values, kind))?;
             if let CompiledFilter::Any(parts) = &compiled {
-                *nodes += parts.len();
+                count.nodes += parts.len();
                 let unit = "conditions (one for each date without a time)";
-                check_max(&location, unit, FILTER_NODES_MAX, *nodes)?;
+                check_max(&location, unit, FILTER_NODES_MAX, count.nodes)?;
             }
             compiled
         }
@@ -384,6 +399,17 @@ fn compile_condition(
                 Ok(Predicate::Glob(if ignores_case { glob.ignoring_case() } else { glob }))
             })?
         }
+        Filter::Regex(field, pattern) => {
+            let location = format!("filter.{field}.regex");
+            check_max(&location, "bytes", REGEX_SIZE_MAX, pattern.len())?;
+            count.regexes += 1;
+            check_max("filter", "regular expressions", FILTER_REGEXES_MAX, count.regexes)?;
+            let regex = Regex::new(pattern).map_err(|reason| Violation::new(location, reason))?;
+            leaf(field, spec, |kind| {
+                needs_text(field, "regex", kind).map(|()| Predicate::Regex(regex.clone()))
+            })?
+        }
+        Filter::Words(field, set) => leaf(field, spec, |_| Ok(Predicate::Words(set.clone())))?,
         Filter::Match { field, query, any: true } => {
             any_leaf(field, spec, |kind| match_any(field, query, kind))?
         }
@@ -408,9 +434,9 @@ fn compile_all(
     parts: &[Filter],
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    nodes: &mut usize,
+    count: &mut Count,
 ) -> Result<Vec<CompiledFilter>, Violation> {
-    parts.iter().map(|part| compile(part, spec, position, nodes)).collect()
+    parts.iter().map(|part| compile(part, spec, position, count)).collect()
 }
 
 fn region(
@@ -426,54 +452,6 @@ fn region(
     region
         .map(Predicate::Within)
         .map_err(|argument| Violation::new(format!("filter.{field}.{test}.{}", argument.name), argument.why))
-}
-
-/// Returns the condition that one text of the field contains all words. Under Qdrant's rules, they can be in
-/// different texts.
-fn match_all(field: &str, query: &str, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-    let kind = spec.fields.get(field);
-    if analyzer_of(kind).qdrant().is_some() {
-        let words = required_words(field, query, kind)?;
-        // Without words, `All` would match each record.
-        if words.len() > 1 {
-            let parts = words.into_iter().map(|word| {
-                leaf(field, spec, |_| Ok(Predicate::Match { words: vec![word.clone()], any: false }))
-            });
-            return parts.collect::<Result<_, _>>().map(CompiledFilter::All);
-        }
-    }
-    leaf(field, spec, |kind| Ok(Predicate::Match { words: required_words(field, query, kind)?, any: false }))
-}
-
-fn required_words(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<String>, Violation> {
-    needs_text(field, "match", kind)?;
-    let location = format!("filter.{field}.match");
-    query_words(&location, query, analyzer_of(kind), MatchMode::All, true).map(distinct)
-}
-
-/// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be
-/// adjacent.
-fn match_any(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<Predicate>, Violation> {
-    needs_text(field, "match", kind)?;
-    let location = format!("filter.{field}.match");
-    let mut words = Vec::new();
-    let mut tests = Vec::new();
-    for mut run in query_runs(&location, query, analyzer_of(kind))? {
-        check_max(&location, "characters of a word", TEXT_WORDS_MAX, run.len())?;
-        // The pair of two characters is sufficient.
-        run.truncate(if run.len() == 2 { 1 } else { run.len() });
-        if run.len() == 1 { words.append(&mut run) } else { tests.push(Predicate::Phrase(run)) }
-    }
-    if !words.is_empty() || tests.is_empty() {
-        tests.push(Predicate::Match { words: distinct(words), any: true });
-    }
-    Ok(tests)
-}
-
-fn distinct(mut words: Vec<String>) -> Vec<String> {
-    words.sort_unstable();
-    words.dedup();
-    words
 }
 
 /// Converts a pattern for a field of type `kind`: the canonical text of UUIDs is in lower case.

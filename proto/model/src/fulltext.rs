@@ -20,7 +20,7 @@
 //! computes the score.
 
 pub mod bm25;
-mod inflections;
+pub(crate) mod inflections;
 mod phrase;
 mod qdrant_tokenizer;
 mod query;
@@ -29,6 +29,7 @@ mod term_query;
 mod tokenizer;
 mod unfinished_word;
 mod word_lists;
+mod word_set;
 mod words;
 
 pub use self::phrase::{count_phrases, phrase_ends};
@@ -43,6 +44,7 @@ pub use self::tokenizer::Tokenizer;
 pub(crate) use self::unfinished_word::{UnfinishedWord, words_after_elision};
 pub(crate) use self::word_lists::LookupWord;
 pub use self::word_lists::{StopWords, Synonyms};
+pub use self::word_set::WordSet;
 pub(crate) use self::words::is_run_part;
 pub use self::words::{QueryToken, RunPart, Token, fold_part, hides_parts, without_long_words};
 use crate::Violation;

@@ -121,6 +121,14 @@ pub const FILTER_VALUES_MAX: usize = 10_000;
 pub const UNKNOWN_FIELDS_MAX: usize = 16;
 /// Maximum size of a pattern in a filter, in bytes. The state of the matcher has one bit for each character.
 pub const GLOB_BYTES_MAX: usize = 256;
+/// Maximum size of a regular expression: in bytes, and in characters with all repetitions written out.
+pub const REGEX_SIZE_MAX: usize = 512;
+/// Maximum number of regular expressions in a filter.
+pub const FILTER_REGEXES_MAX: usize = 16;
+/// Maximum number of matching lines of a hit.
+pub const HIT_LINES_MAX: u32 = 1_000;
+/// Maximum size of the data URL of a picture in a search, in bytes.
+pub const PICTURE_QUERY_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of a full-text query, in bytes.
 pub const TEXT_QUERY_BYTES_MAX: usize = 4_096;
 /// Maximum number of words in a full-text query.
@@ -137,7 +145,7 @@ pub const FIELD_WEIGHT_RANGE: (f64, f64) = (0.001, 1_000.0);
 pub const TEXT_SYNONYM_WORDS_MAX: usize = 1_000;
 /// Maximum number of words in an entry of a list of synonyms or stop words.
 pub const LIST_ENTRY_WORDS_MAX: usize = 16;
-/// Maximum number of terms that prefix and fuzzy matching add to a full-text query.
+/// Maximum number of words that a full-text query scores for its prefixes and edits. Others only match.
 pub const TEXT_EXPANSIONS_MAX: usize = 1_000;
 /// Maximum number of such terms that a partition lists for one query. It lists the most frequent ones.
 pub const TEXT_PARTITION_EXPANSIONS_MAX: usize = 20_000;

@@ -27,7 +27,7 @@ use crate::group::GroupBy;
 use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX, RERANKED_HITS_MAX};
 use crate::order::OrderBy;
 use crate::record::{Key, Value, Vector};
-use crate::schema::{CollectionSpec, VectorSpec};
+use crate::schema::{CollectionSpec, VectorForm, VectorSpec};
 
 /// A query that is valid for its collection.
 #[derive(Debug)]
@@ -38,6 +38,10 @@ pub struct Query {
     pub page: Page,
     /// The words to highlight; empty if the request has no highlights.
     pub highlighted: Vec<Text>,
+    /// The input to correct, with a query of its words that allows edits.
+    pub suggested: Option<(String, Text)>,
+    /// For each aggregation that ignores a part of the filter, the last stage without this part.
+    pub facet_roots: Vec<Stage>,
     /// Sentences about the parts of the request that the query ignores.
     pub warnings: Vec<String>,
     /// The dotted paths that the request names for its stages and groups, outside of filters.
@@ -92,6 +96,8 @@ pub enum Operation {
     Source(Source),
     /// Searches only the hits of the inputs that match the filter.
     Rescore(Source, Option<Arc<Filter>>),
+    /// Sorts all [matches] of the inputs, regardless of their limits.
+    Sort(ScanOrder),
     /// Adds up the contributions of the inputs.
     Fuse(Fusion),
     /// Computes new scores.
@@ -203,7 +209,8 @@ impl Query {
             let rerank_factor = (RERANKED_HITS_MAX / root.reranked_hits().max(1)).min(grouping.size);
             root.widen_inputs(grouping.size, rerank_factor, root.stage_count());
         }
-        Query { root, page, highlighted: Vec::new(), warnings: Vec::new(), named_fields: Vec::new() }
+        let (highlighted, suggested, facet_roots, warnings, named_fields) = Default::default();
+        Query { root, page, highlighted, suggested, facet_roots, warnings, named_fields }
     }
 }
 
@@ -213,7 +220,9 @@ impl Operation {
     pub fn ranks_all_inputs(&self) -> bool {
         match self {
             Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => true,
-            Operation::Source(_) | Operation::Rescore(..) | Operation::Diversify(_) => false,
+            Operation::Source(_) | Operation::Rescore(..) | Operation::Sort(_) | Operation::Diversify(_) => {
+                false
+            }
         }
     }
 }
@@ -268,6 +277,7 @@ impl Stage {
             Operation::Source(Source::Sample(_)) => "sample",
             Operation::Source(Source::Examples(..)) => "examples",
             Operation::Rescore(..) => "rescore",
+            Operation::Sort(_) => "sort",
             Operation::Fuse(_) => "fuse",
             Operation::Formula(_) => "formula",
             Operation::Rerank(_) => "rerank",
@@ -287,6 +297,24 @@ impl Stage {
     pub fn visit_sources<'a>(&'a self, visit: &mut impl FnMut(&'a Source)) {
         self.source().into_iter().for_each(&mut *visit);
         self.inputs.iter().for_each(|input| input.visit_sources(visit));
+    }
+
+    /// Whether a source in its tree searches for words or for a sparse vector, which only some records match.
+    pub fn has_words(&self) -> bool {
+        let has_own = self
+            .source()
+            .is_some_and(|source| matches!(source, Source::Text(_) | Source::Nothing) || source.is_sparse());
+        has_own || self.inputs.iter().any(Stage::has_words)
+    }
+
+    /// Adds a filter to this stage and to its inputs.
+    pub fn add_filter(&mut self, filter: &Arc<Filter>) {
+        self.insert_filter(self.filters.len(), filter);
+    }
+
+    fn insert_filter(&mut self, position: usize, filter: &Arc<Filter>) {
+        self.filters.insert(position, filter.clone());
+        self.inputs.iter_mut().for_each(|input| input.insert_filter(position, filter));
     }
 
     /// Returns the maximum number of hits that models rerank in the tree of this stage.
@@ -344,6 +372,10 @@ impl Source {
             Source::Examples(field, examples) if examples.is_average() => Some(field),
             _ => None,
         }
+    }
+
+    fn is_sparse(&self) -> bool {
+        self.nearest_field().is_some_and(|field| field.spec.form == VectorForm::Sparse)
     }
 
     /// Returns the keys of the examples, which are never hits.

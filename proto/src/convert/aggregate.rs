@@ -117,6 +117,10 @@ fn convert_level(
             return Err(Violation::new(location, "the name is empty"));
         }
         check_max(&location, "bytes in the name", NAME_BYTES_MAX, name.len())?;
+        if wire.ignore_own_filter {
+            let reason = "requires an aggregation at the top level of a search, over its matches";
+            return Err(Violation::new(format!("{location}.ignore_own_filter"), reason));
+        }
         let field = field_from_wire(&location, &wire, spec)?;
         let declared = field.as_ref().and_then(|field| field.kind.as_ref());
         let with_empty = with_empty(&wire.kind);

@@ -16,7 +16,19 @@ use crate::v1::filter::{self as wire, Kind};
 /// [`FILTER_DEPTH_MAX`].
 pub fn filter_from_wire(filter: v1::Filter) -> Result<Filter, Violation> {
     check_expression_bytes(expression_bytes(&filter))?;
-    nested(filter, 1)
+    nested(filter, Position { depth: 1, is_from_router: false })
+}
+
+/// Like [`filter_from_wire`], for a read of a node. Also accepts the matches of a full-text query.
+pub fn node_filter_from_wire(filter: v1::Filter) -> Result<Filter, Violation> {
+    check_expression_bytes(expression_bytes(&filter))?;
+    nested(filter, Position { depth: 1, is_from_router: true })
+}
+
+#[derive(Clone, Copy)]
+struct Position {
+    depth: usize,
+    is_from_router: bool,
 }
 
 /// Returns the total size of the expressions within a filter. An empty expression counts as one byte, so 0
@@ -38,8 +50,10 @@ pub fn check_expression_bytes(bytes: usize) -> Result<(), Violation> {
     check_max("filter.expression", "bytes", FILTER_TEXT_BYTES_MAX, bytes)
 }
 
-fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
+fn nested(filter: v1::Filter, position: Position) -> Result<Filter, Violation> {
     meter::charge(50);
+    let depth = position.depth;
+    let deeper = Position { depth: depth + 1, ..position };
     check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
     Ok(match filter.kind {
         None => return Err(Violation::new("filter", "a condition is needed")),
@@ -50,9 +64,9 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             check_depth(&parsed, depth)?;
             parsed
         }
-        Some(Kind::All(list)) => Filter::All(parts_from_wire(list.filters, depth)?),
-        Some(Kind::Any(list)) => Filter::Any(parts_from_wire(list.filters, depth)?),
-        Some(Kind::Not(part)) => Filter::Not(Box::new(nested(*part, depth + 1)?)),
+        Some(Kind::All(list)) => Filter::All(parts_from_wire(list.filters, deeper)?),
+        Some(Kind::Any(list)) => Filter::Any(parts_from_wire(list.filters, deeper)?),
+        Some(Kind::Not(part)) => Filter::Not(Box::new(nested(*part, deeper)?)),
         Some(Kind::Equal(e)) => operand(&e.field, e.value).map(|value| Filter::Equal(e.field, value))?,
         Some(Kind::In(i)) => operands(&i.field, i.values).map(|values| Filter::In(i.field, values))?,
         Some(Kind::Except(e)) => {
@@ -64,9 +78,9 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         Some(Kind::HasNull(n)) => Filter::HasNull(n.field),
         Some(Kind::HasVector(v)) => Filter::HasVector(v.name),
         Some(Kind::ValueCount(c)) => Filter::ValueCount { field: c.field, min: c.min, max: c.max },
-        Some(Kind::AtLeast(a)) => Filter::AtLeast(a.count, parts_from_wire(a.filters, depth)?),
+        Some(Kind::AtLeast(a)) => Filter::AtLeast(a.count, parts_from_wire(a.filters, deeper)?),
         Some(Kind::Element(e)) => {
-            let filter = Box::new(nested(*e.filter.unwrap_or_default(), depth + 1)?);
+            let filter = Box::new(nested(*e.filter.unwrap_or_default(), deeper)?);
             Filter::Element { field: e.field, index: e.index, filter }
         }
         Some(Kind::ValueAt(v)) => {
@@ -80,7 +94,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
                 Some(Kind::Not(_) | Kind::Element(_) | Kind::ValueAt(_) | Kind::Expression(_)) => true,
                 _ => false,
             };
-            Filter::ValueAt(selector, Box::new(nested(test, depth + usize::from(has_parts))?))
+            Filter::ValueAt(selector, Box::new(nested(test, if has_parts { deeper } else { position })?))
         }
         Some(Kind::WithinPolygon(p)) => {
             // The limit for corners is checked later. A request with many empty rings must not be copied
@@ -96,6 +110,14 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         Some(Kind::Prefix(p)) => Filter::Prefix(p.field, p.prefix),
         Some(Kind::Glob(g)) => Filter::Glob(g.field, g.pattern),
         Some(Kind::GlobIgnoringCase(g)) => Filter::GlobIgnoringCase(g.field, g.pattern),
+        Some(Kind::Regex(r)) => Filter::Regex(r.field, r.pattern),
+        Some(Kind::Words(bytes)) => {
+            meter::charge(10 * bytes.len());
+            let decoded = position.is_from_router.then(|| postcard::from_bytes(&bytes).ok()).flatten();
+            let (field, set) =
+                decoded.ok_or_else(|| Violation::new("filter.words", "is internal: use match or phrase"))?;
+            Filter::Words(field, set)
+        }
         Some(Kind::Match(m)) => Filter::Match { field: m.field, query: m.query, any: m.any },
         Some(Kind::Phrase(p)) => Filter::Phrase(p.field, p.query),
         Some(Kind::Exists(e)) => Filter::Exists(e.field),
@@ -121,8 +143,8 @@ fn check_depth(filter: &Filter, depth: usize) -> Result<(), Violation> {
     filter.parts().iter().try_for_each(|part| check_depth(part, depth + filter.level_step()))
 }
 
-fn parts_from_wire(parts: Vec<v1::Filter>, depth: usize) -> Result<Vec<Filter>, Violation> {
-    parts.into_iter().map(|part| nested(part, depth + 1)).collect()
+fn parts_from_wire(parts: Vec<v1::Filter>, position: Position) -> Result<Vec<Filter>, Violation> {
+    parts.into_iter().map(|part| nested(part, position)).collect()
 }
 
 fn operand(field: &str, value: Option<v1::Value>) -> Result<Value, Violation> {
@@ -206,6 +228,10 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::GlobIgnoringCase(field, pattern) => {
             Kind::GlobIgnoringCase(wire::Glob { field: field.clone(), pattern: pattern.clone() })
         }
+        Filter::Regex(field, pattern) => {
+            Kind::Regex(wire::Glob { field: field.clone(), pattern: pattern.clone() })
+        }
+        Filter::Words(field, set) => Kind::Words(postcard::to_vec(&(field, set)).unwrap_or_default()),
         Filter::Match { field, query, any } => {
             Kind::Match(wire::Match { field: field.clone(), query: query.clone(), any: *any })
         }
@@ -257,6 +283,7 @@ mod tests {
             text::parse("item_at('a[0]', (bool, integer, float, text, list, map), a = 1)").unwrap(),
             Filter::Glob("g".into(), "a*\\?".into()),
             Filter::GlobIgnoringCase("g".into(), "A*".into()),
+            Filter::Regex("g".into(), "a+".into()),
             Filter::Keys(vec![1.into(), "k".into()]),
             Filter::Match { field: "h".into(), query: "a b".into(), any: true },
             Filter::Slice(KeySlice { index: 1, total: 4 }),
@@ -265,6 +292,13 @@ mod tests {
             Filter::WithinBox { field: "k".into(), top: 1.0, left: 170.0, bottom: -1.0, right: -170.0 },
         ]);
         assert_eq!(filter_from_wire(filter_to_wire(&filter)), Ok(filter));
+    }
+
+    #[test]
+    fn only_nodes_accept_words() {
+        let filter = Filter::Not(Box::new(Filter::Words("t".into(), Box::default())));
+        assert!(filter_from_wire(filter_to_wire(&filter)).is_err());
+        assert_eq!(node_filter_from_wire(filter_to_wire(&filter)), Ok(filter));
     }
 
     #[test]

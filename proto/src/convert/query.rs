@@ -59,7 +59,7 @@ fn query_from_stages(
             })?
         }
     };
-    reader.finish(root, page, request.highlight.as_ref())
+    reader.finish(root, page, request.highlight.as_ref(), request.with_suggestion)
 }
 
 impl Kind {
@@ -113,8 +113,10 @@ struct QueryReader<'a> {
     inherited_bytes: usize,
     /// The full-text queries, without duplicates.
     texts: Vec<Text>,
-    /// Whether the request has a full-text query, with or without words.
-    has_text: bool,
+    /// The first full-text query, with or without words.
+    first_text: Option<v1::TextQuery>,
+    /// The exclusions of the full-text queries that no stage has passed on yet.
+    exclusions: Vec<Arc<Filter>>,
     sums_squares: bool,
     warnings: Vec<String>,
     /// See [`Query::named_fields`].
@@ -138,23 +140,32 @@ impl<'a> QueryReader<'a> {
             hits: 0,
             inherited_bytes: 0,
             texts: Vec::new(),
-            has_text: false,
+            first_text: None,
+            exclusions: Vec::new(),
             sums_squares: false,
             warnings: Vec::new(),
             named_fields: Vec::new(),
         }
     }
 
-    /// Returns the query, with the words to highlight and the warnings.
+    /// Returns the query, with the words to highlight and to correct, and the warnings.
     fn finish(
         mut self,
         root: Stage,
         page: Page,
         highlight: Option<&v1::Highlight>,
+        with_suggestion: bool,
     ) -> Result<Query, Violation> {
+        let mut suggested = None;
+        if let Some(text) = self.first_text.as_ref().filter(|_| with_suggestion) {
+            let text = v1::TextQuery { phrase: false, fuzzy_auto: text.fuzzy_edits == 0, ..text.clone() };
+            let query = Arc::new(text_query_from_wire(&text, self.spec, true)?);
+            // A suggestion must not show the words of records that the search cannot find.
+            suggested = Some((text.query, Text { query, statistics_filter: root.filters.first().cloned() }));
+        }
         match highlight.map(|highlight| &highlight.text) {
             None => self.texts.clear(),
-            Some(None) if self.has_text => {}
+            Some(None) if self.first_text.is_some() => {}
             Some(None) => {
                 return Err(Violation::new("highlight", "requires text, in the query or in highlight.text"));
             }
@@ -167,7 +178,7 @@ impl<'a> QueryReader<'a> {
             self.named_fields.push(grouping.field.clone());
         }
         let QueryReader { texts, warnings, named_fields, .. } = self;
-        Ok(Query { highlighted: texts, warnings, named_fields, ..Query::new(root, page) })
+        Ok(Query { highlighted: texts, suggested, warnings, named_fields, ..Query::new(root, page) })
     }
 
     fn stage(
@@ -190,6 +201,7 @@ impl<'a> QueryReader<'a> {
         }
         kind.check_input_count(draft.inputs.len()).map_err(within(&path))?;
         let mut inputs = Vec::new();
+        let earlier_exclusions = self.exclusions.len();
         for (index, input) in draft.inputs.iter().enumerate() {
             inputs.push(self.stage(input, input.filter.as_ref(), kind.input_path(&path, index), &lineage)?);
         }
@@ -207,7 +219,7 @@ impl<'a> QueryReader<'a> {
             }
             _ => {}
         }
-        let stage = Stage {
+        let mut stage = Stage {
             path,
             operation,
             inputs,
@@ -215,10 +227,27 @@ impl<'a> QueryReader<'a> {
             limit,
             threshold: draft.score_threshold,
         };
+        self.share_exclusions(&mut stage, earlier_exclusions);
+        if let Operation::Rescore(Source::Scan(order), filter) = &mut stage.operation
+            && stage.threshold.is_none()
+            && draft.inputs.iter().all(|input| input.limit.is_none())
+            && stage.inputs.iter().any(|input| input.has_words() || input.threshold.is_some())
+        {
+            let filter = filter.take();
+            stage.operation = Operation::Sort(std::mem::take(order));
+            filter.inspect(|filter| stage.add_filter(filter));
+        }
         self.hits +=
             (stage.lists_per_hit() - 1) * stage.inputs.iter().map(|input| input.limit).sum::<usize>();
         check_max(&stage.path, "hits and weighted scores of all inputs", QUERY_HITS_MAX, self.hits)?;
         Ok(stage)
+    }
+
+    /// If a stage has several inputs, applies the exclusions of each to all. They follow the `earlier` ones.
+    fn share_exclusions(&mut self, stage: &mut Stage, earlier: usize) {
+        if stage.inputs.len() > 1 {
+            self.exclusions.drain(earlier..).for_each(|filter| stage.add_filter(&filter));
+        }
     }
 
     /// Checks the fields that all kinds of stages have. Returns the limit, and the ancestors of the stage's
@@ -345,7 +374,11 @@ impl<'a> QueryReader<'a> {
     /// because it is usually the input of a user.
     fn text(&mut self, wire: &v1::TextQuery, is_input: bool) -> Result<Source, Violation> {
         let query = text_query_from_wire(wire, self.spec, is_input)?;
-        self.has_text = true;
+        self.first_text.get_or_insert_with(|| wire.clone());
+        if let Some(filter) = query.terms.exclusions() {
+            self.exclusions.push(Arc::new(filter));
+            self.named_fields.extend(query.terms.fields.iter().map(|field| field.name.clone()));
+        }
         self.warnings.extend(query.warnings.iter().map(ToString::to_string));
         if !query.has_words() {
             return Ok(Source::Nothing);

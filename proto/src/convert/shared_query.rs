@@ -33,9 +33,9 @@ impl SharedFilter {
         let mut parts: Vec<Filter> = filters.iter().map(|filter| Filter::clone(filter)).collect();
         if let Some(keys) = keys {
             let lists = keys.chunks(FILTER_VALUES_MAX).map(|keys| Filter::Keys(keys.to_vec()));
-            parts.push(joined(lists.collect(), Filter::Any));
+            parts.push(Filter::any(lists.collect()));
         }
-        Some(SharedFilter(Arc::new(joined(parts, Filter::All))))
+        Some(SharedFilter(Arc::new(Filter::all(parts))))
     }
 
     /// Returns about the size of its message, in bytes.
@@ -48,11 +48,6 @@ impl SharedFilter {
     pub fn to_wire(&self) -> v1::Filter {
         filter_to_wire(&self.0)
     }
-}
-
-/// Returns the only filter, or else a combination of them.
-fn joined(filters: Vec<Filter>, combine: fn(Vec<Filter>) -> Filter) -> Filter {
-    <[Filter; 1]>::try_from(filters).map_or_else(combine, |[filter]| filter)
 }
 
 impl Default for SharedFilter {

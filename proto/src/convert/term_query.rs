@@ -67,7 +67,10 @@ fn converted<W, T>(
 }
 
 fn clause_from_wire(clause: wire::Clause, field_count: usize) -> Result<Clause, Violation> {
+    let unscored =
+        if clause.unscored.is_empty() { Ok(Vec::new()) } else { postcard::from_bytes(&clause.unscored) };
     Ok(Clause {
+        unscored: unscored.map_err(|error| Violation::new("terms.unscored", error.to_string()))?,
         role: Role::from_wire(clause.role)
             .ok_or_else(|| Violation::range("terms.role", 0, 3, clause.role))?,
         boost: checked_number("terms.boost", clause.boost, (f64::EPSILON, FIELD_WEIGHT_RANGE.1))?,
@@ -100,9 +103,9 @@ fn variant_from_wire(variant: wire::Variant, field_count: usize) -> Result<Varia
     })
 }
 
-fn word_from_wire(shard::Word { text, is_form, records }: shard::Word) -> Result<Word, Violation> {
+fn word_from_wire(shard::Word { text, is_form, records, languages }: shard::Word) -> Result<Word, Violation> {
     check_max("words", "bytes of a word", TEXT_QUERY_BYTES_MAX, text.len())?;
-    Ok(Word { text, is_form, records })
+    Ok(Word { text, is_form, records, languages })
 }
 
 /// Converts the words that a router wants to count in one field.
@@ -140,6 +143,7 @@ fn clause_to_wire(clause: &Clause) -> wire::Clause {
         boost: clause.boost,
         names_field: clause.names_field,
         variants: variants.collect(),
+        unscored: postcard::to_vec(&clause.unscored).unwrap_or_default(),
     }
 }
 
@@ -152,7 +156,12 @@ fn pattern_to_wire(pattern: &Pattern) -> wire::Pattern {
 
 /// Converts a word to a message.
 pub fn word_to_wire(word: &Word) -> shard::Word {
-    shard::Word { text: word.text.clone(), is_form: word.is_form, records: word.records }
+    shard::Word {
+        text: word.text.clone(),
+        is_form: word.is_form,
+        records: word.records,
+        languages: word.languages,
+    }
 }
 
 /// Converts the words that a router wants to expand.
@@ -205,7 +214,7 @@ mod tests {
         let fields = ["a", "b"].map(|name| (name.to_owned(), FieldType::TEXT)).into();
         let spec = CollectionSpec { fields, ..Default::default() };
         let text = v1::TextQuery {
-            query: "+x -y a:\"z z\"".into(),
+            query: "+x -y* a:\"z z\"".into(),
             syntax: true,
             combination: 2,
             ..Default::default()

@@ -747,6 +747,9 @@ pub mod term_query {
         pub names_field: bool,
         #[prost(message, repeated, tag = "4")]
         pub variants: ::prost::alloc::vec::Vec<Variant>,
+        /// in postcard; empty: none
+        #[prost(bytes = "vec", tag = "5")]
+        pub unscored: ::prost::alloc::vec::Vec<u8>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Variant {
@@ -825,6 +828,9 @@ pub struct Word {
     /// counted records that contain it
     #[prost(uint64, tag = "3")]
     pub records: u64,
+    /// of the records in which it counts, a bit for each; 0: all records
+    #[prost(uint32, tag = "4")]
+    pub languages: u32,
 }
 /// Requests the text statistics of one partition. The router adds them up before the search.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -945,9 +951,6 @@ pub struct SearchResponse {
     /// with group_by: by the distance of the best hit, then by its key, then by value
     #[prost(message, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<PartialGroup>,
-    /// the node stopped early: there may be more groups, or more hits in a group
-    #[prost(bool, tag = "5")]
-    pub groups_truncated: bool,
     /// Encoded flotilla.v1.Record messages of the hits from `search.offset` on, in the same order. The node omits the last ones if
     /// all together are too large for one message.
     #[prost(bytes = "bytes", repeated, tag = "6")]

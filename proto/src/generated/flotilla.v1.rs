@@ -103,7 +103,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -370,6 +370,13 @@ pub mod filter {
         Slice(Slice),
         #[prost(message, tag = "26")]
         ValueAt(::prost::alloc::boxed::Box<ValueAt>),
+        /// A part of the text matches the regular expression `pattern`, in the syntax of Rust's crate regex. `^` and `$` match at each
+        /// line. At most 512 bytes, 512 characters with all repetitions written out, and 16 expressions in a filter.
+        #[prost(message, tag = "27")]
+        Regex(Glob),
+        /// only from a router to a node: the matches of a full-text query
+        #[prost(bytes, tag = "28")]
+        Words(::prost::alloc::vec::Vec<u8>),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.
@@ -391,7 +398,7 @@ pub struct Coverage {
     ///
     /// * a field that neither a record nor the schema of the collection has, with the most similar name if there is one
     /// * values that the metrics of an aggregation ignore, because they are not numbers
-    /// * a word of a text query that matches too many words, so that hits may be missing
+    /// * a limit that has cut the matches of a search: see SearchResponse.matches_truncated
     /// * a text query with more than 64 different words: the search uses only the first ones
     /// * a text query with a word of more than 255 bytes, or a hybrid search with a text without words
     /// * a pattern that is probably written for LIKE or as a regular expression
@@ -2335,6 +2342,10 @@ pub struct Aggregation {
     /// return only buckets that meet all these conditions, at most 16
     #[prost(message, repeated, tag = "11")]
     pub having: ::prost::alloc::vec::Vec<aggregation::Having>,
+    /// Only at the top level of a search's aggregations over its matches: cover the matches that the search would have without those
+    /// parts of its filter that are joined by `and` and test only `field`. A facet then also counts the values that are not selected.
+    #[prost(bool, tag = "12")]
+    pub ignore_own_filter: bool,
     #[prost(oneof = "aggregation::Kind", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<aggregation::Kind>,
 }
@@ -2831,6 +2842,35 @@ pub struct SearchRequest {
     /// absent: the defaults if the search compares a vector with passages, otherwise none
     #[prost(message, optional, tag = "31")]
     pub passages: ::core::option::Option<PassageOptions>,
+    /// Dotted path: sort all matches by this field, as in ScanRequest. The hits then have the score 1. Not with rerank or sample_seed.
+    /// With order_by or lines, a search needs neither text nor vector: it then matches all records that pass the filter.
+    #[prost(string, tag = "32")]
+    pub order_by: ::prost::alloc::string::String,
+    /// with order_by: the greatest value first
+    #[prost(bool, tag = "33")]
+    pub descending: bool,
+    /// further fields of the order; the key decides last
+    #[prost(message, repeated, tag = "34")]
+    pub then_by: ::prost::alloc::vec::Vec<SortField>,
+    /// return text.query with corrected typing errors, if it seems to have any
+    #[prost(bool, tag = "35")]
+    pub with_suggestion: bool,
+    /// Lines to return for each hit, at most 1,000: those that match a regular expression or a pattern `*...*` of the filter.
+    #[prost(uint32, tag = "36")]
+    pub lines: u32,
+}
+/// A line of a text that matches a pattern. A match of several lines has only its first one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Line {
+    /// dotted path
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    /// from 1; in a part of a document, the number in the whole document
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// at most 300 bytes around the match; `…` marks an omission
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
 }
 /// How to return the passages of a derived vector: see VECTOR_KIND_PASSAGES.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3007,6 +3047,12 @@ pub struct Hit {
     /// best first: see PassageOptions
     #[prost(message, repeated, tag = "5")]
     pub passages: ::prost::alloc::vec::Vec<Passage>,
+    /// with lines: the first ones, by field and number
+    #[prost(message, repeated, tag = "6")]
+    pub lines: ::prost::alloc::vec::Vec<Line>,
+    /// with lines: the number of further ones
+    #[prost(uint32, tag = "7")]
+    pub more_lines: u32,
 }
 /// The hits with the same value of the field group_by. A record with several values belongs to several groups.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3031,7 +3077,7 @@ pub struct SearchResponse {
     /// with group_by: by the score of the best hit, then by its key, then by value
     #[prost(message, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<Group>,
-    /// the search stopped early: there may be more groups, or more hits in a group
+    /// a stage has reached its limit: there may be more groups, or more hits in a group
     #[prost(bool, tag = "5")]
     pub groups_truncated: bool,
     /// with explain and text: statistics of the words
@@ -3046,8 +3092,8 @@ pub struct SearchResponse {
     /// with with_total: the number of all matches
     #[prost(uint64, optional, tag = "8")]
     pub total: ::core::option::Option<u64>,
-    /// The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or a text that no
-    /// filter can express has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
+    /// The total, the aggregations and a sorted page may lack matches, because a stage with a score threshold or a sparse vector has
+    /// reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
     #[prost(bool, tag = "9")]
     pub matches_truncated: bool,
     /// With explain: each stage, followed by its inputs. If the query embeds texts, a last entry of the kind embed counts them as hits.
@@ -3056,11 +3102,14 @@ pub struct SearchResponse {
     /// with explain; in a batch, that of the whole call so far
     #[prost(message, optional, tag = "11")]
     pub cost: ::core::option::Option<RequestCost>,
+    /// with with_suggestion: the corrected query; empty: none
+    #[prost(string, tag = "12")]
+    pub suggestion: ::prost::alloc::string::String,
 }
 /// How the router executed a stage of a query.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StagePlan {
-    /// nearest, text, scan, sample, examples, fuse, formula, rescore, rerank, diversify or group
+    /// nearest, text, scan, sample, examples, fuse, formula, rescore, sort, rerank, diversify, group
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// 0 for the last stage, 1 for its inputs, and so on
@@ -3085,7 +3134,7 @@ pub struct TextPlan {
     /// one for each word or phrase of the query, without stop words
     #[prost(message, repeated, tag = "3")]
     pub words: ::prost::alloc::vec::Vec<TextWord>,
-    /// a word matches more words than the search used; it used the most frequent ones
+    /// a word matches more words than the search scores; the rarest get one low score
     #[prost(bool, tag = "4")]
     pub truncated: bool,
 }
@@ -3207,6 +3256,12 @@ pub struct QueryRequest {
     /// as in SearchRequest
     #[prost(message, optional, tag = "15")]
     pub passages: ::core::option::Option<PassageOptions>,
+    /// as in SearchRequest, for the first full-text query
+    #[prost(bool, tag = "16")]
+    pub with_suggestion: bool,
+    /// as in SearchRequest, for the filters of all stages
+    #[prost(uint32, tag = "17")]
+    pub lines: u32,
     /// absent: the first hits
     #[prost(oneof = "query_request::Page", tags = "3, 4")]
     pub page: ::core::option::Option<query_request::Page>,
@@ -3294,8 +3349,8 @@ pub struct Nearest {
     /// absent: by the target recall of the collection
     #[prost(message, optional, tag = "3")]
     pub effort: ::core::option::Option<Effort>,
-    /// Instead of vector: a text of at most 64 KiB, which the model of a derived vector embeds. Without vector_name, the search uses
-    /// the derived vector of the collection: see Embedding.replaces.
+    /// Instead of vector: a text of at most 64 KiB, or the data URL of a picture of at most 32 MiB, which the model of a derived vector
+    /// embeds. Without vector_name, the search uses the derived vector of the collection: see Embedding.replaces.
     #[prost(string, tag = "4")]
     pub text: ::prost::alloc::string::String,
 }
@@ -3454,7 +3509,8 @@ pub struct Formula {
         Value,
     >,
 }
-/// Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly.
+/// Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly. A scan sorts all
+/// matches of the inputs instead, if none of them has a limit, and one searches for words or has a score threshold.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Rescore {
     /// 1 to 64
@@ -3600,7 +3656,7 @@ pub struct NeighborsResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A record is a match of a query if it would be a hit without any limit. A search by dense vector matches all records with that
-/// vector that pass the filter and the score threshold.
+/// vector that pass the filter and the score threshold. Beside a search by words, it matches only the hits that it contributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AggregationScope {

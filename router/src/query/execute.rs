@@ -6,7 +6,7 @@
 //! 2. The [page] selects the hits or [groups] of the response, with their [passages].
 //! 3. The router fetches the [records] of these hits, once. A node that searches the whole collection in
 //!    one call returns them with its hits.
-//! 4. It adds the [highlights], and the total and the aggregations ([`summary`]).
+//! 4. It adds the [highlights] and the [lines], and the total and the aggregations ([`summary`]).
 //!
 //! If a node has lost a view, another replica returns the records, because a record with the same version is
 //! the same record. If a hit has changed in the meantime, the attempt fails. The router never drops a hit
@@ -18,6 +18,7 @@ mod execution;
 mod groups;
 mod highlights;
 mod joint_search;
+mod lines;
 mod node_search;
 mod output;
 mod page;
@@ -86,13 +87,21 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     };
     // A single source computes its hits in one call, so a newer view is as good as the pinned one.
     let mut is_mixed = execution.views.take_changed() && !attempt.query.root.inputs.is_empty();
+    if let Some((input, text)) =
+        attempt.query.suggested.as_ref().filter(|(_, text)| text.query.has_expansions())
+    {
+        let filter = text.statistics_filter.clone();
+        let counts = Box::pin(text::count_in_fields(&mut execution.views, &text.query, filter)).await?;
+        execution.response.suggestion =
+            run_repeatable(|| text.query.corrected(input, &counts)).await.unwrap_or_default();
+    }
     RequestAccount::set_stage("fetch");
     if let Some(passages) = &passages {
         Box::pin(passages.read(&mut execution, &hits)).await?;
     }
     let mut fetched = records::fetch(&mut execution, hits).await?;
     execution.views.take_changed();
-    if attempt.output.with_total || !attempt.output.aggregations.list.is_empty() {
+    if attempt.output.has_summary() {
         RequestAccount::set_stage("aggregate");
         Box::pin(summary::add(&mut execution, &fetched)).await?;
         is_mixed |= execution.views.take_changed();
@@ -113,9 +122,9 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
         }
         Page::Groups(_) => execution.response.groups = with_records(groups, fetched)?,
     }
-    if execution.output.highlight.is_some() {
+    if execution.output.has_excerpts() {
         RequestAccount::set_stage("highlight");
-        Box::pin(add_highlights(&mut execution)).await?;
+        Box::pin(add_excerpts(&mut execution)).await?;
     }
     if let Some(passages) = &passages {
         schedule::prepare(PASSAGE_WORK * execution.passages.values().map(Vec::len).sum::<usize>()).await;
@@ -169,15 +178,19 @@ fn check_response_size(bytes: usize, part: &str, remedy: &str) -> Result<(), Sta
     Err(ApiError::LimitReached(reason).into())
 }
 
-/// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
-async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruption> {
-    let Some(options) = execution.output.highlight.clone() else { return Ok(()) };
+/// Adds the highlights and the lines to the hits, and reduces their whole payloads to the requested parts.
+async fn add_excerpts(execution: &mut Execution<'_>) -> Result<(), Interruption> {
+    let output = execution.output;
+    let restriction = &execution.views.context.options.restriction;
+    let shows_origin = passages::part_delimiter(execution).is_some()
+        && restriction.as_ref().is_none_or(|restriction| !restriction.hides("origin.line"));
     let mut queries = Vec::new();
     for text in &execution.query.highlighted {
         queries.push(execution.expanded_words(text).await?);
     }
     let projection = Projection::new(&execution.output.content.fields)?;
-    let highlighter = run_repeatable(|| Highlighter::new(&options, &queries)).await;
+    let highlighter =
+        run_repeatable(|| output.highlight.as_ref().map(|options| Highlighter::new(options, &queries))).await;
     let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
     let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
     all_hits.extend(groups.iter_mut().flat_map(|group| &mut group.hits));
@@ -185,9 +198,17 @@ async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruptio
     for hit in all_hits {
         schedule::prepare(10 * hit.record.len()).await;
         let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
-        (hit.highlight_fields, hit.highlights) =
-            run_repeatable(|| highlighter.passages(&record.payload).unzip()).await;
-        let texts = hit.highlights.iter().chain(&hit.highlight_fields);
+        if let Some(highlighter) = &highlighter {
+            (hit.highlight_fields, hit.highlights) =
+                run_repeatable(|| highlighter.passages(&record.payload).unzip()).await;
+        }
+        if output.lines > 0 {
+            let payload = records::decode(&hit.record)?.payload;
+            let first_line = if shows_origin { lines::first_line(&payload) } else { 1 };
+            (hit.lines, hit.more_lines) = run_repeatable(|| lines::find(output, &payload, first_line)).await;
+        }
+        let lines = hit.lines.iter().flat_map(|line| [&line.field, &line.text]);
+        let texts = hit.highlights.iter().chain(&hit.highlight_fields).chain(lines);
         let bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
         total_bytes += bytes;
         check_response_size(total_bytes, "passages", "fewer hits, or fewer or shorter highlights")?;

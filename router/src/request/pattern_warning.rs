@@ -25,7 +25,7 @@ fn describe(field: &str, pattern: &str) -> Option<String> {
         || pattern.ends_with(".*$")
         || pattern.len() > 4 && pattern.starts_with(".*") && pattern.ends_with(".*");
     is_regular_expression.then(|| {
-        format!("the pattern {pattern:?} for `{field}` is not a regular expression: it matches whole texts, with the wildcards * and ?")
+        format!("the pattern {pattern:?} for `{field}` is not a regular expression: it matches whole texts, with the wildcards * and ?; use the operator `regex`")
     })
 }
 

@@ -43,7 +43,9 @@ pub(crate) fn restrict_query(
 ) -> Result<(), Violation> {
     restriction.check_fields(&query.named_fields)?;
     query.highlighted.iter_mut().try_for_each(|text| restrict_text(text, restriction))?;
-    restrict_stage(&mut query.root, restriction, spec)
+    query.suggested.iter_mut().try_for_each(|(_, text)| restrict_text(text, restriction))?;
+    let mut roots = query.facet_roots.iter_mut().chain([&mut query.root]);
+    roots.try_for_each(|root| restrict_stage(root, restriction, spec))
 }
 
 fn restrict_stage(
@@ -63,6 +65,7 @@ fn restrict_stage(
             Source::Scan(order) => restriction.check_fields(order.fields())?,
             Source::Sample(_) | Source::Nothing => {}
         },
+        Operation::Sort(order) => restriction.check_fields(order.fields())?,
         Operation::Formula(formula) => restriction.check_fields(&formula.parsed.fields)?,
         Operation::Rerank(reranker) => restriction.check_fields(&reranker.fields)?,
         Operation::Fuse(_) | Operation::Diversify(_) => {}

@@ -44,7 +44,7 @@ pub(super) async fn search_with(
     let mut attempts = Attempts::default();
     loop {
         let (growth, query) = run_repeatable(|| {
-            (MemoryGrowth::start(), action.check(filter.as_ref(), &query_spec(read, &placement.spec)))
+            (MemoryGrowth::start(), action.check(filter.as_ref(), read, &query_spec(read, &placement.spec)))
         })
         .await;
         let mut query = query.map_err(invalid)?;

@@ -325,7 +325,8 @@ impl FakeNode {
         filter: Option<v1::Filter>,
     ) -> Result<(Vec<Record>, u64), Status> {
         assert_eq!(filter.as_ref().map_or(0, flotilla_proto::convert::expression_bytes), 0, "{filter:?}");
-        let filter = filter.map(filter_from_wire).transpose().map_err(invalid)?;
+        let filter =
+            filter.map(flotilla_proto::convert::node_filter_from_wire).transpose().map_err(invalid)?;
         let compiled =
             filter.map(|f| CompiledFilter::new(&f, &placement.spec)).transpose().map_err(invalid)?;
         let mut stores = self.0.common.stores.lock();

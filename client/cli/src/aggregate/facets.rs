@@ -16,6 +16,9 @@ pub(crate) struct FacetArgs {
     /// Maximum number of values of each facet: 1 to 10,000
     #[arg(long, value_name = "N", default_value_t = 10, requires = "facet", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     facet_limit: u32,
+    /// Let each facet ignore the conditions of --filter on its own field, as check boxes need
+    #[arg(long, requires = "facet")]
+    ignore_own_filter: bool,
     /// For facets of dates: the time zone in which days start, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "NAME", requires = "facet")]
     time_zone: Option<String>,
@@ -48,6 +51,8 @@ impl FacetArgs {
         for (index, table) in self.tables().iter().enumerate() {
             for (name, aggregation) in table.by_name() {
                 let name = if name == GROUPS_NAME { facet_name(index) } else { name };
+                let aggregation =
+                    if self.ignore_own_filter { aggregation.ignore_own_filter() } else { aggregation };
                 search = search.aggregate(&name, aggregation).with_total();
             }
         }

@@ -116,7 +116,7 @@ async fn text_filters_work_for_count_and_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn omitted_words_cause_a_warning() {
+async fn prefix_can_match_more_words_than_are_scored() {
     let folder = tempfile::tempdir().unwrap();
     let client = flotilla::open(folder.path()).await.unwrap();
     fill(&client, "docs", 1).await.unwrap();
@@ -125,14 +125,12 @@ async fn omitted_words_cause_a_warning() {
     let record = Record::new(1_000).field("subject", subject).vector("default", vec![0.0, 1.0]);
     let about = Record::new(1_001).field("about", words.join(" ")).vector("default", vec![0.0, 1.0]);
     client.upsert("docs", vec![record, about]).await.unwrap();
-    let warnings = async |field: &str, word: &str| {
-        let query = TextQuery::new(field, word).prefix_last();
-        client.search("docs", Search::text(query)).await.unwrap().coverage.warnings
-    };
-    let expected = "a word of the text query matches too many words";
-    for (field, word) in [("subject", "dis"), ("about", "certificat")] {
-        assert!(warnings(field, "w").await[0].starts_with(expected));
-        assert!(warnings(field, word).await.is_empty());
+    for (field, key) in [("subject", 1_000), ("about", 1_001)] {
+        let result =
+            client.search("docs", Search::text(TextQuery::new(field, "w").prefix_last())).await.unwrap();
+        assert!(
+            result.coverage.warnings.is_empty() && result.hits.iter().any(|hit| hit.record.key == key.into())
+        );
     }
     client.close().await.unwrap();
 }
@@ -211,6 +209,6 @@ fn text_arguments_are_validated() {
 fn missing_query_is_reported_with_all_choices() {
     let arguments = ["--collection", "c"].map(str::to_owned);
     let error = crate::tests::parsed::<SearchArgs>(&arguments).unwrap_err().to_string();
-    let choices = "<--vector <JSON>|--vector-file <FILE>|--key <KEY>|--positive <KEY>|--text <WORDS>|--near-text <TEXT>>";
+    let choices = "<--vector <JSON>|--vector-file <FILE>|--key <KEY>|--positive <KEY>|--text <WORDS>|--near-text <TEXT>|--picture <FILE>|--order-by <FIELD>|--lines <N>>";
     assert!(error.contains(choices), "{error}");
 }

@@ -136,6 +136,10 @@ class Field:
         """The whole text matches the pattern: `*` is any run of characters, and `?` one character."""
         return self._condition("glob_ignoring_case" if ignore_case else "glob", pattern=pattern)
 
+    def regex(self, pattern: str) -> Filter:
+        """A part of the text matches the regular expression. `^` and `$` match at each line."""
+        return self._condition("regex", pattern=pattern)
+
     def match(self, words: str, *, any: bool = False) -> Filter:
         """The text contains all words in any order, or with `any` at least one."""
         return self._condition("match", query=words, any=any)

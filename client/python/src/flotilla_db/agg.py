@@ -13,6 +13,10 @@ from ._values import Expression, present
 class Aggregation(Expression):
     """A metric, or a way to group records."""
 
+    def ignore_own_filter(self) -> "Aggregation":
+        """In a search, ignores the conditions of the filter on this field, as check boxes need."""
+        return Aggregation({**self.message, "ignore_own_filter": True})
+
 
 class Grouping(Aggregation):
     """An aggregation with buckets. `metric` names a nested aggregation; empty is the number of records."""

@@ -183,7 +183,10 @@ def formula(
 
 
 def rescore(*inputs: Stage, by: Stage, filter: FilterLike | None = None) -> Stage:
-    """Scores the hits again by a source such as `nearest`. Omits hits that fail it or `filter`."""
+    """Scores the hits again by a source such as `nearest`. Omits hits that fail it or `filter`.
+
+    By a `scan`, it sorts all matches of a full-text or hybrid input without a limit.
+    """
     if list(by.message) != ["source"]:
         raise invalid("by", f"must be a source without inputs, filter or limit, got {list(by.message)}")
     return Stage({"rescore": present(inputs=inputs, by=by.message["source"], filter=filter)})

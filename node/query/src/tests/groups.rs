@@ -77,7 +77,7 @@ proptest! {
         let wanted = only.as_ref().map_or(wanted, BTreeSet::len);
         let request = in_groups(request, wanted, size, only.clone());
         let result = search(&views(&segments), &spec(segments[0].distance), &request).unwrap();
-        prop_assert!(!result.is_cut && result.hits.is_empty());
+        prop_assert!(result.hits.is_empty());
         let found: Vec<_> = result.groups.into_iter().map(|group| (group.key, group.hits)).collect();
         let expected: Vec<_> = naive
             .into_iter()
@@ -127,7 +127,7 @@ fn excluded_records_are_replaced() {
 }
 
 #[test]
-fn distant_groups_are_found_or_result_is_cut() {
+fn distant_groups_are_found() {
     let mut far = segment(0..0, false);
     for n in 0..20_000 {
         let mut row = row(n, [n as f32, 1.0]);
@@ -140,10 +140,6 @@ fn distant_groups_are_found_or_result_is_cut() {
     let result = search(&segments, &spec, &request).unwrap();
     let keys: Vec<GroupKey> = result.groups.iter().map(|group| group.key.clone()).collect();
     assert_eq!(keys, (0..20).map(GroupKey::Int).collect::<Vec<_>>());
-    assert!(result.groups.iter().all(|group| group.hits.len() == 2) && !result.is_cut);
+    assert!(result.groups.iter().all(|group| group.hits.len() == 2));
     assert!(result.plan.rounds > 2 && result.plan.steps.len() as u64 == result.plan.rounds);
-    let short =
-        group::search_groups_within(2, &segments, &spec, &request, request.grouping.as_ref().unwrap())
-            .unwrap();
-    assert!(short.is_cut && !short.groups.is_empty() && short.groups.len() < 20);
 }

@@ -227,6 +227,7 @@ fn random_case(
         2 => format!("title:{}", word(rng)),
         3 => format!("\"{} {}\"", word(rng), word(rng)),
         4 => format!("{}*", word(rng).chars().take(3).collect::<String>()),
+        5 if rng.one_in(3) => format!("-{}*", word(rng).chars().take(3).collect::<String>()),
         _ => word(rng),
     });
     let input = parts.collect::<Vec<_>>().join(" ");

@@ -1,22 +1,30 @@
 //! A clause of a text query as a list of scored rows. [`flotilla_model::fulltext::bm25`] defines the scores.
 
+use std::mem::{replace, take};
 use std::ops::Range;
 
-use flotilla_index::metered;
 use flotilla_index::postings::{Impact, PostingsCursor};
 use flotilla_index::pruning::{NO_ROW, ScoredList};
+use flotilla_index::{Bitset, metered};
 use flotilla_meter as meter;
-use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
+use flotilla_model::fulltext::bm25::{LengthNorm, Saturation, lowest_score};
 use flotilla_model::fulltext::{Clause, TermQuery};
 use flotilla_storage::{Fault, PatternReader, TextLengths, WordIndex};
 
 /// The score of a row without the clause.
 const ABSENT: f64 = -1.0;
+/// From this number of words in a slot, their bounds skip too few rows to pay for a visit of each list in
+/// each window of the search.
+const MANY_WORDS: usize = 8;
+/// Number of rows of which [`ClauseList::score_all`] adds up the occurrences at a time.
+const BLOCK_ROWS: usize = 1 << 13;
 
 /// The rows with a clause in one part of a segment.
 pub(super) struct ClauseList<'a> {
     /// Only those that may occur.
     variants: Vec<VariantReader<'a>>,
+    /// Instead of the variants: all rows with their scores, ascending.
+    scored: Option<Vec<(u32, f64)>>,
     bound: f64,
 }
 
@@ -46,7 +54,8 @@ impl<'a> ClauseList<'a> {
         clause: &Clause,
         indexes: &[&'a WordIndex],
     ) -> Result<ClauseList<'a>, Fault> {
-        let mut list = ClauseList { variants: Vec::with_capacity(clause.variants.len()), bound: 0.0 };
+        let mut list =
+            ClauseList { variants: Vec::with_capacity(clause.variants.len()), scored: None, bound: 0.0 };
         for variant in &clause.variants {
             let mut patterns = Vec::with_capacity(variant.patterns.len());
             for pattern in &variant.patterns {
@@ -65,8 +74,82 @@ impl<'a> ClauseList<'a> {
                     .push(VariantReader { saturation: Saturation::new(query, clause, variant), patterns });
             }
         }
-        list.bound = list.bound_by(|cursor| Some(cursor.list().impact()));
+        let rows = indexes.first().map_or(0, |index| index.rows());
+        if clause.unscored.is_empty()
+            && (query.clauses.len() > 1
+                || list.readers().all(|reader| reader.covering_lists().len() < MANY_WORDS))
+        {
+            list.bound = list.bound_by(|cursor| Some(cursor.list().impact()));
+            return Ok(list);
+        }
+        let mut unscored = Bitset::new(rows as usize);
+        for (field, set) in &clause.unscored {
+            indexes
+                .get(*field)
+                .map(|index| index.rows_with(set))
+                .transpose()?
+                .inspect(|more| unscored.or(more));
+        }
+        list.scored = Some(list.score_all(&unscored, lowest_score(query, clause)));
+        list.bound = list.bound_in(0..NO_ROW);
         Ok(list)
+    }
+
+    /// Reads each list once, and drops it. The other rows of `unscored` get the lowest score.
+    fn score_all(&mut self, unscored: &Bitset, lowest_score: f64) -> Vec<(u32, f64)> {
+        let len = unscored.len().min(BLOCK_ROWS);
+        let mut counts = vec![0_u32; len];
+        let mut frequencies = vec![0.0; len];
+        let mut scores = vec![ABSENT; len];
+        let mut in_pattern: Vec<usize> = Vec::new();
+        let mut in_variant: Vec<usize> = Vec::new();
+        let mut scored = Vec::with_capacity(self.count().max(unscored.count()).min(unscored.len()));
+        let mut unscored_rows = unscored.iter().peekable();
+        for start in (0..unscored.len() as u32).step_by(BLOCK_ROWS) {
+            let end = start + len as u32;
+            let mut found = Bitset::new(len);
+            for variant in &mut self.variants {
+                for (reader, field) in &mut variant.patterns {
+                    reader.for_each_run(start..end, |rows, more| {
+                        for (offset, more) in
+                            rows.iter().map(|row| row.wrapping_sub(start) as usize).zip(more)
+                        {
+                            let Some(count) = counts.get_mut(offset).filter(|_| *more > 0) else { continue };
+                            in_pattern.extend((*count == 0).then_some(offset));
+                            *count = count.saturating_add(*more);
+                        }
+                    });
+                    meter::charge(15 * in_pattern.len());
+                    for offset in in_pattern.drain(..) {
+                        in_variant.extend((frequencies[offset] == 0.0).then_some(offset));
+                        frequencies[offset] +=
+                            field.frequency(start + offset as u32, take(&mut counts[offset]));
+                    }
+                }
+                for offset in in_variant.drain(..) {
+                    scores[offset] =
+                        variant.saturation.score(take(&mut frequencies[offset])).max(scores[offset]);
+                    found.insert(offset as u32);
+                }
+            }
+            while let Some(row) = unscored_rows.next_if(|row| *row < end) {
+                if found.insert(row - start) {
+                    scores[(row - start) as usize] = lowest_score;
+                }
+            }
+            meter::charge(200 + 3 * found.count());
+            scored.extend(
+                found.iter().map(|offset| (start + offset, replace(&mut scores[offset as usize], ABSENT))),
+            );
+        }
+        self.variants.clear();
+        scored
+    }
+
+    fn scored_in(&self, range: Range<u32>) -> Option<&[(u32, f64)]> {
+        let scored = self.scored.as_ref()?;
+        let [start, end] = [range.start, range.end].map(|end| scored.partition_point(|(row, _)| *row < end));
+        Some(scored.get(start..end).unwrap_or_default())
     }
 
     fn bound_by(&mut self, impact_of: impl Fn(&mut PostingsCursor<'a>) -> Option<Impact>) -> f64 {
@@ -111,7 +194,7 @@ impl<'a> ClauseList<'a> {
             for (score, frequency) in
                 scores.iter_mut().zip(&mut frequencies).filter(|(_, frequency)| **frequency > 0.0)
             {
-                *score = score.max(variant.saturation.score(std::mem::take(frequency)));
+                *score = score.max(variant.saturation.score(take(frequency)));
             }
         }
         scores
@@ -120,7 +203,8 @@ impl<'a> ClauseList<'a> {
 
 impl ScoredList for ClauseList<'_> {
     fn count(&self) -> usize {
-        self.variants.iter().flat_map(|variant| &variant.patterns).map(|(reader, _)| reader.count()).sum()
+        let patterns = self.variants.iter().flat_map(|variant| &variant.patterns);
+        patterns.map(|(reader, _)| reader.count()).sum::<usize>() + self.scored.as_ref().map_or(0, Vec::len)
     }
 
     fn bound(&self) -> f64 {
@@ -128,10 +212,18 @@ impl ScoredList for ClauseList<'_> {
     }
 
     fn bound_in(&mut self, range: Range<u32>) -> f64 {
-        self.bound_by(|cursor| cursor.impact_in(range.clone()))
+        match self.scored_in(range.clone()) {
+            Some(scored) => {
+                scored.iter().fold(0.0, |bound, (_, score)| if *score > bound { *score } else { bound })
+            }
+            None => self.bound_by(|cursor| cursor.impact_in(range.clone())),
+        }
     }
 
     fn next_row(&mut self, from: u32) -> u32 {
+        if let Some(scored) = self.scored_in(from..NO_ROW) {
+            return scored.first().map_or(NO_ROW, |(row, _)| *row);
+        }
         self.readers()
             .flat_map(PatternReader::covering_lists)
             .map(|cursor| cursor.seek(from))
@@ -148,6 +240,10 @@ impl ScoredList for ClauseList<'_> {
                 }
             });
         }
+        if let Some(scored) = self.scored_in(range.clone()) {
+            meter::charge(2 * scored.len());
+            return scored.iter().for_each(|(row, score)| visit(*row, *score));
+        }
         let mut rows = Vec::new();
         self.readers().for_each(|reader| reader.add_candidates(range.clone(), &mut rows));
         metered::merge_runs(&mut rows);
@@ -162,6 +258,13 @@ impl ScoredList for ClauseList<'_> {
             return cursor.look_up(rows, |position, cursor| {
                 visit(position, saturation.score(field.frequency(rows[position], cursor.count())));
             });
+        }
+        if let Some(scored) = &self.scored {
+            for (position, row) in metered::each(30, rows).enumerate() {
+                let found = scored.binary_search_by_key(row, |(row, _)| *row);
+                found.into_iter().for_each(|index| visit(position, scored[index].1));
+            }
+            return;
         }
         for (position, score) in
             self.scores(rows).into_iter().enumerate().filter(|(_, score)| *score != ABSENT)

@@ -257,13 +257,15 @@ impl LazyIndexes {
                 parts.iter().all(|part| self.is_indexed(part))
             }
             // A pattern reads all texts, also in an index.
-            CompiledFilter::Leaf(FieldCondition { test: Predicate::Glob(_), .. }) => false,
+            CompiledFilter::Leaf(FieldCondition {
+                test: Predicate::Glob(_) | Predicate::Regex(_), ..
+            }) => false,
             CompiledFilter::Not(part) => self.is_indexed(part),
             CompiledFilter::Leaf(leaf) => self.is_field_indexed(leaf),
             CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
             CompiledFilter::Structure(condition) => {
                 condition.selected_leaf().is_some_and(|(selector, leaf)| {
-                    !matches!(leaf.test, Predicate::Glob(_))
+                    !matches!(leaf.test, Predicate::Glob(_) | Predicate::Regex(_))
                         && self.is_field_indexed(leaf)
                         && self.selections.has(selector)
                 })
@@ -274,7 +276,7 @@ impl LazyIndexes {
 
     fn is_field_indexed(&self, leaf: &FieldCondition) -> bool {
         match leaf.test {
-            Predicate::Match { .. } | Predicate::Phrase(_) => self.words.has(&TextField::of(leaf)),
+            _ if leaf.test.tests_words() => self.words.has(&TextField::of(leaf)),
             Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) | Predicate::ByTime(_) => {
                 false
             }
@@ -290,11 +292,12 @@ impl FilterIndex for Chunk {
 
     fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault> {
         let result = match leaf.test {
-            Predicate::Match { .. } | Predicate::Phrase(_) => {
+            _ if leaf.test.tests_words() => {
                 let field = TextField::of(leaf);
                 let words = self.lazy_indexes().words(self, &field);
                 words.map_or(Ok(None), |words| words.evaluate(&leaf.test, &field.analyzer))?
             }
+            Predicate::Regex(_) => None,
             Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) | Predicate::ByTime(_) => {
                 None
             }

@@ -107,9 +107,8 @@ impl FieldIndexes {
     /// Whether the index finds all rows that may pass, so that the others need not be read.
     pub(super) fn evaluates_cheaply(&self, leaf: &FieldCondition) -> bool {
         let Some((declared, values)) = self.fields.get(&leaf.field) else { return false };
-        let is_word_test = matches!(leaf.test, Predicate::Match { .. } | Predicate::Phrase(_));
         leaf.kind.as_ref() == Some(&declared.kind)
-            && (is_word_test || !matches!(values, FieldStructure::Text))
+            && (leaf.test.tests_words() || !matches!(values, FieldStructure::Text))
     }
 
     /// Returns the number of rows for each term of a keyword field. Returns `None` if the field has more than

@@ -128,7 +128,11 @@ impl KeywordTerms {
                     postings.add(info, found)?;
                 }
             }
-            Predicate::Glob(_) | Predicate::Match { .. } | Predicate::Phrase(_) => {
+            Predicate::Glob(_)
+            | Predicate::Regex(_)
+            | Predicate::Words(_)
+            | Predicate::Match { .. }
+            | Predicate::Phrase(_) => {
                 // The fixed start of a pattern limits the terms to test.
                 let prefix =
                     if let Predicate::Glob(glob) = test { glob.literal_prefix() } else { String::new() };

@@ -37,9 +37,11 @@ impl Predicate {
             Predicate::Prefix(prefix) => prefix.hash(hasher),
             Predicate::Match { words, any } => (words, any).hash(hasher),
             Predicate::Phrase(words) => words.hash(hasher),
+            Predicate::Words(set) => set.words.first().map(|word| &word.text).hash(hasher),
             Predicate::ByTime(test) => test.hash_into(hasher),
             // A comparison of the filters distinguishes these.
             Predicate::Glob(_)
+            | Predicate::Regex(_)
             | Predicate::Exists
             | Predicate::OtherGroup(_)
             | Predicate::Within(_)

@@ -133,7 +133,13 @@ impl<V: Vocabulary> FilterGenerator<'_, V> {
                 Filter::WithinPolygon(field, rings.collect())
             }
             15 => Filter::Keys(self.list(0, |generator| generator.vocabulary.key())),
-            16 => Filter::GlobIgnoringCase(field, self.vocabulary.pattern().to_ascii_uppercase()),
+            16 => match self.vocabulary.pattern() {
+                pattern if pattern.len() % 2 == 0 => {
+                    let letters = pattern.replace(|char: char| !char.is_alphanumeric(), ".?");
+                    Filter::Regex(field, format!("(?i){letters}"))
+                }
+                pattern => Filter::GlobIgnoringCase(field, pattern.to_ascii_uppercase()),
+            },
             17 => Filter::Slice(KeySlice { index: self.vocabulary.below(3) as u32, total: 3 }),
             _ => Filter::HasVector(self.vocabulary.vector()),
         }

@@ -133,6 +133,17 @@ impl Glob {
         longest(&self.steps, if self.ignores_case { has_one_form } else { char::is_alphanumeric })
     }
 
+    /// Returns a regular expression for the part between the first and the last step, if both are `*`.
+    pub fn inner_regex(&self) -> Option<String> {
+        let [Step::AnyText, inner @ .., Step::AnyText] = &self.steps[..] else { return None };
+        let parts = inner.iter().map(|step| match step {
+            Step::AnyText => "(?s:.*?)".to_owned(),
+            Step::AnyChar => "(?s:.)".to_owned(),
+            Step::Char(char) => regex_syntax::escape(&char.to_string()),
+        });
+        Some(parts.collect())
+    }
+
     /// Returns the literal prefix if the pattern consists only of it and a final `*`.
     pub fn as_prefix(&self) -> Option<String> {
         let (last, before) = self.steps.split_last()?;
@@ -197,7 +208,7 @@ fn after_first_with_wildcards<'a>(text: &'a str, part: &[Step]) -> Option<&'a st
 
 /// Returns the same character for all cases of a character: the simple case folding of Unicode. It never
 /// changes for existing characters, so all replicas agree.
-fn fold_char(char: char) -> char {
+pub(super) fn fold_char(char: char) -> char {
     if char.is_ascii() {
         return char.to_ascii_lowercase();
     }
@@ -212,7 +223,7 @@ fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {
 
 /// Returns whether all cases of a folded letter or digit have the same form in a text index. In Turkish, `I`
 /// has the form `ı`, also as a part of a ligature or a Roman numeral.
-fn has_one_form(folded: char) -> bool {
+pub(super) fn has_one_form(folded: char) -> bool {
     folded.is_alphanumeric() && std::iter::once(folded).nfkc().all(|part| part != 'i')
 }
 

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use flotilla_meter as meter;
 
 use super::glob::Glob;
+use super::regex::Regex;
 use crate::charged_sort;
-use crate::fulltext::{Analyzer, Tokenizer, count_phrases};
+use crate::fulltext::{Analyzer, Tokenizer, WordSet, count_phrases};
 use crate::geo::{self, Region};
 use crate::limits::TEXT_WORDS_MAX;
 use crate::record::{self, PathRoot, Payload, Value};
@@ -43,6 +44,10 @@ pub enum Predicate {
     Prefix(String),
     /// The value is a text that matches the pattern.
     Glob(Glob),
+    /// The value is a text with a part that matches the expression.
+    Regex(Regex),
+    /// The value is a text that contains one of the words.
+    Words(Box<WordSet>),
     /// The value is a text that contains these words.
     Match {
         /// The words: sorted, distinct, at most 64.
@@ -71,6 +76,11 @@ impl Predicate {
         Predicate::In(values)
     }
 
+    /// Whether an index of words evaluates it.
+    pub fn tests_words(&self) -> bool {
+        matches!(self, Predicate::Match { .. } | Predicate::Phrase(_) | Predicate::Words(_))
+    }
+
     /// Returns whether `value`, of a field declared as `kind`, passes the test.
     pub fn matches(&self, value: &Value, kind: Option<&FieldType>) -> bool {
         match self {
@@ -89,7 +99,12 @@ impl Predicate {
             Predicate::Prefix(_) | Predicate::Glob(_) if kind == Some(&FieldType::Uuid) => {
                 uuid_of(value).is_some_and(|id| self.matches_text(&uuid_text(id), kind))
             }
-            Predicate::Prefix(_) | Predicate::Glob(_) | Predicate::Match { .. } | Predicate::Phrase(_) => {
+            Predicate::Prefix(_)
+            | Predicate::Glob(_)
+            | Predicate::Regex(_)
+            | Predicate::Words(_)
+            | Predicate::Match { .. }
+            | Predicate::Phrase(_) => {
                 matches!(value, Value::Text(text) if self.matches_text(text, kind))
             }
             Predicate::Within(_) => false,
@@ -114,6 +129,8 @@ impl Predicate {
                 text.starts_with(prefix.as_str())
             }
             Predicate::Glob(glob) => glob.matches(text),
+            Predicate::Regex(regex) => regex.matches(text),
+            Predicate::Words(set) => set.matches(text, analyzer),
             Predicate::Match { words, any } => has_words(text, analyzer, words, *any),
             Predicate::Phrase(phrase) => {
                 let mut found = Vec::new();

@@ -1,11 +1,55 @@
 //! Walks the tree of a filter.
 
+use std::collections::BTreeSet;
+
 use flotilla_meter as meter;
 
-use super::Filter;
+use super::{Filter, Glob};
 use crate::record::Key;
 
 impl Filter {
+    /// Returns the only part, or else [`Filter::All`].
+    pub fn all(parts: Vec<Filter>) -> Filter {
+        <[Filter; 1]>::try_from(parts).map_or_else(Filter::All, |[only]| only)
+    }
+
+    /// Returns the only part, or else [`Filter::Any`].
+    pub fn any(parts: Vec<Filter>) -> Filter {
+        <[Filter; 1]>::try_from(parts).map_or_else(Filter::Any, |[only]| only)
+    }
+
+    /// Returns the filter without those parts of its conjunction that test only this field.
+    pub fn without_field(&self, field: &str) -> Filter {
+        match self {
+            Filter::All(parts) => Filter::All(parts.iter().map(|part| part.without_field(field)).collect()),
+            _ if self.tests_only(field) => Filter::All(Vec::new()),
+            _ => self.clone(),
+        }
+    }
+
+    fn tests_only(&self, field: &str) -> bool {
+        meter::charge(100);
+        match self.parts() {
+            [] => self.field() == Some(field),
+            parts => parts.iter().all(|part| part.tests_only(field)),
+        }
+    }
+
+    /// Adds the field and the regular expression of each condition that searches for a part of a text, unless
+    /// it is negated.
+    pub fn add_patterns(&self, patterns: &mut BTreeSet<(String, String)>) {
+        meter::charge(50);
+        let (field, pattern, flags) = match self {
+            Filter::Regex(field, pattern) => return patterns.extend([(field.clone(), pattern.clone())]),
+            Filter::Glob(field, pattern) => (field, pattern, ""),
+            Filter::GlobIgnoringCase(field, pattern) => (field, pattern, "(?i)"),
+            Filter::Not(_) => return,
+            _ => return self.parts().iter().for_each(|part| part.add_patterns(patterns)),
+        };
+        let inner = Glob::new(pattern).ok().and_then(|glob| glob.inner_regex());
+        patterns.extend(inner.map(|inner| (field.clone(), format!("{flags}{inner}"))));
+    }
+
     /// Returns the conditions directly within this one.
     pub fn parts(&self) -> &[Filter] {
         match self {
@@ -34,6 +78,8 @@ impl Filter {
             | Filter::Prefix(field, _)
             | Filter::Glob(field, _)
             | Filter::GlobIgnoringCase(field, _)
+            | Filter::Regex(field, _)
+            | Filter::Words(field, _)
             | Filter::Phrase(field, _)
             | Filter::WithinPolygon(field, _)
             | Filter::Exists(field)

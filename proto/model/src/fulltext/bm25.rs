@@ -47,6 +47,16 @@ pub fn weight(records: u64, containing: u64) -> f64 {
     libm::log1p((records as f64 - containing + 0.5) / (containing + 0.5))
 }
 
+/// Returns the score of the [unscored](Clause::unscored) words of a clause: that of its weakest variant in a
+/// long text.
+pub fn lowest_score(query: &TermQuery, clause: &Clause) -> f64 {
+    let variants = clause.variants.iter().filter(|variant| !variant.patterns.is_empty());
+    variants
+        .map(|variant| Saturation::new(query, clause, variant).score(0.25))
+        .reduce(f64::min)
+        .unwrap_or(0.0)
+}
+
 /// Converts the occurrences in one field to their part of `x`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LengthNorm {
@@ -118,7 +128,8 @@ mod tests {
         let slots = vec![vec![Word { records: containing, ..Word::term("a") }]];
         let variants =
             vec![Variant { factor: 1.0, is_substitute: false, patterns: vec![Pattern { field: 0, slots }] }];
-        let clause = Clause { role: Role::Optional, boost: 1.0, names_field: false, variants };
+        let clause =
+            Clause { role: Role::Optional, boost: 1.0, names_field: false, variants, unscored: vec![] };
         let query = TermQuery { fields: vec![field], ..TermQuery::default() };
         Saturation::new(&query, &clause, &clause.variants[0]).score(norm.frequency(count, length))
     }

@@ -6,6 +6,8 @@
 //! ([`TermExpansion::next_row`]). A search in a dictionary can thus skip a branch as soon as no word in it
 //! can match ([`TermExpansion::can_match`]).
 
+use serde::{Deserialize, Serialize};
+
 use super::Language;
 use super::inflections::Inflections;
 use crate::limits::FUZZY_EDITS_MAX;
@@ -15,6 +17,8 @@ const REACH: usize = FUZZY_EDITS_MAX as usize;
 const BAND: usize = 2 * REACH + 1;
 /// Replaces all distances above the limit.
 const FAR: u8 = FUZZY_EDITS_MAX as u8 + 1;
+/// The characters that a prefix needs for each of its edits. With fewer, it would match most words.
+const PREFIX_CHARS_PER_EDIT: usize = 4;
 
 /// Returns the score of a word with this edit distance, relative to that of the typed word.
 pub fn edit_factor(edits: u8) -> f64 {
@@ -22,7 +26,8 @@ pub fn edit_factor(edits: u8) -> f64 {
 }
 
 /// A word of a query, and how it matches other words.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Arguments", into = "Arguments")]
 pub struct TermExpansion {
     word: String,
     chars: Vec<char>,
@@ -31,6 +36,27 @@ pub struct TermExpansion {
     edits_max: u8,
     matches_forms: bool,
     inflections: Vec<Inflections>,
+    /// Whether each record has its own language. Only the router needs this.
+    follows_records: bool,
+}
+
+/// The fields of a [`TermExpansion`] that determine the others.
+#[derive(Serialize, Deserialize)]
+struct Arguments(String, bool, u8, bool, Option<char>, Vec<Language>);
+
+impl From<TermExpansion> for Arguments {
+    fn from(expansion: TermExpansion) -> Arguments {
+        let languages = expansion.languages().collect();
+        let TermExpansion { word, is_prefix, edits_max, matches_forms, last_char_max, .. } = expansion;
+        Arguments(word, is_prefix, edits_max, matches_forms, last_char_max, languages)
+    }
+}
+
+impl From<Arguments> for TermExpansion {
+    fn from(Arguments(word, is_prefix, edits, matches_forms, last_char_max, languages): Arguments) -> Self {
+        let plain = TermExpansion::of_inflections(&word, &languages);
+        TermExpansion { is_prefix, edits_max: edits.min(FAR - 1), matches_forms, last_char_max, ..plain }
+    }
 }
 
 /// A row of the distance table: the edit distances between the characters read so far and the prefixes of the
@@ -46,7 +72,8 @@ pub struct EditDistances {
 }
 
 impl TermExpansion {
-    /// Matches words within `edits` edits of `word`, and with `is_prefix` also words that start with it.
+    /// Matches words within `edits` edits of `word`, and with `is_prefix` also words that start with it,
+    /// or [nearly so](TermExpansion::prefix_distance).
     pub fn new(word: &str, is_prefix: bool, edits: u8) -> TermExpansion {
         debug_assert!(edits < FAR, "{edits} edits exceed the limit");
         let chars = word.chars().collect();
@@ -58,6 +85,7 @@ impl TermExpansion {
             edits_max: edits,
             matches_forms: false,
             inflections: Vec::new(),
+            follows_records: false,
         }
     }
 
@@ -70,7 +98,14 @@ impl TermExpansion {
     /// Matches the words that have the stem of `form` in one of the languages.
     pub fn of_inflections(form: &str, languages: &[Language]) -> TermExpansion {
         let inflections = languages.iter().filter_map(|language| Inflections::new(form, *language)).collect();
-        TermExpansion { inflections, ..TermExpansion::new(form, false, 0) }
+        let follows_records = languages.len() == Language::ALL.len();
+        TermExpansion { inflections, follows_records, ..TermExpansion::new(form, false, 0) }
+    }
+
+    /// Returns the [languages](super::Word::languages) in which a matching word counts.
+    pub fn languages_of(&self, other: &str) -> u32 {
+        let matching = self.inflections.iter().filter(|own| self.follows_records && own.contains(other));
+        matching.fold(0, |set, own| set | own.language_set())
     }
 
     /// Iterates over those languages of [`TermExpansion::of_inflections`] that have the script of the word.
@@ -107,14 +142,22 @@ impl TermExpansion {
         let mut row = self.first_row();
         let (offset, char) = other.char_indices().find(|(_, char)| {
             row = self.next_row(&row, *char);
-            !self.can_match(&row)
+            !self.can_match(&row) || self.prefix_distance(&row).is_some()
         })?;
-        Some(&other[..offset + char.len_utf8()]).filter(|start| !self.is_completed_by(start))
+        Some(&other[..offset + char.len_utf8()])
+            .filter(|start| !self.can_match(&row) && !self.is_completed_by(start))
     }
 
     /// Returns the word of the query.
+    #[inline]
     pub fn word(&self) -> &str {
         &self.word
+    }
+
+    /// Whether the word contains the character. All other characters lead to equivalent rows.
+    #[inline]
+    pub fn has_char(&self, char: char) -> bool {
+        self.chars.contains(&char)
     }
 
     /// Returns whether words that start with it match.
@@ -148,13 +191,15 @@ impl TermExpansion {
             return None;
         }
         let mut row = self.first_row();
+        let mut fewest = FAR;
         for char in other.chars() {
             row = self.next_row(&row, char);
             if !self.can_match(&row) {
-                return None;
+                break;
             }
+            fewest = fewest.min(self.prefix_distance(&row).unwrap_or(FAR));
         }
-        self.distance(&row)
+        Some(fewest.min(self.distance(&row).unwrap_or(FAR))).filter(|edits| *edits < FAR)
     }
 
     /// Returns the row before the first character.
@@ -190,6 +235,36 @@ impl TermExpansion {
     pub fn distance(&self, row: &EditDistances) -> Option<u8> {
         let cell = (self.chars.len() + REACH).checked_sub(row.chars_read)?;
         row.cells.get(cell).copied().filter(|edits| *edits <= self.edits_max)
+    }
+
+    /// Returns the edit distance of each word that starts with the characters read so far, if all match.
+    #[inline]
+    pub fn prefix_distance(&self, row: &EditDistances) -> Option<u8> {
+        let edits = self.is_prefix.then(|| self.distance(row))??;
+        (usize::from(edits) * PREFIX_CHARS_PER_EDIT <= self.chars.len()).then_some(edits)
+    }
+
+    /// If the row has no edit to spare, returns the only characters that can follow, each once.
+    #[inline]
+    pub fn next_chars(&self, row: &EditDistances) -> Option<impl Iterator<Item = char> + use<>> {
+        if row.cells.iter().any(|edits| *edits < self.edits_max) {
+            return None;
+        }
+        let mut chars = [char::MAX; 2 * BAND];
+        let mut count = 0;
+        for n in 0..BAND {
+            let position = (row.chars_read + n).wrapping_sub(REACH);
+            let Some(&next) = self.chars.get(position) else { continue };
+            let can_swap = row.previous[n] < self.edits_max && next == row.last_char;
+            let swapped = self.chars.get(position.wrapping_sub(1)).filter(|_| can_swap);
+            for char in (row.cells[n] <= self.edits_max).then_some(&next).into_iter().chain(swapped) {
+                if !chars[..count].contains(char) {
+                    chars[count] = *char;
+                    count += 1;
+                }
+            }
+        }
+        Some(chars.into_iter().take(count))
     }
 
     /// Returns whether further characters can lead to a match.

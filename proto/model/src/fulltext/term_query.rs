@@ -12,7 +12,9 @@
 //! partitions; a single partition counts them itself. Either way, the score of a record does not depend on
 //! its partition or segment.
 
-use super::{Analyzer, bm25};
+use serde::{Deserialize, Serialize};
+
+use super::{Analyzer, WordSet, bm25};
 
 /// The analyzed words of a search. A record matches if it has every required clause, no excluded one, at
 /// least `matches_min` optional ones, and at least one that is not excluded.
@@ -77,6 +79,9 @@ pub struct Clause {
     pub names_field: bool,
     /// The ways to write it, the typed one first.
     pub variants: Vec<Variant>,
+    /// Further words that match, each set with the position of its field: those beyond the limit for
+    /// expansions, and excluded prefixes. They all have [one low score](bm25::lowest_score).
+    pub unscored: Vec<(usize, WordSet)>,
 }
 
 /// The effect of a clause on whether a record matches.
@@ -116,7 +121,7 @@ pub struct Pattern {
 }
 
 /// An entry of the dictionary of a field.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Word {
     /// The term or the form.
     pub text: String,
@@ -124,6 +129,8 @@ pub struct Word {
     pub is_form: bool,
     /// Number of counted records that contain it in the field.
     pub records: u64,
+    /// The languages of the records in which it counts, as a bit for each; 0: all records.
+    pub languages: u32,
 }
 
 impl Clause {
@@ -133,6 +140,12 @@ impl Clause {
 }
 
 impl Pattern {
+    /// Returns the terms before the last slot, which have no alternatives.
+    pub(crate) fn start(&self) -> Vec<String> {
+        let slots = self.slots.split_last().map_or(&[][..], |(_, start)| start);
+        slots.iter().flatten().map(|word| word.text.clone()).collect()
+    }
+
     fn rarity(&self, records: u64) -> f64 {
         let counts = self.slots.iter().map(|slot| slot.iter().map(|word| word.records).max().unwrap_or(0));
         counts.map(|containing| bm25::weight(records, containing)).sum()
@@ -195,6 +208,7 @@ impl TermQuery {
                 let substitutes = clause.variants.iter_mut().filter(|variant| variant.is_substitute);
                 substitutes.for_each(|variant| variant.factor *= share);
             }
+            clause.unscored.retain(|(other, _)| *other == field);
             for variant in &mut clause.variants {
                 variant.patterns.retain(|pattern| pattern.field == field);
             }

@@ -227,8 +227,10 @@ proptest! {
         let distance = edit_distance(&word, &other);
         let expected = (distance <= usize::from(edits_max)).then_some(distance as u8);
         prop_assert_eq!(TermExpansion::new(&word, false, edits_max).edits_to(&other), expected);
-        let is_prefix = other.starts_with(&word);
-        prop_assert_eq!(TermExpansion::new(&word, true, edits_max).edits_to(&other), if is_prefix { Some(0) } else { expected });
+        let starts = other.char_indices().map(|(end, _)| &other[..end]).chain([other.as_str()]);
+        let of_starts = starts.map(|start| edit_distance(&word, start) as u8);
+        let of_starts = of_starts.filter(|edits| *edits <= edits_max.min(word.chars().count() as u8 / 4));
+        prop_assert_eq!(TermExpansion::new(&word, true, edits_max).edits_to(&other), of_starts.chain(expected).min());
     }
 
     #[test]

@@ -1,41 +1,56 @@
-//! The matches of a query: the records that would be hits if no stage had a limit.
+//! The matches of a query: the records that would be hits if no stage had a limit. Each record is near to a
+//! vector in some degree, so an input by vector beside words matches only its hits.
 
 use flotilla_meter as meter;
 
-use super::{Operation, Source, Stage};
+use super::{Operation, Source, Stage, Text};
 use crate::filter::Filter;
-use crate::record::Key;
-use crate::schema::VectorForm;
 
-/// A part of a query for which no filter describes the matches. The executor must run it, and list the keys
-/// of its hits.
+/// A part of a query whose matches only the executor can describe.
 #[derive(Clone, Copy, Debug)]
-pub enum ListedPart<'a> {
-    /// A stage with a score threshold, with its inputs.
+pub enum OpenPart<'a> {
+    /// All hits of a stage with a score threshold.
     Stage(&'a Stage),
-    /// The source of this stage, without the inputs.
+    /// All hits of the source of this stage, without the inputs.
     Source(&'a Stage, &'a Source),
+    /// The hits that an [input by vector](is_vector_beside_words) contributes.
+    Nearest(&'a Stage),
+    /// The records with these words, which depend on the dictionaries.
+    Words(&'a Text),
 }
 
-/// Returns the condition for the matches of the last stage. Calls `keys_of` for each part that needs it,
-/// always in the same order.
-pub fn filter<'a>(root: &'a Stage, keys_of: &mut dyn FnMut(ListedPart<'a>) -> Vec<Key>) -> Filter {
-    stage_filter(root, 0, keys_of)
+/// Returns the condition for the matches of a stage. Calls `describe` for each open part, always in the same
+/// order.
+pub fn filter<'a>(stage: &'a Stage, describe: &mut dyn FnMut(OpenPart<'a>) -> Filter) -> Filter {
+    stage_filter(stage, 0, describe)
+}
+
+/// Whether an input of `stage` searches by a dense vector, and another one for words.
+pub fn is_vector_beside_words(stage: &Stage, input: &Stage) -> bool {
+    let mut has_vector = false;
+    input.visit_sources(&mut |source| has_vector |= !matches!(source, Source::Scan(_) | Source::Sample(_)));
+    has_vector && !input.has_words() && stage.inputs.iter().any(Stage::has_words)
 }
 
 /// Returns the condition for a stage, without its first `inherited` filters.
 fn stage_filter<'a>(
     stage: &'a Stage,
     inherited: usize,
-    keys_of: &mut dyn FnMut(ListedPart<'a>) -> Vec<Key>,
+    describe: &mut dyn FnMut(OpenPart<'a>) -> Filter,
 ) -> Filter {
     meter::charge(200);
     if stage.threshold.is_some() {
-        return Filter::Keys(keys_of(ListedPart::Stage(stage)));
+        return describe(OpenPart::Stage(stage));
     }
-    let mut conditions = stage.source().map_or_default(|source| {
-        conditions_of(source)
-            .unwrap_or_else(|| vec![Filter::Keys(keys_of(ListedPart::Source(stage, source)))])
+    let mut conditions = stage.source().map_or_default(|source| match source {
+        _ if source.is_sparse() => vec![describe(OpenPart::Source(stage, source))],
+        Source::Nearest(field, _) | Source::NearText(field, _) => vec![Filter::HasVector(field.name.clone())],
+        Source::Examples(field, examples) => {
+            vec![Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))]
+        }
+        Source::Text(text) => vec![describe(OpenPart::Words(text))],
+        Source::Scan(_) | Source::Sample(_) => Vec::new(),
+        Source::Nothing => vec![Filter::Any(Vec::new())],
     });
     conditions.extend(stage.filters[inherited..].iter().map(|filter| Filter::clone(filter)));
     match &stage.operation {
@@ -43,27 +58,12 @@ fn stage_filter<'a>(
         Operation::Diversify(diversity) => conditions.push(Filter::HasVector(diversity.vector_name.clone())),
         _ => {}
     }
-    let inputs: Vec<Filter> =
-        stage.inputs.iter().map(|input| stage_filter(input, stage.filters.len(), keys_of)).collect();
-    match inputs.len() {
-        0 | 1 => conditions.extend(inputs),
-        _ => conditions.push(Filter::Any(inputs)),
-    }
-    if conditions.len() == 1 { conditions.remove(0) } else { Filter::All(conditions) }
-}
-
-/// Returns the conditions for the records that a source finds. Returns `None` if no filter can describe them.
-fn conditions_of(source: &Source) -> Option<Vec<Filter>> {
-    if source.nearest_field().is_some_and(|field| field.spec.form == VectorForm::Sparse) {
-        return None;
-    }
-    Some(match source {
-        Source::Nearest(field, _) | Source::NearText(field, _) => vec![Filter::HasVector(field.name.clone())],
-        Source::Examples(field, examples) => {
-            vec![Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))]
+    let inputs = stage.inputs.iter().map(|input| {
+        if input.threshold.is_none() && is_vector_beside_words(stage, input) {
+            return describe(OpenPart::Nearest(input));
         }
-        Source::Text(text) => vec![text.query.to_filter()?],
-        Source::Scan(_) | Source::Sample(_) => Vec::new(),
-        Source::Nothing => vec![Filter::Any(Vec::new())],
-    })
+        stage_filter(input, stage.filters.len(), describe)
+    });
+    conditions.extend((!stage.inputs.is_empty()).then(|| Filter::any(inputs.collect())));
+    Filter::all(conditions)
 }

@@ -4,7 +4,7 @@
 //! 2. `clauses` analyzes each part for each field, omits stop words and adds synonyms, also of similar words.
 //! 3. `statistics` adds the counts of the partitions, and the words that match by a prefix or by edits.
 //!
-//! `to_filter` describes the same records by a filter, for totals and aggregations.
+//! `to_filter` describes the same records by a filter, for totals, aggregations and orders by fields.
 
 mod clauses;
 mod statistics;

@@ -110,7 +110,7 @@ fn integer_keys_of_maps_and_infinite_floats_are_texts() {
     let hit = v1::Hit { score: f32::NEG_INFINITY, ..Default::default() };
     assert_eq!(
         print(&hit, VectorFormat::List),
-        json!({"score": "-Infinity", "highlights": [], "highlight_fields": [], "passages": []})
+        json!({"score": "-Infinity", "highlights": [], "highlight_fields": [], "passages": [], "lines": [], "more_lines": 0})
     );
 }
 

@@ -4,7 +4,7 @@ use flotilla_model::Violation;
 use flotilla_model::limits::EMBEDDED_FIELDS_MAX;
 use flotilla_model::query::rerank::Reranker;
 use flotilla_model::query::{Source, Stage};
-use flotilla_model::schema::{CollectionSpec, check_max, check_path};
+use flotilla_model::schema::{CollectionSpec, check_max, check_path, picture_start};
 
 use super::StageDraft;
 use super::source::check_model_query;
@@ -33,6 +33,9 @@ pub(super) fn complete_reranker(
     }
     if reranker.query.is_empty() {
         reranker.query = searched_text(&sources, full_texts)?.to_owned();
+    }
+    if picture_start(&reranker.query) == Some(0) {
+        return Err(Violation::new("query", "is a picture, but a reranker reads texts: set rerank.query"));
     }
     check_model_query("query", &reranker.query)?;
     if reranker.fields.is_empty() {

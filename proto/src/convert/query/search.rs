@@ -9,7 +9,7 @@ use flotilla_model::limits::{
     RERANKED_HITS_MAX,
 };
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
-use flotilla_model::query::{Effort, Operation, Page, Query, Source, Stage};
+use flotilla_model::query::{Effort, Operation, Page, Query, ScanOrder, Source, Stage};
 use flotilla_model::schema::{CollectionSpec, TargetRecall};
 
 use super::rerank::{complete_reranker, reranker_from_wire};
@@ -20,13 +20,14 @@ use super::source::{
 use super::{
     QueryReader, check_threshold, checked_limit, grouped_page, offset_page, within, without_examples,
 };
+use crate::convert::order::scan_order_from_wire;
 use crate::v1;
 
 const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, so it may repeat or omit hits: set the same \
                             rerank_candidates for all pages";
 
-/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources. A rerank stage
-/// can follow.
+/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources. A stage that
+/// reranks or sorts can follow.
 ///
 /// # Errors
 /// A violation with the field, its limit and its value.
@@ -43,6 +44,8 @@ pub(super) fn query_from_search(
     let mut reader = QueryReader::new(spec);
     let filters = Vec::from_iter(reader.filter(filter)?);
     let has_vector = request.vector.is_some() || request.recommend.is_some() || !request.near_text.is_empty();
+    let order = order_of(request, spec)?;
+    reader.named_fields.extend(order.iter().flat_map(ScanOrder::fields).cloned());
     let mut inputs = Vec::new();
     let mut operation = match (request.sample_seed, &request.fusion, &request.text) {
         (Some(_), _, text) if has_vector || text.is_some() => {
@@ -68,13 +71,22 @@ pub(super) fn query_from_search(
         }
         (_, None, Some(text)) => Operation::Source(reader.text(text, false)?),
         (Some(seed), None, None) => Operation::Source(Source::Sample(seed)),
+        (None, None, None) if !has_vector && (order.is_some() || request.lines > 0) => {
+            Operation::Source(Source::Scan(ScanOrder::default()))
+        }
         (None, None, None) => Operation::Source(vector_source(request, effort, spec)?),
     };
     let operations = inputs.iter_mut().map(|input| &mut input.operation).chain([&mut operation]);
     reader.limit_statistics(statistics_filter, operations)?;
-    let root =
+    let mut root =
         Stage { inputs, threshold: request.score_threshold, ..unnamed_stage(operation, filters, limit) };
-    let mut query = reader.finish(with_reranking(root, request, spec)?, page, request.highlight.as_ref())?;
+    reader.share_exclusions(&mut root, 0);
+    root = with_reranking(root, request, spec)?;
+    if let Some(order) = order {
+        let sort = unnamed_stage(Operation::Sort(order), root.filters.clone(), limit);
+        root = Stage { inputs: vec![root], ..sort };
+    }
+    let mut query = reader.finish(root, page, request.highlight.as_ref(), request.with_suggestion)?;
     query.named_fields.extend(request.rerank.iter().flat_map(|reranker| reranker.fields.clone()));
     if request.offset > 0
         && request.rerank_candidates == 0
@@ -84,6 +96,22 @@ pub(super) fn query_from_search(
         query.warnings.push(SHIFTED_PAGE.to_owned());
     }
     Ok(query)
+}
+
+/// Returns `None` for the order by score.
+fn order_of(request: &v1::SearchRequest, spec: &CollectionSpec) -> Result<Option<ScanOrder>, Violation> {
+    let order = scan_order_from_wire(&request.order_by, request.descending, None, &request.then_by)?;
+    match order.check(spec)? {
+        None => Ok(None),
+        Some(_) if order.field.is_empty() => Err(Violation::new("descending", "requires order_by")),
+        Some(_) if request.rerank.is_some() || request.sample_seed.is_some() => {
+            Err(Violation::new("order_by", "cannot be combined with rerank or sample_seed"))
+        }
+        Some(_) if request.passages.is_some_and(|passages| passages.as_hits) => {
+            Err(Violation::new("order_by", "cannot be combined with passages.as_hits"))
+        }
+        Some(_) => Ok(Some(order)),
+    }
 }
 
 /// The stages of a search have no path, because the request contains their fields directly.

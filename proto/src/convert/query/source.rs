@@ -1,12 +1,15 @@
 //! Converts the sources of a query.
 
 use flotilla_model::Violation;
-use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSAMPLING_MAX};
+use flotilla_model::limits::{
+    EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSAMPLING_MAX, PICTURE_QUERY_BYTES_MAX,
+};
 use flotilla_model::query::examples::{Example, Examples, Objective};
 use flotilla_model::query::{Effort, Source, VectorField};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{
     CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max, check_range,
+    picture_start,
 };
 
 use super::within;
@@ -33,7 +36,9 @@ pub fn check_model_query(location: &str, text: &str) -> Result<(), Violation> {
     if text.trim().is_empty() {
         return Err(Violation::new(location, "is blank, but a model needs a text"));
     }
-    check_max(location, "bytes", MODEL_QUERY_BYTES_MAX, text.len())
+    let bytes_max =
+        if picture_start(text) == Some(0) { PICTURE_QUERY_BYTES_MAX } else { MODEL_QUERY_BYTES_MAX };
+    check_max(location, "bytes", bytes_max, text.len())
 }
 
 /// Returns the vector for a search by text.

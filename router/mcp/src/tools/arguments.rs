@@ -10,9 +10,10 @@ const LIMIT_MAX: usize = 100;
 /// A condition on records; omit it for all records. Example:
 /// `state = "on" and 8 <= cpu < 64 and (name ~ "web*" or tags in ("prod", "dmz")) and owner.team is not
 /// null`. Operators: `= != < <= > >=`, `in (..)`, `is null`, `and`, `or`, `not`, `~` (pattern with * and ?),
-/// `~*` (the same, ignoring case), `body match "all these words"`, `body phrase "adjacent words"`. Texts need
-/// quotes, and `=` is case-sensitive. Dates: `created >= "2026-01-31"`. A condition on a list holds if any
-/// element meets it. `key` is the key of the record.
+/// `~*` (the same, ignoring case), `body match "all these words"`, `body phrase "adjacent words"`,
+/// `text regex "def \w+_class"`. Texts need quotes, and `=` is case-sensitive. Dates:
+/// `created >= "2026-01-31"`. A condition on a list holds if any element meets it. `key` is the key of the
+/// record.
 #[derive(Default, Deserialize, JsonSchema)]
 pub struct FilterText(String);
 

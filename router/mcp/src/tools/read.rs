@@ -1,5 +1,9 @@
 //! Tools that return records.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::filter::text;
+use flotilla_model::limits::FILTER_REGEXES_MAX;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -9,13 +13,15 @@ use super::arguments::{FilterText, Limit, RecordKey, SearchMode, check_count};
 use super::collections::search_modes;
 use super::tool::Tool;
 use crate::api::{Api, items};
-use crate::output::{Output, for_each_scalar};
+use crate::output::{Output, for_each_scalar, shorten};
 
 /// Maximum number of characters of a text in a list of hits, and in a record that is requested by key.
 const HIT_CHARS_MAX: usize = 2_000;
 const RECORD_CHARS_MAX: usize = 16_000;
 /// Passages replace the long texts of a hit.
 const PREVIEW_CHARS_MAX: usize = 300;
+const HIT_LINES_MAX: usize = 20;
+const PICTURE_START: &str = "data:image/";
 
 /// Returns the records that best match a question or some words, best first: by meaning (embeddings), by
 /// words (BM25), or both (hybrid). A search by meaning also returns hits if none is relevant. Use
@@ -26,7 +32,7 @@ const PREVIEW_CHARS_MAX: usize = 300;
 pub struct Search {
     /// A name from list_collections.
     collection: String,
-    /// A question or words, in natural language.
+    /// A question or words in natural language, or the data URL of a picture.
     query: String,
     #[serde(default)]
     mode: SearchMode,
@@ -37,6 +43,15 @@ pub struct Search {
     fields: Vec<String>,
     #[serde(default)]
     limit: Limit,
+    /// Also find words with typing errors.
+    #[serde(default)]
+    fuzzy: bool,
+    /// Sort all matches by this field instead of by relevance, and return their `total` number.
+    #[serde(default)]
+    order_by: String,
+    /// Return the largest values first.
+    #[serde(default)]
+    descending: bool,
     /// A reranker (cross-encoder) among the `models` of describe_collection. It improves the order, but is
     /// slower.
     #[serde(default)]
@@ -51,9 +66,11 @@ impl Tool for Search {
         if self.query.trim().is_empty() {
             return Err(Status::invalid_argument("query: is empty; find_records needs no query"));
         }
+        let limit = self.limit.checked()?;
         let mut request = json!({
-            "collection": self.collection, "filter": self.filter.expression(), "limit": self.limit.checked()?,
-            "with_payload": true, "fields": self.fields,
+            "collection": self.collection, "filter": self.filter.expression(), "limit": limit,
+            "with_payload": true, "fields": self.fields, "order_by": self.order_by, "descending": self.descending,
+            "with_total": !self.order_by.is_empty(), "with_suggestion": true,
         });
         let mode = self.resolve_mode(api).await?;
         if mode != SearchMode::Words {
@@ -61,7 +78,7 @@ impl Tool for Search {
             request["vector_name"] = json!(self.vector_name);
         }
         if mode != SearchMode::Meaning {
-            request["text"] = json!({"query": self.query});
+            request["text"] = json!({"query": self.query, "fuzzy_auto": self.fuzzy});
             request["highlight"] = json!({"before": "", "after": "", "length": 300});
         }
         if !self.rerank_model.is_empty() {
@@ -69,28 +86,89 @@ impl Tool for Search {
         }
         let response = api.call("search/search", &request).await?;
         let mut output = Output::with_warnings_of(&response);
-        let hits = items(&response["hits"]).map(|hit| fit_hit(&mut output, hit, mode)).collect();
+        // Few hits share the room of the others.
+        let passages_max = limit.div_ceil(items(&response["hits"]).count().max(1));
+        let hits = items(&response["hits"])
+            .map(|hit| fit_hit(&mut output, hit, passages_max, &self.fields))
+            .collect();
+        for (name, value) in [("total", &response["total"]), ("did_you_mean", &response["suggestion"])] {
+            if !value.is_null() && value != "" {
+                output.set(name, value.clone());
+            }
+        }
         output.set("mode", json!(mode));
         output.set_list("hits", hits);
         Ok(output)
     }
 }
 
-fn fit_hit(output: &mut Output, hit: &Value, mode: SearchMode) -> Value {
-    let passages: Vec<Value> = items(&hit["passages"]).map(citation).collect();
+fn fit_hit(output: &mut Output, hit: &Value, passages_max: usize, fields: &[String]) -> Value {
+    let mut payload = lean_payload(hit, fields);
+    let passages: Vec<Value> = items(&hit["passages"]).take(passages_max).map(citation).collect();
     let chars_max = if passages.is_empty() { HIT_CHARS_MAX } else { PREVIEW_CHARS_MAX };
-    let mut record = fit_record(output, &hit["record"], chars_max);
-    record["score"] = hit["score"].clone();
-    if record["payload"] == hit["record"]["payload"] {
-        return record;
-    }
+    let mut record = json!({"key": hit["record"]["key"], "score": hit["score"]});
     // The match can be in the omitted part of a text.
-    if !passages.is_empty() {
+    let is_cut = shorten(&payload, chars_max) != payload;
+    if is_cut && !passages.is_empty() {
         record["passages"] = output.fit(&passages.into(), RECORD_CHARS_MAX);
-    } else if mode != SearchMode::Meaning {
+        if is_document(&payload) && fields.is_empty() {
+            remove_field(&mut payload, "text");
+        }
+    } else if is_cut && items(&hit["highlights"]).next().is_some() {
         record["passages"] = hit["highlights"].clone();
     }
+    record["payload"] = output.fit(&payload, chars_max);
     record
+}
+
+/// Replaces each text with several lines or many characters by its matching lines.
+fn fit_found(output: &mut Output, hit: &Value, fields: &[String]) -> Value {
+    let whole = &hit["record"]["payload"];
+    let mut payload = lean_payload(hit, fields);
+    let mut lines: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for line in items(&hit["lines"]) {
+        let (field, text) = line["field"].as_str().zip(line["text"].as_str()).unwrap_or_default();
+        if whole[field] != text {
+            lines.entry(field).or_default().push(format!("{}: {text}", line["number"]));
+        }
+    }
+    let mut record = json!({"key": hit["record"]["key"]});
+    if !lines.is_empty() {
+        lines.keys().filter(|_| fields.is_empty()).for_each(|field| remove_field(&mut payload, field));
+        record["lines"] = json!(lines);
+    }
+    if hit["more_lines"].as_u64() > Some(0) {
+        record["more_lines"] = hit["more_lines"].clone();
+        output
+            .cut(format!("`lines` contains only the first {HIT_LINES_MAX} of a record: narrow the pattern"));
+    }
+    record["payload"] = output.fit(&payload, HIT_CHARS_MAX);
+    record
+}
+
+/// Returns the payload of a hit without pictures. Unless the caller names fields, it also lacks those that
+/// only `flotilla ingest` needs.
+fn lean_payload(hit: &Value, fields: &[String]) -> Value {
+    let mut payload = hit["record"]["payload"].clone();
+    for_each_scalar(&mut payload, &mut hide_picture);
+    if is_document(&payload) && fields.is_empty() {
+        ["ingest", "origin"].into_iter().for_each(|name| remove_field(&mut payload, name));
+    }
+    payload
+}
+
+fn is_document(payload: &Value) -> bool {
+    flotilla_parts::FIELDS.iter().all(|(name, _)| payload[name].is_string())
+}
+
+fn remove_field(payload: &mut Value, name: &str) {
+    payload.as_object_mut().map(|fields| fields.remove(name));
+}
+
+fn hide_picture(value: &mut Value) {
+    if value.as_str().is_some_and(|text| text.starts_with(PICTURE_START)) {
+        *value = "(picture)".into();
+    }
 }
 
 /// Returns the text of a passage with its position. Omits a missing heading or page.
@@ -101,6 +179,9 @@ fn citation(passage: &Value) -> Value {
 
 impl Search {
     async fn resolve_mode(&self, api: &Api) -> Result<SearchMode, Status> {
+        if self.query.starts_with(PICTURE_START) {
+            return Ok(SearchMode::Meaning);
+        }
         if self.mode != SearchMode::Auto {
             return Ok(self.mode);
         }
@@ -115,7 +196,8 @@ impl Search {
 }
 
 /// Returns the records that match a filter, sorted by a field or by key, and their `total` number. Use it for
-/// exact conditions, and for the largest or newest records.
+/// exact conditions, and for the largest or newest records. With `regex` or a pattern `*part*`, it works like
+/// grep: `lines` then replaces a long text by its matching lines, each after its number.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FindRecords {
@@ -146,15 +228,17 @@ impl Tool for FindRecords {
             "source": {"scan": {"order_by": order_by, "descending": self.descending}},
             "filter": self.filter.expression(), "limit": self.limit.checked()?,
         });
+        let mut patterns = BTreeSet::new();
+        let filter = self.filter.expression().and_then(|filter| text::parse(filter).ok());
+        filter.inspect(|filter| filter.add_patterns(&mut patterns));
+        let lines = if (1..=FILTER_REGEXES_MAX).contains(&patterns.len()) { HIT_LINES_MAX } else { 0 };
         let request = json!({
-            "collection": self.collection, "stage": stage, "offset": self.offset,
+            "collection": self.collection, "stage": stage, "offset": self.offset, "lines": lines,
             "with_payload": true, "fields": self.fields, "with_total": true,
         });
         let response = api.call("search/query", &request).await?;
         let mut output = Output::with_warnings_of(&response);
-        let records = items(&response["hits"])
-            .map(|hit| fit_record(&mut output, &hit["record"], HIT_CHARS_MAX))
-            .collect();
+        let records = items(&response["hits"]).map(|hit| fit_found(&mut output, hit, &self.fields)).collect();
         let end = self.offset + output.set_list("records", records);
         output.set_total(&response["total"], end);
         Ok(output)
@@ -191,12 +275,14 @@ impl Tool for GetRecords {
         let mut output = Output::with_warnings_of(&response);
         let mut records = Vec::new();
         for stored in response["records"].as_array_mut().into_iter().flatten() {
+            for_each_scalar(&mut stored["payload"], &mut hide_picture);
             for_each_scalar(&mut stored["payload"], &mut |value| {
                 if let Value::String(text) = value {
                     *text = text.chars().skip(self.text_offset).collect();
                 }
             });
-            let mut record = fit_record(&mut output, stored, RECORD_CHARS_MAX);
+            let mut record =
+                json!({"key": stored["key"], "payload": output.fit(&stored["payload"], RECORD_CHARS_MAX)});
             if self.with_vectors {
                 record["vectors"] = output.fit(&stored["vectors"], RECORD_CHARS_MAX);
             }
@@ -205,8 +291,4 @@ impl Tool for GetRecords {
         output.set_list("records", records);
         Ok(output)
     }
-}
-
-fn fit_record(output: &mut Output, record: &Value, chars_max: usize) -> Value {
-    json!({"key": record["key"], "payload": output.fit(&record["payload"], chars_max)})
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_model::fulltext::TermQuery;
-use flotilla_model::query::{Candidate, Query, Text};
+use flotilla_model::query::{Candidate, Query, Stage, Text};
 use flotilla_model::record::{Key, Vector};
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::{passed, v1};
@@ -19,10 +19,6 @@ use crate::nodes::task::reserve_if_large;
 use crate::query::batch_calls::BatchCalls;
 use crate::query::model_results::{QueryVectors, TextScores};
 use crate::request::read_context::ReadContext;
-
-/// Warning for a text query with a prefix or edits that matches too many words.
-const OMITTED_WORDS: &str = "a word of the text query matches too many words: the search used only the most frequent ones, so \
-                             hits may be missing";
 
 /// The arguments of one attempt of a query.
 #[derive(Clone, Copy)]
@@ -57,6 +53,8 @@ pub(super) struct Execution<'a> {
     pub(super) warnings: Vec<String>,
     /// Whether an input, or a search for the candidates of examples, has reached its limit.
     pub(super) has_cut_input: bool,
+    /// The hits that each input by vector has contributed beside words, the latest last.
+    pub(super) nearest_hits: Vec<(&'a Stage, Vec<Candidate>)>,
     /// For the intermediate results, until the attempt ends.
     memory: Vec<Reservation>,
     /// The word weights of each full-text query so far.
@@ -88,6 +86,7 @@ impl<'a> Execution<'a> {
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
             has_cut_input: false,
+            nearest_hits: Vec::new(),
             memory: Vec::new(),
             word_weights: Vec::new(),
             pending_vectors: BTreeMap::new(),
@@ -102,9 +101,6 @@ impl<'a> Execution<'a> {
             return Ok(terms.clone());
         }
         let (terms, is_cut) = count_words(&mut self.views, text).await?;
-        if is_cut {
-            self.warnings.push(OMITTED_WORDS.to_owned());
-        }
         if self.output.explain {
             self.response.text_plan.get_or_insert_with(|| text_plan(&terms, is_cut));
         }

@@ -7,7 +7,7 @@
 //! more groups a second time, for the winning groups that it did not return.
 //!
 //! **By the router** otherwise. It reads the field of the stage's hits in their order, until the groups are
-//! full.
+//! full. In an order by fields, it then reads only the records of the groups that are not full.
 //!
 //! **Pages.** An approximate search for more groups can order the first ones differently. So the pages are
 //! parts of one ranking of groups, which grows like the [ranking of hits](super::ranking).
@@ -16,10 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_meter as meter;
 use flotilla_model::Violation;
+use flotilla_model::filter::Filter;
 use flotilla_model::group::GroupKey;
 use flotilla_model::limits::{BATCH_MAX, LIMIT_MAX};
-use flotilla_model::query::{Candidate, Grouping, Operation, Source, Stage};
+use flotilla_model::query::{Candidate, Grouping, Operation, ScanOrder, Source, Stage};
 use flotilla_model::record::Value;
+use flotilla_model::schema::FieldType;
 use flotilla_port::schedule;
 use flotilla_proto::convert::{value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
@@ -30,6 +32,7 @@ use super::node_search::{NodeSearch, call_partitions, partition_hits};
 use super::page::is_approximate;
 use super::ranking::next_count;
 use super::records::{decode, read_hits};
+use super::scan;
 use super::stage::{self, is_node_search};
 use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, Group};
@@ -71,7 +74,18 @@ pub(super) async fn find(
 /// Whether a search for more groups begins with the groups of a search for fewer.
 fn has_stable_order(root: &Stage) -> bool {
     root.operation.ranks_all_inputs()
+        || order_of(root).is_some()
         || root.source().is_some_and(|source| is_node_search(source) && !is_approximate(source))
+}
+
+/// Returns the order of a stage that sorts all its matches.
+fn order_of(stage: &Stage) -> Option<&ScanOrder> {
+    match &stage.operation {
+        Operation::Sort(order) | Operation::Source(Source::Scan(order)) if stage.threshold.is_none() => {
+            Some(order)
+        }
+        _ => None,
+    }
 }
 
 async fn best_groups(
@@ -84,6 +98,8 @@ async fn best_groups(
     let mut groups = None;
     if root.source().is_some_and(is_node_search) {
         groups = Some(group_in_nodes(execution, root, grouping, group_count).await?);
+    } else if let Some(order) = order_of(root) {
+        groups = Some(group_in_order(execution, order, grouping, group_count).await?);
     }
     let groups = match groups.filter(|groups| groups.iter().all(|group| is_allowed(grouping, &group.value))) {
         Some(groups) => groups,
@@ -122,7 +138,7 @@ async fn group_in_nodes<'a>(
     );
     let growth = MemoryGrowth::start();
     let mut second_searches = Vec::new();
-    for list in lists.iter().filter(|list| list.groups.len() >= group_count || list.is_cut) {
+    for list in lists.iter().filter(|list| list.groups.len() >= group_count) {
         meter::charge(200 * winners.len());
         let returned: BTreeSet<&GroupKey> = list.groups.iter().map(|group| &group.key).collect();
         let others = winners.iter().filter(|winner| !returned.contains(&winner.key));
@@ -138,7 +154,6 @@ async fn group_in_nodes<'a>(
     lists.extend(search_groups(execution, &requests, grouping).await?);
     // The first response of a partition alone would be incomplete.
     lists.retain(|list| execution.views.is_available(list.partition));
-    execution.response.groups_truncated = lists.iter().any(|list| list.is_cut);
     let groups =
         merge::groups(lists.into_iter().map(|list| list.groups).collect(), group_count, grouping.size);
     execution.end_stage(timer, groups.iter().map(|group| group.hits.len()).sum());
@@ -152,8 +167,6 @@ async fn group_in_nodes<'a>(
 struct PartitionGroups {
     partition: usize,
     groups: Vec<Group>,
-    /// Whether the node stopped early.
-    is_cut: bool,
 }
 
 async fn search_groups(
@@ -169,7 +182,7 @@ async fn search_groups(
             let key = group_key(grouping, &value).map_err(invalid_response)?;
             groups.push(Group { key, value, hits: partition_hits(partition, hits)? });
         }
-        lists.push(PartitionGroups { partition, groups, is_cut: response.groups_truncated });
+        lists.push(PartitionGroups { partition, groups });
     }
     Ok(lists)
 }
@@ -177,6 +190,44 @@ async fn search_groups(
 fn group_key(grouping: &Grouping, value: &v1::Value) -> Result<GroupKey, Violation> {
     let key = grouping.by.key(&value_from_wire("groups.value", value.clone())?);
     key.ok_or_else(|| Violation::new("groups.value", "is not a valid group value"))
+}
+
+async fn group_in_order(
+    execution: &mut Execution<'_>,
+    order: &ScanOrder,
+    grouping: &Grouping,
+    group_count: usize,
+) -> Result<Vec<HitGroup>, Interruption> {
+    let root = &execution.query.root;
+    let timer = execution.begin_stage(root.kind());
+    let mut scope = stage::matching_scope(execution, root).await?;
+    let is_datetime =
+        execution.views.context.placement.spec.fields.get(&grouping.field) == Some(&FieldType::Datetime);
+    let mut collector = GroupCollector::new(group_count, grouping.size);
+    let mut count = (2 * group_count * grouping.size).min(BATCH_MAX);
+    let mut position = None;
+    loop {
+        let hits = scan::next_records(execution, order, &scope, count, &mut position).await?;
+        collector.read(execution, grouping, &hits).await?;
+        if hits.len() < count || collector.is_complete() {
+            execution.end_stage(timer, collector.groups.iter().map(|group| group.hits.len()).sum());
+            return Ok(collector.groups);
+        }
+        let values = |is_full: bool| {
+            let groups =
+                collector.groups.iter().filter(|group| (group.hits.len() == grouping.size) == is_full);
+            groups.filter_map(|group| value_from_wire("", group.value.clone()).ok()).collect()
+        };
+        let wanted = match collector.groups.len() == group_count {
+            true => Filter::In(grouping.field.clone(), values(false)),
+            // In a filter, a date covers the other times of its day.
+            false => {
+                Filter::Except(grouping.field.clone(), if is_datetime { Vec::new() } else { values(true) })
+            }
+        };
+        scope.filters.splice(1.., [wanted.into()]);
+        count = next_count(count).min(BATCH_MAX);
+    }
 }
 
 async fn group_in_router<'a>(
@@ -193,8 +244,6 @@ async fn group_in_router<'a>(
         // A selection, such as that of diverse hits, does not rank the others.
         _ => (result_hits, false),
     };
-    let parts =
-        shard::GetRequest { with_payload: true, fields: vec![grouping.field.clone()], ..Default::default() };
     let mut collector = GroupCollector::new(group_count, grouping.size);
     let mut collected = 0;
     loop {
@@ -213,20 +262,7 @@ async fn group_in_router<'a>(
             // The hits of a fusion begin with those of each shorter run.
             _ => stage::run(execution, root, count).await?,
         };
-        let mut remaining: Vec<&Candidate> = hits.iter().skip(collected).collect();
-        let mut chunk_len = (2 * result_hits).min(BATCH_MAX);
-        while !remaining.is_empty() && !collector.is_complete() {
-            let chunk: Vec<&Candidate> = remaining.drain(..chunk_len.min(remaining.len())).collect();
-            let records = read_hits(execution, &parts, &chunk).await?;
-            for hit in chunk {
-                let Some(record) = records.get(&hit.key) else { continue };
-                schedule::prepare(20 * record.len()).await;
-                let mut values = grouping.by.groups(&decode(record)?.payload);
-                values.retain(|_, value| grouping.allows(value));
-                collector.add(hit, values);
-            }
-            chunk_len = BATCH_MAX;
-        }
+        collector.read(execution, grouping, hits.get(collected..).unwrap_or_default()).await?;
         let lacks_groups = hits.len() >= count && collector.groups.len() < group_count;
         if !(lacks_groups && can_grow && count < LIMIT_MAX as usize) {
             let has_more_hits = hits.len() >= count && !matches!(root.operation, Operation::Diversify(_));
@@ -251,6 +287,32 @@ struct GroupCollector {
 impl GroupCollector {
     fn new(count: usize, size: usize) -> GroupCollector {
         GroupCollector { groups: Vec::new(), positions: BTreeMap::new(), count, size }
+    }
+
+    /// Reads the values of the hits and adds them, until the groups are complete.
+    async fn read(
+        &mut self,
+        execution: &mut Execution<'_>,
+        grouping: &Grouping,
+        mut hits: &[Candidate],
+    ) -> Result<(), Interruption> {
+        let fields = vec![grouping.field.clone()];
+        let parts = shard::GetRequest { with_payload: true, fields, ..Default::default() };
+        let mut chunk_len = (2 * self.count * self.size).min(BATCH_MAX);
+        while !hits.is_empty() && !self.is_complete() {
+            let chunk: Vec<&Candidate> = hits.iter().take(chunk_len).collect();
+            hits = &hits[chunk.len()..];
+            let records = read_hits(execution, &parts, &chunk).await?;
+            for hit in chunk {
+                let Some(record) = records.get(&hit.key) else { continue };
+                schedule::prepare(20 * record.len()).await;
+                let mut values = grouping.by.groups(&decode(record)?.payload);
+                values.retain(|_, value| grouping.allows(value));
+                self.add(hit, values);
+            }
+            chunk_len = BATCH_MAX;
+        }
+        Ok(())
     }
 
     /// Adds a hit to all of its groups.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::charged_sort;
-use flotilla_model::fulltext::{Pattern, QueryField, Role, TermQuery, Tokenizer, phrase_ends};
+use flotilla_model::fulltext::{Pattern, QueryField, Role, TermQuery, Tokenizer, WordSet, phrase_ends};
 use flotilla_model::limits::{
     HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX, HIGHLIGHT_FRAGMENTS_MAX, HIGHLIGHT_MARK_BYTES_MAX,
 };
@@ -95,6 +95,8 @@ struct FieldHighlighter<'a> {
     /// For each of these words, a bit set of the clauses that it matches alone.
     clause_bits: Vec<u64>,
     phrases: BTreeSet<Phrase>,
+    /// The further words of some clauses, each set with its id.
+    unscored: Vec<(&'a WordSet, usize)>,
 }
 
 /// A pattern of several words.
@@ -142,7 +144,10 @@ impl<'a> Highlighter<'a> {
                             fields.push(FieldHighlighter::new(options, field));
                             fields.len() - 1
                         });
-                    fields[position].add(pattern, bit);
+                    let unscored = clause.unscored.iter().find(|(field, set)| {
+                        *field == pattern.field && set.start.len() + 1 == pattern.slots.len()
+                    });
+                    fields[position].add(pattern, unscored.map(|(_, set)| set), bit);
                 }
                 bit = bit.rotate_right(1);
             }
@@ -176,18 +181,24 @@ impl<'a> FieldHighlighter<'a> {
             word_ids: HashMap::new(),
             clause_bits: Vec::new(),
             phrases: BTreeSet::new(),
+            unscored: Vec::new(),
         }
     }
 
-    fn add(&mut self, pattern: &'a Pattern, clause_bit: u64) {
+    fn add(&mut self, pattern: &'a Pattern, unscored: Option<&'a WordSet>, clause_bit: u64) {
         let mut slot_bits = BTreeMap::new();
         for (position, slot) in pattern.slots.iter().enumerate() {
             for word in slot {
                 meter::charge(200);
                 let id = *self.word_ids.entry((&word.text, word.is_form)).or_insert(self.clause_bits.len());
-                self.clause_bits.resize(self.word_ids.len(), 0);
+                self.clause_bits.resize(self.word_ids.len() + self.unscored.len(), 0);
                 *slot_bits.entry(id).or_default() |= 1 << position;
             }
+        }
+        if let Some(set) = unscored.filter(|set| self.unscored.iter().all(|(known, _)| known != set)) {
+            self.unscored.push((set, self.clause_bits.len()));
+            slot_bits.insert(self.clause_bits.len(), 1 << set.start.len());
+            self.clause_bits.push(0);
         }
         match pattern.slots.len() {
             1 => slot_bits.keys().for_each(|id| self.clause_bits[*id] |= clause_bit),
@@ -250,8 +261,9 @@ impl<'a> FieldHighlighter<'a> {
         Tokenizer::new(&self.field.analyzer).for_each(text, |token| {
             meter::charge(50);
             let term = self.field.analyzer.stem(token.form);
-            for key in [(&*term, false), (token.form, true)] {
-                let Some(&word_id) = self.word_ids.get(&key) else { continue };
+            let listed = [(&*term, false), (token.form, true)].map(|key| self.word_ids.get(&key).copied());
+            let unscored = self.unscored.iter().filter(|(set, _)| set.contains(token.form, &term));
+            for word_id in listed.into_iter().flatten().chain(unscored.map(|(_, id)| *id)) {
                 let bits = self.clause_bits[word_id];
                 meter::reserve(MARK_BYTES);
                 marks.push(Mark {
@@ -446,7 +458,7 @@ mod tests {
                     is_substitute: false,
                     patterns: vec![Pattern { field: 0, slots: slots.to_vec() }],
                 }];
-                Clause { role: Role::Optional, boost: 1.0, names_field: false, variants }
+                Clause { role: Role::Optional, boost: 1.0, names_field: false, variants, unscored: vec![] }
             });
         let field = QueryField {
             name: "t".into(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::action::RecordContent;
+use flotilla_model::filter::Regex;
 use flotilla_model::projection::Projection;
 use flotilla_proto::convert::{CheckedAggregations, value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
@@ -16,6 +17,11 @@ pub(crate) struct Output {
     pub(crate) highlight: Option<HighlightOptions>,
     pub(crate) passages: Option<v1::PassageOptions>,
     pub(crate) aggregations: CheckedAggregations,
+    /// The aggregations that ignore a part of the filter, one for each of the query's `facet_roots`.
+    pub(crate) facets: Vec<CheckedAggregations>,
+    /// Maximum number of lines of a hit, and the patterns for them by field.
+    pub(crate) lines: usize,
+    pub(crate) patterns: BTreeMap<String, Vec<Regex>>,
     /// Whether the aggregations cover only the hits of the response, instead of all matches.
     pub(crate) aggregates_hits: bool,
     pub(crate) with_total: bool,
@@ -23,11 +29,21 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Returns the request for the records of the hits, without target, keys and view. Highlights need the
+    /// Whether the response has a total or aggregations.
+    pub(super) fn has_summary(&self) -> bool {
+        self.with_total || !self.aggregations.list.is_empty() || !self.facets.is_empty()
+    }
+
+    /// Whether the response has highlights or lines.
+    pub(super) fn has_excerpts(&self) -> bool {
+        self.highlight.is_some() || self.lines > 0
+    }
+
+    /// Returns the request for the records of the hits, without target, keys and view. Excerpts need the
     /// whole payload, even if the caller requests only a part of it.
     pub(super) fn record_parts(&self) -> shard::GetRequest {
         let RecordContent { with_payload, with_vectors, ref fields } = self.content;
-        if self.highlight.is_some() {
+        if self.has_excerpts() {
             return shard::GetRequest { with_payload: true, with_vectors, ..Default::default() };
         }
         let with_payload = with_payload || !fields.is_empty();

@@ -29,7 +29,8 @@ impl<'a> PassageOutput<'a> {
             self.read(execution, &hits).await?;
             return Ok(self.page_of_passages(execution, hits, offset));
         }
-        let Some(delimiter) = part_delimiter(execution) else {
+        // Each part has its own lines.
+        let Some(delimiter) = part_delimiter(execution).filter(|_| execution.output.lines == 0) else {
             return page::hits(execution, offset).await;
         };
         let documents = self.documents(execution, delimiter, offset).await?;
@@ -56,14 +57,23 @@ impl<'a> PassageOutput<'a> {
         let root = &execution.query.root;
         let mut documents: Vec<Vec<Candidate>> = Vec::new();
         let mut positions: HashMap<Key, usize> = HashMap::new();
+        let document_of = |key: &Key| {
+            let part = if let Key::Text(key) = key { key.rsplit_once(delimiter) } else { None };
+            part.map_or_else(|| key.clone(), |(document, _)| document.into())
+        };
+        // The other parts of an example are the same document.
+        let mut examples = Vec::new();
+        root.visit_sources(&mut |source| examples.extend(source.excluded().iter().map(document_of)));
         let mut count = root.limit;
         loop {
             let hits = stage::run(execution, root, count).await?;
             let is_complete = hits.len() < count || count >= LIMIT_MAX as usize;
             for hit in hits {
                 meter::charge(300);
-                let part = if let Key::Text(key) = &hit.key { key.rsplit_once(delimiter) } else { None };
-                let document = part.map_or_else(|| hit.key.clone(), |(document, _)| document.into());
+                let document = document_of(&hit.key);
+                if examples.contains(&document) {
+                    continue;
+                }
                 let position = *positions.entry(document).or_insert(documents.len());
                 match documents.get_mut(position) {
                     None => documents.push(vec![hit]),

@@ -10,12 +10,14 @@ use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, FetchedRecords, PageCapacity, PageStatus};
 use crate::records::read::scan::{RecordPosition, check_page, starting_after};
 
-/// Returns the first `count` records of the scope, all with the score 1.
-pub(super) async fn first_records(
+/// Returns the first `count` records of the scope behind `position`, all with the score 1. Moves `position`
+/// to the last one.
+pub(super) async fn next_records(
     execution: &mut Execution<'_>,
     order: &ScanOrder,
     scope: &RecordScope,
     count: usize,
+    position: &mut Option<RecordPosition>,
 ) -> Result<Vec<Candidate>, Interruption> {
     let has_positions = !order.is_by_key();
     let partitions = 0..execution.views.partition_count();
@@ -25,7 +27,7 @@ pub(super) async fn first_records(
     let mut page = Vec::new();
     let mut capacity = PageCapacity { records: count, bytes: usize::MAX };
     while merge::page(&mut runs, &mut page, &mut capacity, |_| 0) == PageStatus::NeedsMore {
-        let last = page.last().map(|(position, _)| position);
+        let last = page.last().map(|(position, _)| position).or(position.as_ref());
         // An even share of the remaining records, with a reserve.
         let limit = (2 * capacity.records.div_ceil(runs.len()) + 8).min(capacity.records);
         let called =
@@ -51,5 +53,7 @@ pub(super) async fn first_records(
             }
         }
     }
-    Ok(page.into_iter().map(|(_, record)| record).collect())
+    let (mut positions, records): (Vec<_>, _) = page.into_iter().unzip();
+    *position = positions.pop().or(position.take());
+    Ok(records)
 }

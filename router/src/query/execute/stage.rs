@@ -6,9 +6,11 @@ mod formula;
 mod fuse;
 mod rerank;
 
-use flotilla_model::limits::PARTITION_SEARCHES_MAX;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX, QUERY_HITS_MAX};
 use flotilla_model::query::examples::{Examples, Objective, average};
 use flotilla_model::query::fuse::RankedList;
+use flotilla_model::query::matches::{self, OpenPart};
 use flotilla_model::query::{Candidate, Operation, Source, Stage};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::schedule;
@@ -19,9 +21,12 @@ use super::execution::{Execution, candidate_bytes};
 use super::node_search::{self, NodeSearch, RecordScope};
 use super::views::Interruption;
 use super::{examples, scan};
+use crate::nodes::task::run_repeatable;
 
 /// The work of a stage for each hit of its inputs, mostly to sort them.
 const HIT_WORK: usize = 500;
+const CUT_MATCHES: &str = "a stage with a score threshold or a sparse vector has reached its limit of hits, so the total, the \
+                           aggregations and an order by fields may lack matches";
 
 /// The hits of a stage.
 pub(super) type Hits = Result<Vec<Candidate>, Interruption>;
@@ -38,6 +43,10 @@ pub(super) fn run<'a, 'e>(
             Operation::Source(source) | Operation::Rescore(source, _) => {
                 let scope = scope_of(execution, stage).await?;
                 run_source(execution, stage, source, scope, count).await?
+            }
+            Operation::Sort(order) => {
+                let scope = matching_scope(execution, stage).await?;
+                scan::next_records(execution, order, &scope, count, &mut None).await?
             }
             Operation::Fuse(fusion) => {
                 let mut ranking = fuse::FusedRanking::new(fusion, stage);
@@ -83,6 +92,56 @@ pub(super) async fn scope_of<'a>(
         }
         _ => Ok(filtered_scope(stage)),
     }
+}
+
+/// Returns the [matches] of a stage. Runs the parts that no filter describes.
+pub(super) async fn matching_scope<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+) -> Result<RecordScope, Interruption> {
+    let mut parts = Vec::new();
+    matches::filter(stage, &mut |part| {
+        parts.push(part);
+        Filter::Any(Vec::new())
+    });
+    let count = (QUERY_HITS_MAX / parts.len().max(1)).min(LIMIT_MAX as usize);
+    let had_cut_input = execution.has_cut_input;
+    let mut filters = Vec::with_capacity(parts.len());
+    for part in parts {
+        execution.has_cut_input = false;
+        let hits = match part {
+            OpenPart::Words(text) => {
+                let terms = execution.expanded_words(text).await?;
+                filters.push(run_repeatable(|| terms.to_filter()).await);
+                continue;
+            }
+            OpenPart::Nearest(input) => {
+                let known = execution.nearest_hits.iter().rfind(|(known, _)| std::ptr::eq(*known, input));
+                match known.map(|(_, hits)| hits.clone()) {
+                    Some(hits) => hits,
+                    None => {
+                        let hits = run(execution, input, input.limit).await?;
+                        execution.nearest_hits.push((input, hits.clone()));
+                        hits
+                    }
+                }
+            }
+            OpenPart::Stage(stage) => run(execution, stage, count).await?,
+            OpenPart::Source(stage, source) => {
+                run_source(execution, stage, source, filtered_scope(stage), count).await?
+            }
+        };
+        if !matches!(part, OpenPart::Nearest(_)) && (hits.len() >= count || execution.has_cut_input) {
+            execution.response.matches_truncated = true;
+            execution.warnings.push(CUT_MATCHES.to_owned());
+        }
+        execution.reserve(candidate_bytes(&hits))?;
+        filters.push(Filter::Keys(hits.into_iter().map(|hit| hit.key).collect()));
+    }
+    execution.has_cut_input = had_cut_input;
+    let mut filters = filters.into_iter();
+    let filter = matches::filter(stage, &mut |_| filters.next().unwrap_or(Filter::Any(Vec::new())));
+    Ok(RecordScope::matching(&[filter.into()]))
 }
 
 pub(super) fn filtered_scope(stage: &Stage) -> RecordScope {
@@ -142,7 +201,7 @@ pub(super) async fn run_source<'a>(
 ) -> Hits {
     match source {
         Source::Nothing => Ok(Vec::new()),
-        Source::Scan(order) => scan::first_records(execution, order, &scope, count).await,
+        Source::Scan(order) => scan::next_records(execution, order, &scope, count, &mut None).await,
         Source::Examples(field, examples) if !examples.is_average() => {
             examples::compare(execution, field, examples, scope, count).await
         }
@@ -218,6 +277,9 @@ async fn run_inputs<'a>(
         execution.has_cut_input |= is_cut;
         // A partition can fail after its first inputs. Its hits would have only a part of their score.
         hits.retain(|hit| execution.views.is_available(hit.partition));
+        if execution.output.has_summary() && matches::is_vector_beside_words(stage, input) {
+            execution.nearest_hits.push((input, hits.clone()));
+        }
         lists.push(RankedList { hits, is_cut, is_text: matches!(input.source(), Some(Source::Text(_))) });
     }
     Ok(Inputs { lists, searches })

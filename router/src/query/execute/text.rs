@@ -7,8 +7,8 @@
 //!
 //! A partition lists at most
 //! [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX) words. Only if it
-//! has more expansions of a word, the selection depends on the distribution of the records. The plan then
-//! reports the list as cut, like any other shortened list.
+//! has more expansions of a word, the selection depends on the distribution of the records. The other words
+//! still match, but without their own scores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,43 +24,29 @@ use flotilla_proto::{shard, v1};
 
 use super::views::{Interruption, PinnedViews};
 
-/// Returns the expanded words of a text with their statistics, and whether further words match.
+/// Returns the expanded words of a text with their statistics, and whether further words remain unscored.
 pub(super) async fn count_words(
     views: &mut PinnedViews<'_>,
     text: &Text,
 ) -> Result<(TermQuery, bool), Interruption> {
     let query = &text.query;
-    let (mut counts, mut has_cut_list) =
-        count_in_fields(views, query, text.statistics_filter.clone()).await?;
+    let mut counts = count_in_fields(views, query, text.statistics_filter.clone()).await?;
     let restriction = views.context.options.row_restriction();
     if let Some(rows) = restriction.and_then(Restriction::filter)
         && query.has_expansions()
         && text.statistics_filter.as_ref() != Some(rows)
     {
         // The statistics cover fewer records than the caller may find, and the lists lack the other words.
-        let (permitted, is_cut) = count_in_fields(views, query, Some(rows.clone())).await?;
-        has_cut_list |= is_cut;
-        let lists = counts.iter_mut().flat_map(|counts| &mut counts.expansions);
-        for (list, words) in lists.zip(permitted.into_iter().flat_map(|counts| counts.expansions)) {
-            for word in words.into_keys() {
-                list.entry(word).or_default();
+        for (counts, permitted) in
+            counts.iter_mut().zip(count_in_fields(views, query, Some(rows.clone())).await?)
+        {
+            counts.cut_lists.extend(permitted.cut_lists);
+            for (list, words) in counts.expansions.iter_mut().zip(permitted.expansions) {
+                words.into_keys().for_each(|word| _ = list.entry(word).or_default());
             }
         }
     }
-    let (terms, is_cut) = query.with_counts(counts.clone());
-    let is_cut = is_cut || has_cut_list;
-    let Some(filter) = is_cut.then(|| query.filter_of_complete_words()).flatten() else {
-        return Ok((terms, is_cut));
-    };
-    // `lord of the r` needs only the few words with `r` in the records with `lord`, however rare they are.
-    let mut filter = Some(Arc::new(filter));
-    if let Some(restriction) = restriction {
-        filter = restriction.and(filter);
-    }
-    let (selected, has_cut_list) = count_in_fields(views, query, filter).await?;
-    counts.iter_mut().zip(selected).for_each(|(counts, selected)| counts.narrow_expansions(selected));
-    let (terms, is_cut) = query.with_counts(counts);
-    Ok((terms, is_cut || has_cut_list))
+    Ok(query.with_counts(counts))
 }
 
 /// Multiplies each value of a sparse query by the inverse document frequency of its index, over all
@@ -80,7 +66,7 @@ pub(super) async fn weigh_sparse_query(
     };
     let shared_filter = field.statistics_filter.clone().map(SharedFilter);
     let request = shard::TextStatsRequest { sources: vec![source], shared_filter, ..Default::default() };
-    let (counts, _) = call_partitions(views, request, vec![zero_counts(indices.len(), 0)]).await?;
+    let counts = call_partitions(views, request, vec![zero_counts(indices.len(), 0)]).await?;
     for (index, value) in query {
         let containing = indices.binary_search(index).map_or(0, |position| counts[0].containing[position]);
         *value *= bm25::weight(counts[0].totals.records, containing) as f32;
@@ -88,12 +74,12 @@ pub(super) async fn weigh_sparse_query(
     Ok(())
 }
 
-/// Returns the counts for each field of the query, and whether a partition has cut a list of expansions.
-async fn count_in_fields(
+/// Returns the counts for each field of the query.
+pub(super) async fn count_in_fields(
     views: &mut PinnedViews<'_>,
     query: &Arc<TextQuery>,
     filter: Option<Arc<Filter>>,
-) -> Result<(Vec<FieldCounts>, bool), Interruption> {
+) -> Result<Vec<FieldCounts>, Interruption> {
     let request = shard::TextStatsRequest {
         shared_text: Some(SharedText(Some(query.clone()))),
         shared_filter: filter.map(SharedFilter),
@@ -109,23 +95,21 @@ async fn call_partitions(
     views: &mut PinnedViews<'_>,
     request: shard::TextStatsRequest,
     mut sums: Vec<FieldCounts>,
-) -> Result<(Vec<FieldCounts>, bool), Interruption> {
+) -> Result<Vec<FieldCounts>, Interruption> {
     let has_row_filter = views.context.options.row_restriction().is_some();
     let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, shard, call| {
         shard.text_stats(call, shard::TextStatsRequest { view, ..(*request).clone() })
     });
-    let mut is_cut = false;
     for response in responses.await?.into_iter().flatten() {
         for (sum, mut stats) in sums.iter_mut().zip(response.sources) {
             if has_row_filter {
                 stats.expansions.iter_mut().for_each(keep_counted_words);
             }
-            is_cut |= stats.expansions.iter().any(|list| list.truncated);
             add_counts(sum, stats);
         }
     }
-    Ok((sums, is_cut))
+    Ok(sums)
 }
 
 /// Removes the words that only the records outside the filter contain.
@@ -138,9 +122,9 @@ fn keep_counted_words(list: &mut shard::ExpandedTerms) {
 
 fn zero_counts(entries: usize, expansions: usize) -> FieldCounts {
     FieldCounts {
-        totals: FieldTotals::default(),
         containing: vec![0; entries],
         expansions: vec![BTreeMap::new(); expansions],
+        ..FieldCounts::default()
     }
 }
 
@@ -149,7 +133,8 @@ fn add_counts(counts: &mut FieldCounts, stats: shard::SourceStats) {
     for (sum, more) in counts.containing.iter_mut().zip(stats.containing) {
         *sum = sum.saturating_add(more);
     }
-    for (sums, list) in counts.expansions.iter_mut().zip(stats.expansions) {
+    for (number, (sums, list)) in counts.expansions.iter_mut().zip(stats.expansions).enumerate() {
+        counts.cut_lists.extend(list.truncated.then_some(number));
         meter::charge(100 * list.words.len());
         for word in list.words {
             let sum = sums.entry(word.word).or_default();

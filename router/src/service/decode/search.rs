@@ -1,16 +1,17 @@
 //! Decodes searches and queries.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
 use flotilla_model::action::RecordContent;
-use flotilla_model::filter::Filter;
-use flotilla_model::limits::FORMULA_CONDITIONS_MAX;
+use flotilla_model::filter::{Filter, Regex};
+use flotilla_model::limits::{FILTER_REGEXES_MAX, FORMULA_CONDITIONS_MAX, HIT_LINES_MAX};
 use flotilla_model::projection::Projection;
 use flotilla_model::query::Query;
 use flotilla_model::restriction::Restriction;
-use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::schema::{CollectionSpec, FieldType, check_max, check_range};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{CheckedAggregations, QueryDraft, StageDraft, in_statistics_filter};
 use flotilla_proto::v1;
@@ -80,18 +81,74 @@ impl Action for SearchAction {
 }
 
 impl SearchAction {
-    /// Returns the query for a collection with this schema, and sets the aggregations of the output.
+    /// Returns the query for a collection with this schema, and sets the aggregations and the patterns of the
+    /// output. `filter` includes the row filter of `read`.
     pub(crate) fn check(
         &mut self,
         filter: Option<&Arc<Filter>>,
+        read: &ReadOptions,
         spec: &CollectionSpec,
     ) -> Result<Query, Violation> {
-        let query = self.draft.check(filter, spec)?;
+        let mut query = self.draft.check(filter, spec)?;
+        let row_filter = read.restriction.as_ref().and_then(|restriction| restriction.filter());
+        // See `Restriction::and`.
+        let own_filter = filter.and_then(|filter| filter.parts().get(1).filter(|_| row_filter.is_some()));
+        let own_filter =
+            if filter == row_filter { None } else { own_filter.or(filter.map(|filter| &**filter)) };
         if !self.aggregate.0.is_empty() {
-            self.output.aggregations = CheckedAggregations::new(&self.aggregate.0, spec)?;
+            let mut shared = self.aggregate.0.clone();
+            shared.values_mut().for_each(|wire| wire.ignore_own_filter &= self.output.aggregates_hits);
+            self.output.aggregations = CheckedAggregations::new(&shared, spec)?;
+            self.output.facets.clear();
+            for (name, wire) in self.aggregate.0.iter().filter(|(_, wire)| wire.ignore_own_filter) {
+                let rest = own_filter.map(|filter| filter.without_field(&wire.field));
+                let Some(rest) = rest.filter(|rest| Some(rest) != own_filter) else { continue };
+                let rest = Filter::all(
+                    row_filter.map(|rows| Filter::clone(rows)).into_iter().chain([rest]).collect(),
+                );
+                query.facet_roots.push(self.draft.check(Some(&Arc::new(rest)), spec)?.root);
+                self.output
+                    .facets
+                    .push(CheckedAggregations::new(&shared.remove_entry(name).into_iter().collect(), spec)?);
+            }
+            if shared.is_empty() {
+                self.output.aggregations = CheckedAggregations::default();
+            } else if !self.output.facets.is_empty() {
+                self.output.aggregations = CheckedAggregations::new(&shared, spec)?;
+            }
+        }
+        if self.output.lines > 0 {
+            self.output.patterns = self.patterns(own_filter, spec)?;
         }
         Projection::new(&self.output.content.fields)?;
         Ok(query)
+    }
+
+    /// Returns the patterns for the lines of the hits.
+    fn patterns(
+        &mut self,
+        filter: Option<&Filter>,
+        spec: &CollectionSpec,
+    ) -> Result<BTreeMap<String, Vec<Regex>>, Violation> {
+        let mut found = BTreeSet::new();
+        let of_stages = self.draft.filters_mut().into_iter().map(|filter| &**filter);
+        of_stages.chain(filter).for_each(|filter| filter.add_patterns(&mut found));
+        // Beside a pattern for a text, one for a keyword only selects records, such as files by their names.
+        let is_text = |(field, _): &(String, String)| spec.fields.get(field) != Some(&FieldType::Keyword);
+        if found.iter().any(is_text) {
+            found.retain(is_text);
+        }
+        if found.is_empty() {
+            let reason = r#"requires a filter such as `text regex "a.b"` or `text ~ "*part*"`"#;
+            return Err(Violation::new("lines", reason));
+        }
+        check_max("lines", "patterns", FILTER_REGEXES_MAX, found.len())?;
+        let mut patterns: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (field, pattern) in found {
+            let regex = Regex::new(&pattern).map_err(|reason| Violation::new("lines", reason))?;
+            patterns.entry(field).or_default().push(regex);
+        }
+        Ok(patterns)
     }
 
     /// Adds the fields of the stages' filters and of the output.
@@ -117,6 +174,9 @@ macro_rules! take_output {
                 fields: take(&mut $message.fields),
             },
             aggregations: CheckedAggregations::default(),
+            facets: Vec::new(),
+            lines: check_range("lines", 0, HIT_LINES_MAX, $message.lines)? as usize,
+            patterns: BTreeMap::new(),
             aggregates_hits: aggregates_hits($message.aggregation_scope)?,
             highlight: $message.highlight.as_ref().map(HighlightOptions::new).transpose()?,
             passages: $message.passages,

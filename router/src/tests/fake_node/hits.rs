@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
+use flotilla_model::fulltext::bm25::{LengthNorm, Saturation, lowest_score};
 use flotilla_model::fulltext::{
     Analyzer, Clause, FieldCombination, FieldTotals, Role, TermQuery, Variant, Word,
 };
@@ -128,6 +128,15 @@ fn sum_of_clauses(query: &TermQuery, record: &Record) -> Option<f64> {
             .iter()
             .filter_map(|variant| variant_score(query, clause, variant, record))
             .reduce(f64::max);
+        let has_unscored = clause.unscored.iter().any(|(field, set)| {
+            let field = &query.fields[*field];
+            visit_values(
+                &record.payload,
+                std::slice::from_ref(&field.name),
+                &mut |value| matches!(value, Value::Text(text) if set.matches(text, &field.analyzer)),
+            )
+        });
+        let score = score.or_else(|| has_unscored.then(|| lowest_score(query, clause)));
         match (clause.role, score) {
             (Role::Required, None) | (Role::Excluded, Some(_)) => return None,
             (Role::Optional, Some(_)) => optional += 1,

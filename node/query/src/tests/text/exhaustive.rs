@@ -1,6 +1,6 @@
 //! Counts and scores every record without an index.
 
-use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
+use flotilla_model::fulltext::bm25::{LengthNorm, Saturation, lowest_score};
 use flotilla_model::fulltext::{Clause, Pattern, QueryField, Role, TermQuery, Tokenizer, Word};
 use flotilla_model::record::visit_values;
 
@@ -121,7 +121,14 @@ fn clause_score(query: &TermQuery, clause: &Clause, words: &[Vec<RecordWord>]) -
         });
         frequencies.reduce(|a, b| a + b).map(|sum| Saturation::new(query, clause, variant).score(sum))
     });
-    scores.reduce(f64::max)
+    let has_unscored = clause.unscored.iter().any(|(field, set)| {
+        let last = words[*field].iter().filter(|word| set.contains(&word.form, &word.term));
+        let start = set.start.iter().map(|term| vec![Word::term(term)]);
+        let last = last.map(|word| Word { is_form: true, ..Word::term(&word.form) });
+        let slots = start.chain([BTreeSet::from_iter(last).into_iter().collect()]).collect();
+        occurrences(&Pattern { field: *field, slots }, &words[*field]) > 0
+    });
+    scores.reduce(f64::max).or_else(|| has_unscored.then(|| lowest_score(query, clause)))
 }
 
 fn occurrences(pattern: &Pattern, words: &[RecordWord]) -> usize {

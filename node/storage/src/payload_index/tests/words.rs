@@ -123,7 +123,11 @@ fn patterns_find_parts_of_words_in_every_kind_of_text() {
             for part in (1..4).flat_map(|len| chars.windows(len)) {
                 let pattern = format!("*{}*", part.iter().collect::<String>());
                 let ignoring_case = Filter::GlobIgnoringCase("t".into(), pattern.to_ascii_uppercase());
-                for filter in [Filter::Glob("t".into(), pattern), ignoring_case] {
+                let literal = String::from_iter(part).replace('+', "\\+");
+                let [regex, regex_ignoring_case] =
+                    [literal.clone(), format!("(?i){}", literal.to_ascii_uppercase())]
+                        .map(|pattern| Filter::Regex("t".into(), pattern));
+                for filter in [Filter::Glob("t".into(), pattern), ignoring_case, regex, regex_ignoring_case] {
                     let filter = CompiledFilter::new(&filter, &spec(field_of(kind))).unwrap();
                     let found: Vec<u32> = index.matching(&filter, &row_of).unwrap().iter().collect();
                     assert!(!found.is_empty());

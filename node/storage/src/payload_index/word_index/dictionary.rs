@@ -3,8 +3,9 @@
 
 use std::ops::Range;
 
+use flotilla_index::metered;
 use flotilla_meter as meter;
-use flotilla_model::fulltext::TermExpansion;
+use flotilla_model::fulltext::{EditDistances, TermExpansion};
 
 use crate::Fault;
 
@@ -32,6 +33,7 @@ impl<'a> Dictionary<'a> {
         u64::from_le_bytes(start[column]) as usize..u64::from_le_bytes(end[column]) as usize
     }
 
+    #[inline]
     pub(super) fn word(self, ordinal: usize) -> &'a [u8] {
         self.texts.get(self.range(ordinal, 0)).unwrap_or_default()
     }
@@ -51,13 +53,14 @@ impl<'a> Dictionary<'a> {
         range.start
     }
 
-    /// Returns the first ordinal from `from` on of a word without this prefix. Most prefixes have few words.
-    fn end_of_prefix(self, from: usize, prefix: &[u8]) -> usize {
-        let mut step = 1;
-        while from + step < self.len() && self.word(from + step).starts_with(prefix) {
-            step *= 4;
+    /// Like [`Dictionary::partition_point`], but faster if few words pass.
+    fn end_of_run(self, Range { mut start, end }: Range<usize>, passes: impl Fn(&[u8]) -> bool) -> usize {
+        let mut step = 0;
+        while start + step < end && passes(self.word(start + step)) {
+            start += step + 1;
+            step = 2 * step + 1;
         }
-        self.partition_point(from..self.len().min(from + step), |word| word.starts_with(prefix))
+        self.partition_point(start..end.min(start + step), passes)
     }
 
     pub(super) fn find(self, word: &str) -> Option<usize> {
@@ -100,8 +103,8 @@ impl<'a> Dictionary<'a> {
             end += 1;
         }
         if expansion.edits_max() > 0 {
-            self.visit_similar(0..start, expansion, visit)?;
-            self.visit_similar(end..self.len(), expansion, visit)?;
+            self.visit_similar(0..start, 0, &expansion.first_row(), expansion, visit)?;
+            self.visit_similar(end..self.len(), 0, &expansion.first_row(), expansion, visit)?;
         }
         Ok(())
     }
@@ -113,7 +116,8 @@ impl<'a> Dictionary<'a> {
             meter::charge(100);
             let word = self.text(ordinal);
             if let Some(start) = expansion.failing_start(word) {
-                ordinals.start = self.end_of_prefix(ordinal + 1, start.as_bytes());
+                ordinals.start =
+                    self.end_of_run(ordinal + 1..ordinals.end, |word| word.starts_with(start.as_bytes()));
             } else if expansion.edits_to(word).is_some() {
                 visit(word, self.value(ordinal))?;
             }
@@ -125,35 +129,58 @@ impl<'a> Dictionary<'a> {
         std::str::from_utf8(self.word(ordinal)).unwrap_or_default()
     }
 
-    /// Walks the sorted words like a trie. It keeps the edit distances for the beginning that a word shares
-    /// with the previous one, and skips all words with a beginning that cannot match.
+    /// Walks the sorted words like a trie. Those of `ordinals` share their first `len` bytes, which have led
+    /// to `row`. After the last edit, the walk looks up the few characters that can follow.
     fn visit_similar(
         self,
         mut ordinals: Range<usize>,
+        len: usize,
+        row: &EditDistances,
         expansion: &TermExpansion,
         visit: &mut WordCallback<'_>,
     ) -> Result<(), Fault> {
-        let mut distances = vec![expansion.first_row()];
-        let mut previous = "";
-        'words: while let Some(ordinal) = ordinals.next() {
-            meter::charge(100);
-            let word = self.text(ordinal);
-            distances.truncate(1 + word.chars().zip(previous.chars()).take_while(|(a, b)| a == b).count());
-            previous = word;
-            for (offset, char) in word.char_indices().skip(distances.len() - 1) {
-                meter::charge(20 + expansion.word().len());
-                let row = expansion.next_row(&distances[distances.len() - 1], char);
-                if !expansion.can_match(&row) {
-                    ordinals.start =
-                        self.end_of_prefix(ordinal + 1, &word.as_bytes()[..offset + char.len_utf8()]);
-                    continue 'words;
+        meter::charge(60);
+        let mut visit_ordinal = |ordinal| visit(self.text(ordinal), self.value(ordinal));
+        if expansion.prefix_distance(row).is_some() {
+            return metered::each(100, ordinals).try_for_each(visit_ordinal);
+        }
+        if !ordinals.is_empty() && self.word(ordinals.start).len() <= len {
+            expansion.distance(row).map(|_| visit_ordinal(ordinals.start)).transpose()?;
+            ordinals.start += 1;
+        }
+        if ordinals.is_empty() {
+            return Ok(());
+        }
+        if let Some(chars) = expansion.next_chars(row) {
+            for char in chars {
+                let start = self.partition_point(ordinals.clone(), |word| char_at(word, len) < char);
+                let end = self.end_of_run(start..ordinals.end, |word| char_at(word, len) == char);
+                if start < end {
+                    let row = expansion.next_row(row, char);
+                    self.visit_similar(start..end, len + char.len_utf8(), &row, expansion, visit)?;
                 }
-                distances.push(row);
             }
-            if distances.last().is_some_and(|row| expansion.distance(row).is_some()) {
-                visit(word, self.value(ordinal))?;
-            }
+            return Ok(());
+        }
+        let other_row = expansion.next_row(row, char::MAX);
+        while let Some(start) = ordinals.next() {
+            let char = char_at(self.word(start), len);
+            ordinals.start = self.end_of_run(ordinals.clone(), |word| char_at(word, len) == char);
+            let row = if expansion.has_char(char) { expansion.next_row(row, char) } else { other_row };
+            self.visit_similar(start..ordinals.start, len + char.len_utf8(), &row, expansion, visit)?;
         }
         Ok(())
     }
+}
+
+/// Decodes the character at a byte offset, without the cost of a validation.
+#[inline]
+fn char_at(word: &[u8], offset: usize) -> char {
+    let first = word.get(offset).copied().unwrap_or(0);
+    if first.is_ascii() {
+        return first.into();
+    }
+    let rest = word[offset..].iter().take(first.leading_ones() as usize).skip(1);
+    let bits = u32::from(first) & (0x7f >> first.leading_ones());
+    char::from_u32(rest.fold(bits, |bits, byte| bits << 6 | u32::from(byte & 0x3f))).unwrap_or(char::MAX)
 }

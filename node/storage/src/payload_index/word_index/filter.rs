@@ -1,11 +1,11 @@
 //! Evaluates conditions on texts with a word index.
 
+use flotilla_index::Bitset;
 use flotilla_index::postings::PostingList;
 use flotilla_index::pruning::NO_ROW;
-use flotilla_index::{Bitset, metered};
 use flotilla_meter as meter;
 use flotilla_model::filter::Predicate;
-use flotilla_model::fulltext::{Analyzer, Word, fold_part};
+use flotilla_model::fulltext::{Analyzer, Word, WordSet, fold_part};
 
 use super::WordIndex;
 use super::pattern::PatternReader;
@@ -25,11 +25,23 @@ impl WordIndex {
                 Some(PartialMatch::decided(self.with_any(words)?))
             }
             Predicate::Match { words, .. } => Some(self.with_all(words)?),
-            Predicate::Phrase(words) => Some(PartialMatch::decided(self.with_phrase(words)?)),
-            Predicate::Glob(glob) => self.with_part(&fold_part(&glob.longest_literal(), analyzer))?,
+            Predicate::Phrase(words) => {
+                let mut rows = self.no_rows();
+                self.add_phrase(
+                    &words.iter().map(|term| vec![Word::term(term)]).collect::<Vec<_>>(),
+                    &mut rows,
+                )?;
+                Some(PartialMatch::decided(rows))
+            }
+            Predicate::Words(set) => Some(PartialMatch::decided(self.rows_with(set)?)),
+            Predicate::Glob(glob) => self.with_parts(&[vec![glob.longest_literal()]], analyzer)?,
+            Predicate::Regex(regex) => self.with_parts(regex.required_runs(), analyzer)?,
             Predicate::Prefix(prefix) => {
                 let runs = prefix.split(|char: char| !char.is_alphanumeric());
-                self.with_part(&fold_part(runs.max_by_key(|run| run.len()).unwrap_or_default(), analyzer))?
+                self.with_parts(
+                    &[vec![runs.max_by_key(|run| run.len()).unwrap_or_default().into()]],
+                    analyzer,
+                )?
             }
             _ => None,
         })
@@ -67,30 +79,63 @@ impl WordIndex {
         Ok(PartialMatch::with_undecided(sure, rows))
     }
 
-    fn with_phrase(&self, terms: &[String]) -> Result<Bitset, Fault> {
-        let slots: Vec<Vec<Word>> = terms.iter().map(|term| vec![Word::term(term)]).collect();
-        let mut phrase = PatternReader::new(self, &slots)?;
-        let mut rows = Vec::new();
-        phrase.add_candidates(0..NO_ROW, &mut rows);
-        metered::merge_runs(&mut rows);
-        let mut counts = Vec::new();
-        phrase.count_occurrences(&rows, &mut counts);
-        let found = rows.into_iter().zip(counts).filter(|(_, count)| *count > 0);
-        Ok(Bitset::with_rows(self.rows() as usize, found.map(|(row, _)| row)))
+    /// Returns the rows with one of the words, including deleted rows.
+    pub fn rows_with(&self, set: &WordSet) -> Result<Bitset, Fault> {
+        let mut rows = self.no_rows();
+        let mut last_words = Vec::new();
+        let mut add = |word: &str, is_form: bool, list: PostingList<'_>| match set.start[..] {
+            [] => add_rows(list, &mut rows),
+            _ => last_words.push(Word { is_form, ..Word::term(word) }),
+        };
+        self.request(set.words.iter(), false)?;
+        for word in &set.words {
+            self.postings(word)?.into_iter().for_each(|list| add(&word.text, word.is_form, list));
+        }
+        for expansion in &set.expansions {
+            self.expand(expansion, &mut |word, list| {
+                if set.except.iter().all(|other| other != word) {
+                    add(word, expansion.matches_forms(), list);
+                }
+            })?;
+        }
+        // Most alternatives are rare, so each phrase alone reads few positions.
+        let mut slots: Vec<_> = set.start.iter().map(|term| vec![Word::term(term)]).collect();
+        for word in last_words {
+            slots.push(vec![word]);
+            self.add_phrase(&slots, &mut rows)?;
+            slots.pop();
+        }
+        Ok(rows)
     }
 
-    /// Returns the rows that may contain a run of letters and digits: see
+    fn add_phrase(&self, slots: &[Vec<Word>], found: &mut Bitset) -> Result<(), Fault> {
+        PatternReader::new(self, slots)?.for_each_run(0..NO_ROW, |rows, counts| {
+            rows.iter()
+                .zip(counts)
+                .filter(|(_, count)| **count > 0)
+                .for_each(|(row, _)| _ = found.insert(*row));
+        });
+        Ok(())
+    }
+
+    /// Returns the rows that may contain one run of letters and digits from each list: see
     /// [`hides_parts`](flotilla_model::fulltext::hides_parts).
-    fn with_part(&self, part: &str) -> Result<Option<PartialMatch>, Fault> {
-        if part.is_empty() {
-            return Ok(None);
+    fn with_parts(&self, lists: &[Vec<String>], analyzer: &Analyzer) -> Result<Option<PartialMatch>, Fault> {
+        let mut common: Option<Bitset> = None;
+        for runs in lists {
+            let parts: Vec<String> = runs.iter().map(|run| fold_part(run, analyzer)).collect();
+            if parts.iter().any(String::is_empty) {
+                continue;
+            }
+            let mut rows = self.marked_rows(HIDDEN)?;
+            let forms = self.dictionary(FORMS)?;
+            for ordinal in parts.iter().flat_map(|part| forms.containing(part)) {
+                add_rows(self.list_in(FORMS, forms.value(ordinal))?, &mut rows);
+            }
+            common.inspect(|common| rows.and(common));
+            common = Some(rows);
         }
-        let mut rows = self.marked_rows(HIDDEN)?;
-        let forms = self.dictionary(FORMS)?;
-        for ordinal in forms.containing(part) {
-            add_rows(self.list_in(FORMS, forms.value(ordinal))?, &mut rows);
-        }
-        Ok(Some(PartialMatch::with_undecided(self.no_rows(), rows)))
+        Ok(common.map(|rows| PartialMatch::with_undecided(self.no_rows(), rows)))
     }
 }
 

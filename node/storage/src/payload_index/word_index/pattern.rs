@@ -107,14 +107,33 @@ impl<'a> PatternReader<'a> {
         }
     }
 
+    /// Passes rows of `range` to `visit`, with numbers of occurrences. Those of a repeated row add up.
+    #[inline]
+    pub fn for_each_run(&mut self, range: Range<u32>, mut visit: impl FnMut(&[u32], &[u32])) {
+        if self.others.is_empty() {
+            meter::charge(10 * self.rarest.cursors.len());
+            return self
+                .rarest
+                .cursors
+                .iter_mut()
+                .for_each(|cursor| cursor.for_each_run(range.clone(), &mut visit));
+        }
+        let mut rows = Vec::new();
+        let mut counts = Vec::new();
+        self.add_candidates(range, &mut rows);
+        metered::merge_runs(&mut rows);
+        self.count_occurrences(&rows, &mut counts);
+        visit(&rows, &counts);
+    }
+
     /// Sets `counts` to the number of occurrences in each of `rows`, which ascend.
     pub fn count_occurrences(&mut self, rows: &[u32], counts: &mut Vec<u32>) {
         if self.others.is_empty() {
             return self.rarest.count_occurrences(rows, counts);
         }
-        // Positions cost most, so they are read only in the rows with all words.
+        // Positions cost most, so they are read only in the rows with all words. Most rows have the rarest.
         let mut candidates = rows.to_vec();
-        for slot in std::iter::once(&mut self.rarest).chain(&mut self.others) {
+        for slot in &mut self.others {
             slot.count_occurrences(&candidates, counts);
             let mut slot_counts = counts.iter();
             candidates.retain(|_| slot_counts.next() != Some(&0));

@@ -346,8 +346,16 @@ impl<'a> Parser<'a> {
         Ok(Filter::Range(field, bounds([from, to])))
     }
 
-    /// Parses the rest of `match "a b"`, `match any "a b"` or `phrase "a b"`. `test` is the first word.
+    /// Parses the rest of `match "a b"`, `match any "a b"`, `phrase "a b"` or `regex "a+"`. `test` is the
+    /// first word.
     fn parse_fulltext(&mut self, field: String, test: &str) -> Result<Filter, ParseError> {
+        if test.eq_ignore_ascii_case("regex") {
+            // The escapes are those of the expression, which include both quotes.
+            let TokenKind::Text(pattern) = self.token.kind else {
+                return Err(self.expected("a regular expression in quotes"));
+            };
+            return self.advance().map(|_| Filter::Regex(field, pattern.to_owned()));
+        }
         let is_phrase = test.eq_ignore_ascii_case("phrase");
         let quantifier = match &self.token.kind {
             TokenKind::Path(name) if !is_phrase => {
@@ -501,7 +509,7 @@ impl<'a> Parser<'a> {
 
 /// Returns whether the name after a field starts a full-text condition.
 fn starts_fulltext(name: &str) -> bool {
-    ["match", "phrase"].into_iter().any(|word| word.eq_ignore_ascii_case(name))
+    ["match", "phrase", "regex"].into_iter().any(|word| word.eq_ignore_ascii_case(name))
 }
 
 fn is_comparison(symbol: Symbol) -> bool {

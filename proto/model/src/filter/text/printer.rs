@@ -68,6 +68,8 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
             write!(text, "{} match{quantifier} {}", path_text(field), quoted(query))
         }
         Filter::Phrase(field, query) => write!(text, "{} phrase {}", path_text(field), quoted(query)),
+        Filter::Regex(field, pattern) => write!(text, "{} regex {}", path_text(field), regex_text(pattern)),
+        Filter::Words(field, _) => write!(text, "words({})", path_text(field)),
         Filter::Exists(field) => write!(text, "exists {}", path_text(field)),
         Filter::Within { field, lat, lon, radius_m } => {
             write_region(text, "within", field, &[*lat, *lon, *radius_m])
@@ -250,6 +252,17 @@ fn quoted(text: &str) -> String {
     text.chars().for_each(|char| push_char(&mut quoted, char));
     quoted.push('"');
     quoted
+}
+
+/// Escapes only the quotes that the expression has not escaped itself.
+fn regex_text(pattern: &str) -> String {
+    let mut quoted = String::from('"');
+    let mut is_escaped = false;
+    for char in pattern.chars() {
+        quoted.extend((char == '"' && !is_escaped).then_some('\\').into_iter().chain([char]));
+        is_escaped = char == '\\' && !is_escaped;
+    }
+    quoted + "\""
 }
 
 fn prefix_text(prefix: &str) -> String {

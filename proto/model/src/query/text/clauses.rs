@@ -14,7 +14,7 @@ use super::{ClauseSource, FieldExpansion, SearchedField, TextOptions, TextWarnin
 use crate::charged_sort;
 use crate::fulltext::{
     Analyzer, Clause, LookupWord, MatchMode, Pattern, QueryToken, Role, RunPart, TermExpansion,
-    UnfinishedWord, Variant, Word, edit_factor, is_run_part, word_tokens, words_after_elision,
+    UnfinishedWord, Variant, Word, WordSet, edit_factor, is_run_part, word_tokens, words_after_elision,
 };
 use crate::limits::{TEXT_SYNONYM_WORDS_MAX, TEXT_WORDS_MAX};
 
@@ -387,12 +387,13 @@ impl<'a> ClauseBuilder<'a> {
     /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is
     /// empty or does not fit.
     fn add_clause(&mut self, draft: ClauseDraft, part: &InputPart<'_>, role: Role) -> Option<usize> {
-        let ClauseDraft { patterns, spellings, expansions, shortened } = draft;
+        let ClauseDraft { patterns, spellings, mut expansions, shortened } = draft;
         let words = patterns.iter().map(|pattern| pattern.slots.len()).max()?;
         meter::charge(10 * self.clauses.len() * patterns.len());
         let repeated = self.clauses.iter().zip(&self.sources).position(|(clause, source)| {
             let covers_role = clause.role == role || clause.role == Role::Required || role == Role::Bonus;
             covers_role
+                && clause.unscored.is_empty()
                 && clause.variants[0].patterns == patterns
                 && prefixes(&source.expansions).eq(prefixes(&expansions))
         });
@@ -404,8 +405,17 @@ impl<'a> ClauseBuilder<'a> {
             return None;
         }
         self.word_count += words;
+        // Exclusions need no statistics, and so no list of their words.
+        let unscored = expansions.extract_if(.., |_| role == Role::Excluded).filter_map(|expansion| {
+            let start = patterns.iter().find(|pattern| pattern.field == expansion.field)?.start();
+            Some((
+                expansion.field,
+                WordSet { start, expansions: vec![expansion.words], ..WordSet::default() },
+            ))
+        });
+        let unscored = unscored.collect();
         let variants = vec![Variant { factor: 1.0, is_substitute: false, patterns }];
-        self.clauses.push(Clause { role, boost: 1.0, names_field: part.field.is_some(), variants });
+        self.clauses.push(Clause { role, boost: 1.0, names_field: part.field.is_some(), variants, unscored });
         self.sources.push(ClauseSource { spellings: vec![spellings], expansions });
         let clause = self.clauses.len() - 1;
         for (field, text) in &shortened {

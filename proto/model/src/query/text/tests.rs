@@ -74,7 +74,7 @@ fn inputs_become_clauses() {
     ] {
         let query = analyze(fields, input, search_box());
         assert_eq!(show(&query.terms), expected, "{input}");
-        assert!(query.warnings.is_empty() && query.to_filter().is_some(), "{input}");
+        assert!(query.warnings.is_empty(), "{input}");
     }
     let options = TextOptions { match_mode: MatchMode::All, keeps_stop_words: true, ..Default::default() };
     assert_eq!(show(&analyze("en", "the -disk", options).terms), "+the +disk");
@@ -156,6 +156,24 @@ fn limit_keeps_the_most_frequent_expansions() {
     let list: Vec<_> = words.iter().map(String::as_str).zip(0..).collect();
     let (query, is_cut) = expanded("t", "a* b*", &[&list, &[("be", 1)]]);
     assert!(is_cut && show(&query).starts_with("a|a999,") && show(&query).ends_with(",a1 b,be"));
+    assert!(query.clauses[0].unscored[0].1.contains("a0", "a0") && query.clauses[1].unscored.is_empty());
+}
+
+#[test]
+fn rare_error_shares_the_rarity_of_the_intended_word() {
+    assert_eq!(show(&expanded("t", "djnago", &[&[("django", 300), ("djnago", 1)]]).0), "djnago,django");
+    assert_eq!(show(&expanded("t", "wine", &[&[("nine", 50), ("wine", 1)]]).0), "wine|nine");
+}
+
+#[test]
+fn correction_replaces_only_probable_errors() {
+    let input = "+Runing, wine -x";
+    let query = analyze("en", input, TextOptions { fuzziness: Some(Fuzziness::Edits(1)), ..search_box() });
+    let lists: [&[(&str, u64)]; _] =
+        [&[("run", 90)], &[("ruining", 2), ("running", 80)], &[("nine", 9), ("wine", 1)], &[("nine", 9)]];
+    let lists = lists.map(|list| list.iter().map(|(word, records)| (word.to_string(), *records)).collect());
+    let counts = [FieldCounts { expansions: lists.into(), ..Default::default() }];
+    assert_eq!(query.corrected(input, &counts).unwrap(), "+running, wine -x");
 }
 
 proptest! {
@@ -198,6 +216,6 @@ proptest! {
     ) {
         let query = analyze("t en code", &input, TextOptions { is_last_prefix, min_match: 0.5, ..search_box() });
         prop_assert!(query.terms.clauses.len() <= TEXT_WORDS_MAX);
-        prop_assert!(query.to_filter().is_none_or(|filter| CompiledFilter::new(&filter, &spec()).is_ok()));
+        prop_assert!(CompiledFilter::new(&query.terms.to_filter(), &spec()).is_ok());
     }
 }

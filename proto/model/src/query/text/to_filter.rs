@@ -1,121 +1,69 @@
-//! Describes the matches of a full-text query by a filter, so that totals and aggregations need no list of
-//! all hits.
+//! Describes the matches of a full-text query by a filter, for totals, aggregations and orders by fields.
 
-use super::TextQuery;
+use std::collections::BTreeMap;
+
+use flotilla_meter as meter;
+
+use crate::charged_sort;
 use crate::filter::Filter;
-use crate::fulltext::{FieldCombination, MatchMode, Role, query_words};
-use crate::limits::{SMALL_FILTER_NODES_MAX, TEXT_QUERY_BYTES_MAX, TEXT_WORD_BYTES_MAX};
+use crate::fulltext::inflections::language_filter;
+use crate::fulltext::{Clause, FieldCombination, Role, TermQuery, Word, WordSet};
 
-/// Maximum number of conditions. The other filters of the query need the rest.
-const CONDITIONS_MAX: usize = SMALL_FILTER_NODES_MAX / 2;
-/// Number of words that always fit into one condition.
-const CONDITION_WORDS_MAX: usize = TEXT_QUERY_BYTES_MAX / (TEXT_WORD_BYTES_MAX + 1);
-
-impl TextQuery {
-    /// Returns a filter for the same records, if there is one. No filter matches by prefix or by edit
-    /// distance.
-    pub fn to_filter(&self) -> Option<Filter> {
-        if self.has_expansions() {
-            return None;
-        }
-        let filter = match self.terms.combination {
-            FieldCombination::Bm25f => self.filter_in(None)?,
+impl TermQuery {
+    /// Returns the filter for exactly the records that have a score.
+    pub fn to_filter(&self) -> Filter {
+        let found = match self.combination {
+            FieldCombination::Bm25f => self.with_words(),
             FieldCombination::BestField => {
-                let filters = (0..self.terms.fields.len()).map(|field| self.filter_in(Some(field)));
-                joined(filters.collect::<Option<_>>()?, Filter::Any)
+                Filter::any((0..self.fields.len()).map(|field| self.in_field(field).with_words()).collect())
             }
         };
-        (condition_count(&filter) <= CONDITIONS_MAX).then_some(filter)
+        Filter::all([found].into_iter().chain(self.exclusions()).collect())
     }
 
-    /// Returns a filter that each match passes, by the required words without expansions. Returns `None` if
-    /// there are none.
-    pub fn filter_of_complete_words(&self) -> Option<Filter> {
-        let complete =
-            self.clauses(Role::Required).filter(|clause| self.sources[*clause].expansions.is_empty());
-        let mut conditions: Vec<_> = complete.filter_map(|clause| self.any_of([clause], None)).collect();
-        conditions.extend(self.start_of_only_phrase());
-        let filter = Some(conditions).filter(|conditions| !conditions.is_empty()).map(Filter::All);
-        filter.filter(|filter| condition_count(filter) <= CONDITIONS_MAX)
+    /// Returns the filter for the records without an excluded word, if there is such a word.
+    pub fn exclusions(&self) -> Option<Filter> {
+        let excluded = self.each_of(Role::Excluded);
+        (!excluded.is_empty()).then(|| Filter::Not(Box::new(Filter::any(excluded))))
     }
 
-    /// If the query is one phrase, returns the filter for its words before the last space.
-    fn start_of_only_phrase(&self) -> Option<Filter> {
-        let ([clause], [source]) = (&self.terms.clauses[..], &self.sources[..]) else { return None };
-        let starts =
-            clause.variants[0].patterns.iter().zip(&source.spellings[0]).map(|(pattern, spelling)| {
-                let field = &self.terms.fields[pattern.field];
-                let (start, _) = spelling.rsplit_once(char::is_whitespace)?;
-                query_words("", start, &field.analyzer, MatchMode::Phrase, true).ok()?;
-                Some(Filter::Phrase(field.name.clone(), start.to_owned()))
-            });
-        starts.collect::<Option<_>>().map(Filter::Any)
-    }
-
-    /// Returns the filter for the query in one field, or in all together.
-    fn filter_in(&self, field: Option<usize>) -> Option<Filter> {
-        let mut conditions = self.each_of(Role::Required, field)?;
-        match self.terms.matches_min {
+    fn with_words(&self) -> Filter {
+        let mut conditions = self.each_of(Role::Required);
+        match self.matches_min {
             0 if !conditions.is_empty() => {}
             0 => conditions
-                .push(self.any_of(self.clauses(Role::Optional).chain(self.clauses(Role::Bonus)), field)?),
-            count => conditions.push(Filter::AtLeast(count.into(), self.each_of(Role::Optional, field)?)),
+                .push(Filter::any([Role::Optional, Role::Bonus].map(|role| self.each_of(role)).concat())),
+            count => conditions.push(Filter::AtLeast(count.into(), self.each_of(Role::Optional))),
         }
-        conditions.extend(
-            self.each_of(Role::Excluded, None)?.into_iter().map(|filter| Filter::Not(Box::new(filter))),
-        );
-        Some(joined(conditions, Filter::All))
+        Filter::all(conditions)
     }
 
-    fn clauses(&self, role: Role) -> impl Iterator<Item = usize> {
-        (0..self.sources.len()).filter(move |clause| self.terms.clauses[*clause].role == role)
+    fn each_of(&self, role: Role) -> Vec<Filter> {
+        self.clauses
+            .iter()
+            .filter(|clause| clause.role == role)
+            .map(|clause| self.with_clause(clause))
+            .collect()
     }
 
-    fn each_of(&self, role: Role, field: Option<usize>) -> Option<Vec<Filter>> {
-        self.clauses(role).map(|clause| self.any_of([clause], field)).collect()
-    }
-
-    /// Returns the filter for records with at least one of the clauses.
-    fn any_of(&self, clauses: impl IntoIterator<Item = usize>, only_field: Option<usize>) -> Option<Filter> {
-        let mut conditions = Vec::new();
-        let mut field_words = vec![Vec::new(); self.terms.fields.len()];
-        for position in clauses {
-            let clause = &self.terms.clauses[position];
-            let patterns = clause.variants.iter().flat_map(|variant| &variant.patterns);
-            for (pattern, spelling) in patterns.zip(self.sources[position].spellings.iter().flatten()) {
-                if !clause.names_field && only_field.is_some_and(|field| field != pattern.field) {
-                    continue;
-                }
-                let field = &self.terms.fields[pattern.field];
-                let match_mode = if pattern.slots.len() == 1 { MatchMode::All } else { MatchMode::Phrase };
-                // A filter analyzes its text again, and a word can have other terms without its neighbors.
-                let terms = query_words("", spelling, &field.analyzer, match_mode, true).ok()?;
-                if !terms.iter().eq(pattern.slots.iter().flatten().map(|word| &word.text)) {
-                    return None;
-                }
-                if match_mode == MatchMode::Phrase {
-                    conditions.push(Filter::Phrase(field.name.clone(), spelling.clone()));
-                } else {
-                    field_words[pattern.field].push(spelling.as_str());
-                }
+    fn with_clause(&self, clause: &Clause) -> Filter {
+        let mut listed: BTreeMap<_, Vec<Word>> = BTreeMap::new();
+        for pattern in clause.variants.iter().flat_map(|variant| &variant.patterns) {
+            let start = pattern.start();
+            for word in pattern.slots.last().into_iter().flatten() {
+                meter::charge(50);
+                // Without the counts, cached results remain useful after writes.
+                let own = Word { records: 0, languages: 0, ..word.clone() };
+                listed.entry((pattern.field, start.clone(), word.languages)).or_default().push(own);
             }
         }
-        for (field, words) in self.terms.fields.iter().zip(field_words) {
-            let queries = words.chunks(CONDITION_WORDS_MAX).map(|words| words.join(" "));
-            conditions.extend(queries.map(|query| Filter::Match {
-                field: field.name.clone(),
-                query,
-                any: true,
-            }));
-        }
-        Some(joined(conditions, Filter::Any))
+        let with_words = |field: usize, set| Filter::Words(self.fields[field].name.clone(), Box::new(set));
+        let listed = listed.into_iter().map(|((field, start, languages), mut words)| {
+            charged_sort::unstable(&mut words, Word::cmp);
+            let found = with_words(field, WordSet { start, words, ..WordSet::default() });
+            if languages == 0 { found } else { Filter::All(vec![language_filter(languages), found]) }
+        });
+        let unscored = clause.unscored.iter().map(|(field, set)| with_words(*field, set.clone()));
+        Filter::any(listed.chain(unscored).collect())
     }
-}
-
-fn joined(mut filters: Vec<Filter>, combine: fn(Vec<Filter>) -> Filter) -> Filter {
-    if filters.len() == 1 { filters.remove(0) } else { combine(filters) }
-}
-
-fn condition_count(filter: &Filter) -> usize {
-    1 + filter.parts().iter().map(condition_count).sum::<usize>()
 }

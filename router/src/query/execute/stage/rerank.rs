@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::query::rerank::{Reranker, rank};
 use flotilla_model::query::{Candidate, Stage};
 use flotilla_model::record::Key;
-use flotilla_model::schema::joined_text;
+use flotilla_model::schema::readable_text;
 use flotilla_models::Output;
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::{shard, v1};
@@ -125,7 +125,7 @@ async fn read_texts(
             let Some(record) = records.get(&hit.key) else { continue };
             charge_pass(record.len() * reranker.fields.len()).await;
             let record = decode(record)?;
-            let Some(text) = joined_text(&record.payload, &reranker.fields) else {
+            let Some(text) = readable_text(&record.payload, &reranker.fields) else {
                 result.without_text.push(hit.clone());
                 continue;
             };
@@ -138,7 +138,7 @@ async fn read_texts(
             let mut texts = vec![text];
             if !passages.is_empty() && record.vectors.values().any(|scores| scores.value_count() > 1) {
                 // The other fields, such as a title, are last, so that they cannot displace the passage.
-                let other = joined_text(&record.payload, &other_fields)
+                let other = readable_text(&record.payload, &other_fields)
                     .map_or(String::new(), |text| format!("\n{text}"));
                 texts = passages.iter().map(|passage| passage.text.clone() + &other).collect();
             }
