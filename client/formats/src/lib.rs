@@ -20,6 +20,7 @@ pub mod record_size;
 pub mod shell;
 #[cfg(test)]
 mod tests;
+pub mod text;
 pub mod text_width;
 pub mod vector_file;
 pub mod write;
