@@ -4,9 +4,10 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use flotilla_model::Violation;
+use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
 use flotilla_proto::api_error::{
-    is_fixed_limit, is_from_server, is_not_sent, is_object_store_failure, is_quorum_lost, status_text,
-    tenant_limit,
+    OVER_BUDGET_ADVICE, is_fixed_limit, is_from_server, is_not_sent, is_object_store_failure, is_quorum_lost,
+    status_text, tenant_limit,
 };
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -41,6 +42,7 @@ pub struct Error {
     tenant_limit: Option<String>,
     is_cancelled: bool,
     is_model_pause: bool,
+    is_too_large: bool,
     /// Leads the retry after a pause to the router with the finished vectors.
     pub(crate) ticket: Option<Box<str>>,
     pub(crate) is_timeout: bool,
@@ -57,6 +59,7 @@ impl Error {
             tenant_limit: None,
             is_cancelled: false,
             is_model_pause: false,
+            is_too_large: false,
             ticket: None,
             is_timeout: false,
             is_quorum_lost: false,
@@ -87,6 +90,12 @@ impl Error {
     /// each retry after [`ErrorKind::Wait`] continues the work. An endless pause becomes another error.
     pub fn is_model_pause(&self) -> bool {
         self.is_model_pause
+    }
+
+    /// Returns whether a smaller request may succeed: this one exceeds the memory of the server, or the limit
+    /// of a proxy.
+    pub fn is_too_large(&self) -> bool {
+        self.is_too_large
     }
 
     /// Creates an error for an invalid response of the server.
@@ -130,6 +139,8 @@ impl From<Status> for Error {
             tenant_limit: tenant_limit(&status),
             is_cancelled,
             is_model_pause: pause.is_some(),
+            is_too_large: status.code() == Code::OutOfRange
+                || [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS].iter().any(|text| status.message().contains(text)),
             ticket: pause.and_then(|mut info| info.metadata.remove(TICKET)).map(Into::into),
             is_timeout: status.code() == Code::DeadlineExceeded || is_timeout(&status),
             is_quorum_lost: is_quorum_lost(&status),

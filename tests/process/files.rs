@@ -100,7 +100,7 @@ fn spreadsheets_are_read_as_written() {
     let error = files.error(&[&args[..], &["--delimiter", ","]].concat());
     assert!(error.contains("line 2: 2 cells, but the header has 1"), "{error}");
     let finished = files.run(&args);
-    let expected = "sales.csv: detected delimiter `;`, encoding Windows-1252, decimal commas\n";
+    let expected = "sales.csv: detected delimiter `;`, encoding windows-1252, decimal commas\n";
     assert!(finished.stderr.contains(expected), "{}", finished.stderr);
     let sum = files.run(&["aggregate", "--collection", "sales", "--sum", "Umsatz (€)"]).stdout;
     assert!(sum.contains("1334.46"), "{sum}");
@@ -122,7 +122,7 @@ fn values_never_change_silently() {
         "Datum;Preis;Rabatt;Menge\n31.01.2026;1.234,50;5 %;NA\n15.02.2026;99,90;12 %;3\n28.02.2026;1;0 %;4\n",
     );
     let imported = files.import("orders", &["--records", "orders.csv"]).stderr;
-    let note = "orders.csv: column `Rabatt` is text, because the import cannot read `5 %`;";
+    let note = "orders.csv: column `Rabatt`: `5 %` is read as a fraction of 1;";
     assert!(imported.contains(note), "{imported}");
     let months =
         ["aggregate", "--collection", "orders", "--by", "Datum:month", "--sum", "Menge", "--sum", "Preis"];
@@ -225,11 +225,8 @@ fn repeated_imports_keep_vectors() {
     assert!(error.contains(expected), "{error}");
     assert_eq!(files.records("docs"), written);
 
-    // A CSV export needs the options that select its key and its vector.
     files.run(&["export", "--collection", "docs", "--file", "copy.csv"]);
     let copy = ["import", "--collection", "copy", "--create", "--records", "copy.csv"];
-    let error = files.error(&copy);
-    assert!(error.contains("set --key key --vector-field vector:default"), "{error}");
     let options = ["--key", "key", "--vector-field", "vector:default", "--distance", "dot"];
     files.run(&[&copy[..], &options].concat());
     assert_eq!(files.records("copy"), written);

@@ -73,6 +73,7 @@ mod resource_limits;
 mod restart;
 mod returned_values;
 mod safe_defaults;
+mod saved_files;
 mod search;
 mod security;
 mod startup;

@@ -7,7 +7,7 @@
 //! interrupted import can simply be repeated. With a progress file ([`resume`]), a repeated import skips
 //! acknowledged rows.
 //!
-//! The first invalid row aborts the import, unless invalid rows are written to a rejects file ([`rejects`]).
+//! An invalid row prevents the import of a file, unless invalid rows are written to a rejects file ([`rejects`]).
 //! [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input. [`dry_run`] checks
 //! the input without writing.
 //!
@@ -15,6 +15,7 @@
 //! contains. All rows of a file are checked before the collection is created. If the import still fails, an
 //! empty collection is deleted again.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -30,6 +31,7 @@ use flotilla_formats::read::read_options::{FormatArgs, ReadOptions, field};
 use flotilla_formats::read::source::STANDARD_INPUT;
 use flotilla_formats::vector_file;
 use flotilla_model::schema::CollectionSpec;
+use serde_json::json;
 
 use crate::collection_name::CollectionName;
 use crate::files;
@@ -47,10 +49,10 @@ mod field_type_args;
 mod forgotten_vectors;
 mod key_field;
 mod key_order;
-mod merge;
 mod named_fields;
 mod new_collection;
 mod prepare;
+mod preview;
 pub mod rejects;
 mod repeated_keys;
 mod replace;
@@ -98,13 +100,12 @@ repeated. With --resume, it skips acknowledged rows.
 A non-negative integer without leading zeros is a number key; every other key is text. 42, \"42\" and 42.0 are one key, and 0042
 is another.
 
-A file from `flotilla export` (JSON Lines or Parquet) contains the keys, vectors and expiry times of its records. With --create,
-the new collection has the fields, vectors and index settings of the exported one.
+A file from `flotilla export` contains the keys and vectors of its records. From JSON Lines or Parquet, --create also restores
+the expiry times, fields and index settings.
 
-The first row of a CSV file contains the column names: `owner.team` is the field `team` in the map `owner`. Empty cells are
-omitted. A column has the type declared in the collection, or else the type that fits all its cells: integer, float, boolean,
-datetime (such as 2026-01-31, 31.01.2026 or 2026-01-31 08:00:00) or text. For standard input, the first 10,000 rows determine
-the type.
+In CSV and workbooks, the column `owner.team` is the field `team` in the map `owner`. Empty cells are omitted. A column has the
+type declared in the collection, or else the type that fits all its cells: integer, float, boolean, datetime or text. For
+standard input, the first 10,000 rows determine the type.
 
 The last line of the output is JSON:
   {\"records\": 100000, \"inserted\": 99000, \"replaced\": 1000, \"seconds\": 9.1, \"records_per_s\": 10989, \"rejected\": 0,
@@ -116,8 +117,8 @@ pub struct ImportArgs {
     target: Target,
     #[command(flatten)]
     collection: CollectionName,
-    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet). JSON and CSV
-    /// can be compressed with gzip or zstd; - reads standard input
+    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv, .txt), workbooks (.xlsx, .xls, .ods) or
+    /// Parquet (.parquet). JSON and CSV can be compressed with gzip or zstd; - reads standard input
     #[arg(long, value_name = "PATH", num_args = 1.., required_unless_present = "vectors")]
     records: Vec<PathBuf>,
     #[command(flatten)]
@@ -177,12 +178,14 @@ pub struct ImportArgs {
     /// Format of the summary
     #[command(flatten)]
     pub summary: SummaryArgs,
+    #[arg(skip)]
+    upload: Option<Vec<u8>>,
 }
 
 /// How an import handles invalid rows and interruptions.
 #[derive(Args, Debug)]
 struct RunArgs {
-    /// Skip invalid rows and write them with the reason to this file, as JSON Lines
+    /// Skip invalid rows and write them with the reason to this file, as JSON Lines; - is standard error
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
     /// Stop after this many invalid rows
@@ -206,6 +209,10 @@ struct PreparedImport {
     name: String,
     /// Fields of the input that the existing collection does not declare.
     undeclared: UndeclaredFields,
+    /// The names in the first file, in their order.
+    columns: Vec<String>,
+    /// The guessed encodings, by file.
+    encodings: BTreeMap<String, &'static str>,
 }
 
 /// Wire value for "use the server's default number of partitions".
@@ -215,6 +222,11 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 const ALREADY_EXISTS: &str = "already exists; import without --create, or choose another name";
 
 impl ImportArgs {
+    /// Imports a file of the console. `--records` is then only its name.
+    pub fn set_upload(&mut self, content: Vec<u8>) {
+        self.upload = Some(content);
+    }
+
     /// Runs the import. Errors contain the row and the reason.
     pub async fn run(mut self) -> anyhow::Result<()> {
         ensure!(
@@ -225,7 +237,11 @@ impl ImportArgs {
             self.create || !self.embedding.is_set(),
             "--embed requires --create: an existing collection uses its own model, and `flotilla collections update` adds one"
         );
-        let source = self.source()?;
+        let upload = self.upload.as_mut().map(std::mem::take);
+        let source = self.source(upload)?;
+        if self.run.dry_run && self.create && self.upload.is_some() {
+            return dry_run::run(self.prepare(source, None)?, true, true);
+        }
         if self.run.dry_run && self.create {
             // This dry run needs no server, so it ignores one that does not answer.
             let lookup =
@@ -233,7 +249,7 @@ impl ImportArgs {
             if let Ok(Some(_)) = tokio::time::timeout(DRY_RUN_TIMEOUT, lookup).await {
                 bail!("collection `{}` {ALREADY_EXISTS}", self.collection.get());
             }
-            return dry_run::run(self.prepare(source, None)?, true);
+            return dry_run::run(self.prepare(source, None)?, true, false);
         }
         if !self.create {
             self.target.check_database()?;
@@ -243,7 +259,7 @@ impl ImportArgs {
         self.import_with(client, source).await
     }
 
-    fn source(&self) -> anyhow::Result<Option<ImportInput>> {
+    fn source(&self, upload: Option<Vec<u8>>) -> anyhow::Result<Option<ImportInput>> {
         if self.records.is_empty() {
             return Ok(None);
         }
@@ -257,6 +273,9 @@ impl ImportArgs {
             if let Some(skipped) = field.as_ref().and_then(|field| options.skipping(field)) {
                 bail!("--skip-field {skipped} omits the field of {option}: remove one of them");
             }
+        }
+        if let Some(content) = upload {
+            return ImportInput::in_memory(&self.records[0], content.into(), options).map(Some);
         }
         // A repeated import would read these files as records.
         for (option, path) in [("--rejects", &self.run.rejects), ("--resume", &self.run.resume)] {
@@ -275,7 +294,7 @@ impl ImportArgs {
         let mut prepared = self.prepare(source, existing)?;
         std::mem::take(&mut prepared.undeclared).print(&client, &self.target, self.collection.get()).await;
         if self.run.dry_run {
-            return dry_run::run(prepared, is_new);
+            return dry_run::run(prepared, is_new, self.upload.is_some());
         }
         if !is_new {
             return self.write(client, prepared, resume).await;
@@ -314,7 +333,7 @@ impl ImportArgs {
         prepared: PreparedImport,
         resume: Option<ImportProgress>,
     ) -> anyhow::Result<()> {
-        let PreparedImport { mut batches, spec, total, name, .. } = prepared;
+        let PreparedImport { mut batches, spec, total, name, encodings, .. } = prepared;
         if !spec.embeddings.is_empty() {
             let calls = self.workers as usize * spec.embeddings.len();
             client = client.with_long_timeout(derived_vectors::timeout(calls, batches.size));
@@ -341,8 +360,7 @@ impl ImportArgs {
         let ttl = self.ttl.unwrap_or_default();
         let counts = Default::default();
         let client = client.bulk(self.workers as usize).with_undo_step();
-        let sink =
-            Arc::new(ImportSink { client, spec, progress, rejects, resume, mode, merges, ttl, counts });
+        let sink = Arc::new(ImportSink { client, spec, progress, rejects, resume, mode, ttl, counts });
         let started = Instant::now();
         let outcome = send::send_all(batches, Arc::clone(&sink), self.workers as usize).await;
         let written = sink.close()?;
@@ -351,7 +369,8 @@ impl ImportArgs {
             let advice = (written.records > 0).then(|| format!(", which `{undo}` takes back"));
             format!("stopped after {} acknowledged records{}", written.records, advice.unwrap_or_default())
         })?;
-        written.print(without_vector(), started.elapsed().as_secs_f64())?;
+        let line = if encodings.is_empty() { json!({}) } else { json!({"guessed_encodings": encodings}) };
+        written.print(line, without_vector(), started.elapsed().as_secs_f64())?;
         let ImportSummary { records, rejected, skipped, conflicts, .. } = written;
         ensure!(rejected == 0 || records + skipped + conflicts > 0, "all {rejected} rows were rejected");
         Ok(())

@@ -34,7 +34,7 @@ consoleTest(
       (_, id) => `${id},0${id},${id}.5,2025-01-31,${id % 3},"[1,2,3,4,5,6,7,${id}]"`,
     );
     lines[10] = "too,short";
-    lines[1_100] = lines[1_100]!.replace("01-31", "13-45");
+    lines[1_100] = `${lines[1_100]},long`;
     await open("#/import");
     await dropFile(page, "orders.csv", ["id,zip,price,day,shop.floor,embedding", ...lines].join("\r\n"));
     await waitForText(page, "A new collection.");
@@ -67,21 +67,54 @@ consoleTest(
   },
 );
 
-consoleTest("an import keeps existing records and continues after a failure", async ({ page, open, db }) => {
-  const items = await db.createCollection("existing", { partitions: 1 });
-  await items.upsert([{ key: 5, payload: { isOld: true } }]);
-  let calls = 0;
-  await page.route("**/v1/records/upsert*", (route) =>
-    ++calls === 2 ? route.fulfill({ status: 500, body: "" }) : route.continue(),
-  );
-  await open("#/import?collection=existing");
-  const buffer = Buffer.from(Array.from({ length: 1_500 }, (_, id) => `{"id": ${id}}\n`).join(""));
-  await page.getByLabel("Choose files").setInputFiles({ name: "more.jsonl", mimeType: "text/plain", buffer });
-  await clickButton(page, "Import records");
-  await waitForText(page, /stopped after line 1,000/);
-  await clickButton(page, "Continue");
-  await waitForText(page, "Imported 1,499 rows.");
-  assert.deepEqual([await items.count(), await items.count("isOld = true")], [1_500, 1]);
+consoleTest(
+  "the whole file decides, and the next file has its own collection",
+  async ({ page, open, db }) => {
+    const items = await db.createCollection("existing", { partitions: 1 });
+    await items.upsert([{ key: 5, payload: { isOld: true } }]);
+    await open("#/import?collection=existing");
+    const rows = Array.from({ length: 10_100 }, (_, id) => `${id};${id === 10_050 ? "0,5" : 1}\n`).join("");
+    await dropFile(page, "more.csv", `id;n\n${rows}7;1\n`);
+    await waitForText(page, /line 10102: an earlier row has the key/);
+    await page.getByLabel("Other options").fill("--allow-repeated-keys");
+    await page.route("**/tables/import", (route) =>
+      route.request().postData()?.includes("dry-run") === false ? route.abort() : route.continue(),
+    );
+    await clickButton(page, "Import records");
+    await waitForText(page, /The import stopped/);
+    await page.getByText(/^0(\.0)? ?%$/).waitFor();
+    await page.unrouteAll();
+    await clickButton(page, "Back to the preview");
+    await clickButton(page, "Import records");
+    await waitForText(page, "Imported 10,099 rows.");
+    assert.deepEqual([await items.count("n = 0.5"), await items.count("isOld = true")], [1, 1]);
+
+    await clickButton(page, "Import another file");
+    await dropFile(page, "Umsätze März.csv", "tag,betrag\n2/3/2026,1\n");
+    await waitForText(page, /no date shows the order/);
+    await page.getByLabel("Order in dates").selectOption("dmy");
+    await waitForText(page, "2026-03-02");
+    assert.deepEqual(await columnTexts(page, "Columns", "Field"), ["tag", "betrag"]);
+    assert.equal(await page.getByLabel("Collection", { exact: true }).inputValue(), "Umsatze_Marz");
+  },
+);
+
+consoleTest("the commands of the server have only the rights of their caller", async ({ db, cluster }) => {
+  await db.createCollection("secret", { partitions: 1 });
+  const { key } = await db.call("cluster/create_key", {
+    spec: { name: "importer", grants: ["write:other", "read:other"] },
+  });
+  async function run(command: string, options: string[][], apiKey = key): Promise<string> {
+    const body = `${JSON.stringify([["collection", "secret"], ...options])}\nid,name\n1,a\n`;
+    const headers = { authorization: `Bearer ${apiKey}`, "content-type": "application/octet-stream" };
+    return (await fetch(`${db.url}/tables/${command}`, { method: "POST", headers, body })).text();
+  }
+  const file = ["records", "a.csv"];
+  assert.match(await run("import", [file], "unknown"), /"unauthenticated"/);
+  assert.match(await run("import", [file]), /importer[^]*"ok":false/);
+  assert.match(await run("export", []), /"ok":false.*importer/);
+  assert.match(await run("import", [file, ["resume", "x"]], cluster.keys.admin), /only on the command line/);
+  assert.equal(await db.collection("secret").count(), 0);
 });
 
 consoleTest(
@@ -98,7 +131,6 @@ consoleTest(
     await items.upsert([{ key: 1, payload, vectors, expires_at_ms: 4e12 }, { key: 2 }]);
     await open("#/collections/original/records?filter=exists+a");
     await waitForText(page, "1 matching record");
-    assert.equal(await exportAs(page, "CSV"), `key,a,b,c,d\n1,1.0,-9007199254740993,'=1+1,"[""x"",""y""]"\n`);
     const exported = await exportAs(page, "JSON Lines");
 
     await page.getByRole("link", { name: "Import" }).click();
@@ -109,6 +141,20 @@ consoleTest(
     const [before] = await items.get([1], { with_vectors: true, parse: parseExactJson });
     const [after] = await db.collection("copy").get([1], { with_vectors: true, parse: parseExactJson });
     assert.deepEqual({ ...after, version: 0 }, { ...before, version: 0 });
+
+    const contact = {
+      phone: "+49 30 1004",
+      version: "1.10",
+      ...Object.fromEntries([..."abcdefghijkl"].map((name) => [name, 1])),
+    };
+    await (await db.createCollection("contacts", { partitions: 1 })).upsert([{ key: 1, payload: contact }]);
+    await open("#/collections/contacts/records");
+    const csv = await exportAs(page, "CSV");
+    await open("#/import");
+    await dropFile(page, "contacts2.csv", csv);
+    await clickButton(page, "Create collection and import");
+    await waitForText(page, "Imported 1 row.");
+    assert.deepEqual((await db.collection("contacts2").get([1]))[0]!.payload, contact);
   },
 );
 

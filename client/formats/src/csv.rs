@@ -1,10 +1,10 @@
 //! Reads and writes comma-separated values (RFC 4180).
 //!
-//! A quoted cell may contain delimiters, line breaks and doubled quotes. The reader accepts LF and CRLF, any
-//! ASCII delimiter, a byte order mark, and a last line without a line break. It skips blank lines. Misplaced
-//! quotes are errors, since they would shift all following cells: the reader returns the row as invalid, with
-//! its line and column, and continues with the next line. A row longer than [`ROW_BYTES_MAX`] is a fatal
-//! error, usually caused by an unclosed quote.
+//! A quoted cell may contain delimiters, line breaks and doubled quotes. The reader accepts LF, CRLF and CR,
+//! any ASCII delimiter, a byte order mark, and a last line without a line break. It skips blank lines, and
+//! spaces around a cell. Text after a closing quote is an error, since it would shift all following cells: the
+//! reader returns the row as invalid, and continues with the next line. A row longer than [`ROW_BYTES_MAX`]
+//! is a fatal error, usually caused by an unclosed quote.
 //!
 //! Many files with tabs have no quoting, so a cell can start with a quote that belongs to its text. Unless
 //! the user selects a [`Quoting`], it is a fatal error if such a quote joins lines that are complete rows.
@@ -16,13 +16,15 @@
 //!
 //! This module does not handle headers and types; see `import::csv`.
 
-use std::io::{BufRead, Read as _};
+use std::io::{self, BufRead};
 use std::path::Path;
 
 use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
 use itertools::Itertools as _;
 use smart_default::SmartDefault;
+
+use crate::files;
 
 mod formula;
 
@@ -34,7 +36,7 @@ pub const ROW_BYTES_MAX: usize = 16 << 20;
 pub const CELLS_MAX: usize = 4_096;
 
 const QUOTE: u8 = b'"';
-const NOT_UTF8: &str = "is not valid UTF-8; spreadsheets often need --encoding windows-1252";
+const NOT_UTF8: &str = "is not valid UTF-8; set --encoding, for example to windows-1252";
 
 /// Meaning of quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -169,21 +171,20 @@ impl<R: BufRead> CsvReader<R> {
     /// Describes a misplaced quote.
     fn quote_error(&self, problem: &str) -> String {
         let advice = "if quotes are part of the text, set --quotes none";
-        if self.is_quoting_uncertain() { format!("{problem}; {advice}") } else { problem.to_owned() }
+        if self.quoting.is_none() { format!("{problem}; {advice}") } else { problem.to_owned() }
     }
 
     /// Appends the next line to `bytes`. Returns false at the end of the source.
     fn append_line(&mut self) -> anyhow::Result<bool> {
-        let remaining = (ROW_BYTES_MAX + 1).saturating_sub(self.bytes.len());
-        let read = (&mut self.source).take(remaining as u64).read_until(b'\n', &mut self.bytes)?;
+        let has_line = read_line(&mut self.source, &mut self.bytes, ROW_BYTES_MAX)?;
         if self.bytes.len() > ROW_BYTES_MAX {
             bail!(
                 "the row at line {} is longer than {ROW_BYTES_MAX} bytes; check for an unclosed quote, or set --quotes none",
                 self.row_line
             );
         }
-        self.lines += u64::from(read > 0);
-        Ok(read > 0)
+        self.lines += u64::from(has_line);
+        Ok(has_line)
     }
 
     fn cells(&mut self) -> anyhow::Result<Result<Vec<Cell>, CsvRowError>> {
@@ -194,8 +195,9 @@ impl<R: BufRead> CsvReader<R> {
             if column > CELLS_MAX {
                 return Ok(Err(CsvRowError(format!("more than {CELLS_MAX} cells"))));
             }
+            self.skip_spaces(&mut offset);
             let is_quoted = self.quoting != Some(Quoting::None) && self.bytes.get(offset) == Some(&QUOTE);
-            let text = if is_quoted { self.quoted(&mut offset)? } else { self.plain(&mut offset) };
+            let text = if is_quoted { self.quoted(&mut offset)? } else { Ok(self.plain(&mut offset)) };
             match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| NOT_UTF8.to_owned())) {
                 Ok(mut text) => {
                     self.is_export |= self.row_line == 1 && column == 1 && text == EXPORTED_KEY;
@@ -214,16 +216,20 @@ impl<R: BufRead> CsvReader<R> {
     }
 
     /// Reads an unquoted cell up to the next delimiter or the end of the line.
-    fn plain(&self, offset: &mut usize) -> Result<Vec<u8>, String> {
+    fn plain(&self, offset: &mut usize) -> Vec<u8> {
         let rest = &self.bytes[*offset..];
-        let len = (0..rest.len())
-            .find(|&i| rest[i] == self.delimiter || self.is_row_end(*offset + i))
-            .unwrap_or(rest.len());
-        *offset += len;
-        if self.quoting != Some(Quoting::None) && rest[..len].contains(&QUOTE) {
-            return Err(self.quote_error("contains a quote but does not start with one"));
+        let mut text = &rest[..memchr::memchr3(self.delimiter, b'\r', b'\n', rest).unwrap_or(rest.len())];
+        *offset += text.len();
+        while let [start @ .., b' '] = text {
+            text = start;
         }
-        Ok(rest[..len].to_vec())
+        text.to_vec()
+    }
+
+    fn skip_spaces(&self, offset: &mut usize) {
+        while self.bytes.get(*offset) == Some(&b' ') && self.delimiter != b' ' {
+            *offset += 1;
+        }
     }
 
     /// Reads a quoted cell, which may span several lines.
@@ -247,6 +253,7 @@ impl<R: BufRead> CsvReader<R> {
             cell.push(QUOTE);
             position += 1;
         }
+        self.skip_spaces(&mut position);
         *offset = position;
         let is_complete = self.is_row_end(position) || self.bytes.get(position) == Some(&self.delimiter);
         Ok(if is_complete { Ok(cell) } else { Err(self.quote_error("has text after its closing quote")) })
@@ -254,8 +261,33 @@ impl<R: BufRead> CsvReader<R> {
 
     /// Returns whether the row ends here.
     fn is_row_end(&self, offset: usize) -> bool {
-        matches!(&self.bytes[offset.min(self.bytes.len())..], b"" | b"\n" | b"\r\n")
+        matches!(&self.bytes[offset.min(self.bytes.len())..], [] | [b'\r' | b'\n', ..])
     }
+}
+
+/// Appends a line with its LF, CRLF or CR, but stops once there are more than `bytes_max` bytes. Returns false
+/// at the end of the source.
+pub(crate) fn read_line(
+    source: &mut impl BufRead,
+    bytes: &mut Vec<u8>,
+    bytes_max: usize,
+) -> io::Result<bool> {
+    let start = bytes.len();
+    while bytes.len() <= bytes_max {
+        let buffer = source.fill_buf()?;
+        let end = memchr::memchr2(b'\r', b'\n', buffer);
+        let len = end.map_or(buffer.len(), |end| end + 1);
+        bytes.extend_from_slice(&buffer[..len]);
+        source.consume(len);
+        if end.is_some() && bytes.ends_with(b"\r") && source.fill_buf()?.starts_with(b"\n") {
+            bytes.push(b'\n');
+            source.consume(1);
+        }
+        if end.is_some() || len == 0 {
+            break;
+        }
+    }
+    Ok(bytes.len() > start)
 }
 
 /// Formats the rows of all CSV outputs.
@@ -323,11 +355,13 @@ pub fn needs_quotes(text: &str, delimiter: char) -> bool {
 
 /// Returns the delimiter that the extension of a file implies.
 pub fn default_delimiter(path: &Path) -> u8 {
-    if path.extension().is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
+    if matches!(files::extension(path).as_str(), "tsv" | "tab" | "txt") { b'\t' } else { b',' }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
@@ -347,20 +381,22 @@ mod tests {
     fn reads_rfc_4180() {
         let text = b"\xef\xbb\xbfa,b,c\r\n1,,\"\"\n\n\"x,\"\"y\"\"\",\"two\r\nlines\", z \nlast,\xc3\xa4,";
         let expected: [&[&str]; 4] =
-            [&["a", "b", "c"], &["1", "", "<>"], &["<x,\"y\">", "<two\r\nlines>", " z "], &["last", "ä", ""]];
+            [&["a", "b", "c"], &["1", "", "<>"], &["<x,\"y\">", "<two\r\nlines>", "z"], &["last", "ä", ""]];
         assert_eq!(rows(text).into_iter().map(Result::unwrap).collect::<Vec<_>>(), expected);
+        assert_eq!(rows(b"a, \"b, c\" \r1,2\r"), rows(b"a,\"b, c\"\n1,2"));
         assert!(rows(b"").is_empty() && rows(b"\n\r\n").is_empty());
     }
 
     #[test]
     fn reading_continues_after_invalid_row() {
         let text = b"a,b\"\n\"a\"b,c\nok\n\xff\n\"open,\nto the end";
+        let advice = "if quotes are part of the text, set --quotes none";
         let expected = [
-            Err("cell 2 contains a quote but does not start with one".to_owned()),
-            Err("cell 1 has text after its closing quote".to_owned()),
+            Ok(vec!["a".to_owned(), "b\"".to_owned()]),
+            Err(format!("cell 1 has text after its closing quote; {advice}")),
             Ok(vec!["ok".to_owned()]),
             Err(format!("cell 1 {NOT_UTF8}")),
-            Err("cell 1 has an unclosed quote".to_owned()),
+            Err(format!("cell 1 has an unclosed quote; {advice}")),
         ];
         assert_eq!(rows(text), expected);
         let wide = ",".repeat(CELLS_MAX);

@@ -74,6 +74,11 @@ impl Write for File {
     }
 }
 
+/// Returns the extension of a path in lower case, or an empty text.
+pub fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
+}
+
 /// Returns whether the path exists. Other errors than "not found" are returned.
 pub fn exists(path: &Path) -> io::Result<bool> {
     path.try_exists().map_err(|error| with_path(path, error))

@@ -1,4 +1,4 @@
-//! Reads records from JSON, CSV and Parquet.
+//! Reads records from JSON, CSV, spreadsheets and Parquet.
 //!
 //! [`input`] finds the files of an import, and [`source`] opens one of them with the reader of its
 //! [`format`](mod@format). [`records`] returns the rows of all files as one sequence. An invalid [`row`] does
@@ -23,5 +23,6 @@ pub mod row;
 mod row_edits;
 pub mod row_keys;
 mod row_source;
+mod sheet;
 pub mod source;
 pub mod vector_encoding;

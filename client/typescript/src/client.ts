@@ -1,12 +1,13 @@
 // The client: collections, aliases, sessions, and calls of any RPC.
 
 import { Collection } from "./collection.js";
+import type { CommandLine, CommandResult, ImportOptions, ImportReport, RunCommand } from "./commands.js";
 import { Connection } from "./connection.js";
 import { Dispatcher } from "./dispatcher.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import { parseHosts } from "./hosts.js";
-import type { Ingest, IngestOptions, IngestReport } from "./ingest.js";
+import type { IngestOptions, IngestReport } from "./ingest.js";
 import type { RequestOf, ResponseOf, StreamMethod, UnaryMethod } from "./methods.js";
 import {
   type CallOptions,
@@ -41,7 +42,7 @@ interface ServerAccess {
   readonly url: string;
   readonly apiKey?: string;
   console?(browser: boolean): string;
-  readonly ingest?: Ingest;
+  readonly run?: RunCommand;
 }
 
 /** The result of `open` and `connect`. All methods reject with a {@link FlotillaError}. */
@@ -86,13 +87,42 @@ export class Client {
    * It uses only the first address of the client.
    */
   async ingest(folder: string, options: IngestOptions = {}): Promise<IngestReport> {
-    checkNames("options", options, ["collection", "model", "fields", "onProgress", "signal"]);
-    if (!this.#access.ingest) {
-      throw new FlotillaError("unimplemented", "ingest requires Node.js");
+    checkNames("options", options, ["collection", "model", "fields", "encoding", "onProgress", "signal"]);
+    const { fields = {}, onProgress, signal, ...rest } = options;
+    const field = Object.entries(fields).map(([name, value]) => `${name}=${JSON.stringify(value)}`);
+    const line = { command: "ingest", options: { ...rest, field }, operands: [folder], onProgress, signal };
+    const { status, report, reason } = await this.#run(line);
+    // 3: the report names skipped or incomplete files.
+    if (status !== 0 && status !== 3) {
+      // Errors about an argument start with its flag, or name the folder.
+      const code = /^(--|error: |cannot read the folder)/.test(reason) ? "invalid_argument" : "unavailable";
+      throw new FlotillaError(code, reason.replace(/^--/, ""));
+    }
+    return JSON.parse(report);
+  }
+
+  /**
+   * Imports a file or a folder of CSV, workbooks, JSON or Parquet, with `flotilla import`. An invalid file
+   * changes nothing. Only on Node.js.
+   */
+  async importFile(path: string, collection: string, options: ImportOptions = {}): Promise<ImportReport> {
+    const { onProgress, signal, ...rest } = options;
+    const line = { command: "import", options: { ...rest, collection, records: path }, onProgress, signal };
+    const { status, report, reason, messages } = await this.#run(line);
+    if (status !== 0) {
+      // Other errors precede the first write.
+      throw new FlotillaError(reason.includes("stopped") ? "unavailable" : "invalid_argument", reason);
+    }
+    return { guessed_encodings: {}, ...JSON.parse(report.trim().split("\n").at(-1)!), messages };
+  }
+
+  async #run(line: CommandLine): Promise<CommandResult> {
+    if (!this.#access.run) {
+      throw new FlotillaError("unimplemented", `${line.command} requires Node.js`);
     }
     // This call checks the credentials, and that the client is open.
-    await this.call("collections/list_models", {}, { signal: options.signal });
-    return this.#access.ingest(folder, options);
+    await this.call("collections/list_models", {}, { signal: line.signal });
+    return this.#access.run(line);
   }
 
   /** Returns a collection, an alias or `NAME@MOMENT`, without checking that it exists. */
@@ -224,16 +254,16 @@ export function connectWith(
   createTransport: (tls?: TlsOptions) => Transport,
   target: Target,
   options: ConnectOptions,
-  createIngest?: (url: string, options: ConnectOptions) => Ingest,
+  createRunner?: (url: string, options: ConnectOptions) => RunCommand,
 ): Client {
   if (target && typeof target === "object" && "hosts" in target) {
     const { hosts, ...more } = target;
-    return connectWith(createTransport, hosts, { ...more, ...options }, createIngest);
+    return connectWith(createTransport, hosts, { ...more, ...options }, createRunner);
   }
   checkOptions(options, [...CLIENT_OPTIONS, "apiKey", "tls"]);
   const hosts = parseHosts(target, options.tls !== undefined);
   const connection = new Connection(hosts, createTransport(options.tls), options.apiKey);
   const { url } = hosts[0]!;
-  const access = { url, apiKey: options.apiKey, ingest: createIngest?.(url, options) };
+  const access = { url, apiKey: options.apiKey, run: createRunner?.(url, options) };
   return new Client(new Dispatcher(connection, options), access);
 }

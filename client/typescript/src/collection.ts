@@ -189,6 +189,7 @@ export class Collection<P extends object = Payload> {
    * Inserts or replaces any number of records or flat rows, in batches of up to 1,000.
    * The timeout applies to each batch. Hits and the results of other reads are valid records. If their read
    * has omitted vectors or fields, the call reads these parts of the stored records and keeps them.
+   * With the mode `merge`, each existing record keeps the fields and vectors that its row lacks.
    *
    * @throws {@link FlotillaError} with the invalid `row`, and with the written records in `progress`.
    */
@@ -422,16 +423,19 @@ export class Collection<P extends object = Payload> {
     return searchResult(await this.#call("search/query", withPayload(request)));
   }
 
-  #whole(records: Items<unknown>, { signal, timeoutMs }: CallOptions): Items<unknown> {
+  #whole(records: Items<unknown>, { signal, timeoutMs, mode }: UpsertOptions): Items<unknown> {
     // The old values of a replica would overwrite newer ones.
     const options = { signal, timeoutMs, readPreference: "master", with_vectors: true } as const;
     const rows = expandRows(records, () => this.#vectorsForNewRecords(options));
     return wholeRecords(
       reportingRepeatedKeys(rows, (warning) => this.#dispatcher.warn(warning)),
-      (keys, withPayload) => {
-        const read = () => this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] });
-        return this.#readOrCreate(read, options) as Promise<StoredRecord<Payload>[]>;
-      },
+      // The server keeps the stored parts of merged records.
+      mode === "merge"
+        ? undefined
+        : (keys, withPayload) => {
+            const read = () => this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] });
+            return this.#readOrCreate(read, options) as Promise<StoredRecord<Payload>[]>;
+          },
     );
   }
 

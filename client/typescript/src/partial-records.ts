@@ -33,8 +33,8 @@ interface Results {
   groups?: Results[];
 }
 
-/** Yields whole records. The input can also contain hits. */
-export async function* wholeRecords(items: Items<unknown>, read: Reader): AsyncGenerator<unknown> {
+/** Yields whole records. The input can also contain hits. Without `read`, records stay as they are. */
+export async function* wholeRecords(items: Items<unknown>, read?: Reader): AsyncGenerator<unknown> {
   checkItems("records", items);
   let partial: Stored[] = [];
   let row = 0;
@@ -42,9 +42,9 @@ export async function* wholeRecords(items: Items<unknown>, read: Reader): AsyncG
     const isHit = describe(item) === "Object" && "record" in (item as object) && "score" in (item as object);
     const record = (isHit ? (item as { record: unknown }).record : item) as Stored;
     const isPartial =
-      describe(record) === "Object" && (lacksVectors(record) || selections.has(record.vectors));
+      read && describe(record) === "Object" && (lacksVectors(record) || selections.has(record.vectors));
     if (partial.length === READ_RECORDS_MAX || (partial.length > 0 && !isPartial)) {
-      yield* await complete(partial, row - partial.length, read);
+      yield* await complete(partial, row - partial.length, read!);
       partial = [];
     }
     row++;
@@ -55,7 +55,7 @@ export async function* wholeRecords(items: Items<unknown>, read: Reader): AsyncG
     }
   }
   if (partial.length > 0) {
-    yield* await complete(partial, row - partial.length, read);
+    yield* await complete(partial, row - partial.length, read!);
   }
 }
 

@@ -1,6 +1,8 @@
 // Values, batches and bad input, against the server of an opened folder.
 
 import assert from "node:assert/strict";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 
@@ -261,4 +263,19 @@ test("a write reports the rows that repeat a key", async () => {
   await items.upsert(rows);
   assert.deepEqual(warnings, ["an earlier row has the same key in 3 of 1506 rows; each key has one record"]);
   assert.equal((await items.get([7]))[0].payload.row, 1_503);
+});
+
+test("a file is imported, and a merge keeps the other fields", async () => {
+  const folder = freshFolder();
+  mkdirSync(folder, { recursive: true });
+  const path = join(folder, "stock.csv");
+  writeFileSync(path, "id;price;stock\n1;1.234,5;7\nTotal;1.234,5;7\n");
+  const { inserted, messages } = await db.importFile(path, "stock", { key: "id", create: true });
+  assert.equal(inserted, 1);
+  assert.match(messages.join(), /skipped the total/);
+  await assert.rejects(db.importFile(path, "stock", { key: "nr" }), { code: "invalid_argument" });
+  const stock = db.collection("stock");
+  await stock.upsert([1, 2].map((key) => ({ key, payload: { price: 2.5 } })), { mode: "merge" });
+  const payloads = (await stock.get([1, 2])).map(({ payload }) => payload);
+  assert.deepEqual(payloads, [{ id: 1, price: 2.5, stock: 7 }, { price: 2.5 }]);
 });

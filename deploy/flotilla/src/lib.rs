@@ -72,6 +72,7 @@ pub mod security;
 mod server_args;
 mod snapshots;
 mod syncs;
+pub mod table_page;
 pub mod telemetry;
 pub mod up;
 

@@ -21,6 +21,9 @@ fn run() -> ExitCode {
     if let Some(code) = flotilla::document_page::run_parser_if_requested() {
         return code;
     }
+    if let Some(code) = flotilla::table_page::run_if_requested() {
+        return code;
+    }
     let cli = Cli::from_command_line();
     process::run("flotilla", cli.log_level(), || cli.run())
 }

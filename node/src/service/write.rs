@@ -29,7 +29,7 @@ pub(super) struct ConvertedWrite {
 fn condition(mode: WriteMode, record: &Record) -> WriteCondition {
     match (mode, record.version) {
         (WriteMode::Upsert, _) => WriteCondition::Any,
-        (WriteMode::InsertOnly, _) | (WriteMode::IfVersion, 0) => WriteCondition::Absent,
+        (WriteMode::InsertOnly | WriteMode::Merge, _) | (WriteMode::IfVersion, 0) => WriteCondition::Absent,
         (WriteMode::UpdateOnly, _) => WriteCondition::Present,
         (WriteMode::IfVersion, version) => WriteCondition::Version(version),
     }

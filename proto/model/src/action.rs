@@ -104,6 +104,8 @@ pub enum WriteMode {
     UpdateOnly = 2,
     /// Those with the version of the stored record. The version 0 requires a new key.
     IfVersion = 3,
+    /// All records. Existing ones keep the parts that the new ones lack. Nodes receive patches and inserts.
+    Merge = 4,
 }
 
 /// Patches that apply in their order.

@@ -54,5 +54,5 @@ wire_enums! {
     Role = shard::term_query::Role { Optional, Bonus, Required, Excluded };
     Unit = v1::aggregation::date_histogram::Unit { Day, Week, Month, Quarter, Year };
     ValueType = v1::ValueType { Bool, Integer, Float, Text, List, Map };
-    WriteMode = v1::WriteMode { Upsert, InsertOnly, UpdateOnly, IfVersion };
+    WriteMode = v1::WriteMode { Upsert, InsertOnly, UpdateOnly, IfVersion, Merge };
 }

@@ -4585,6 +4585,8 @@ pub enum WriteMode {
     UpdateOnly = 2,
     /// write a record only if the stored version equals Record.version; 0: the key does not exist
     IfVersion = 3,
+    /// Write every record. An existing one keeps its expiry time, and the fields and vectors that the new one lacks or has as null.
+    Merge = 4,
 }
 impl WriteMode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4597,6 +4599,7 @@ impl WriteMode {
             Self::InsertOnly => "WRITE_MODE_INSERT_ONLY",
             Self::UpdateOnly => "WRITE_MODE_UPDATE_ONLY",
             Self::IfVersion => "WRITE_MODE_IF_VERSION",
+            Self::Merge => "WRITE_MODE_MERGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4606,6 +4609,7 @@ impl WriteMode {
             "WRITE_MODE_INSERT_ONLY" => Some(Self::InsertOnly),
             "WRITE_MODE_UPDATE_ONLY" => Some(Self::UpdateOnly),
             "WRITE_MODE_IF_VERSION" => Some(Self::IfVersion),
+            "WRITE_MODE_MERGE" => Some(Self::Merge),
             _ => None,
         }
     }

@@ -117,6 +117,17 @@ fn nanos(count: i64, unit: TimeUnit) -> i128 {
         }
 }
 
+/// Older programs write text as bytes.
+fn bytes<A: Array + Clone + 'static>(array: &A, bytes: fn(&A, usize) -> &[u8]) -> Read {
+    let array = array.clone();
+    Box::new(move |row, size| {
+        size.add(bytes(&array, row).len())?;
+        Ok(str::from_utf8(bytes(&array, row))
+            .map_err(|_| "records cannot store bytes that are not UTF-8")?
+            .into())
+    })
+}
+
 fn texts<A: Array + Clone + 'static>(array: &A, field: &Field, text: fn(&A, usize) -> &str) -> Read {
     let array = array.clone();
     let is_json = field.extension_type_name() == Some("arrow.json");
@@ -195,7 +206,7 @@ impl Cells {
     /// Records cannot store the type.
     pub fn new(array: &ArrayRef, field: &Field) -> Result<Cells, String> {
         use DataType::*;
-        let float = |float: f64| Ok(Value::Float(float));
+        let float = |float: f64| Ok(if float.is_nan() { Value::Null } else { Value::Float(float) });
         let read: Read = match (array.data_type().clone(), field.extension_type_name()) {
             (Null, _) => Box::new(|_, _| Ok(Value::Null)),
             (Boolean, _) => {
@@ -230,6 +241,9 @@ impl Cells {
             (Utf8, _) => texts(array.as_string::<i32>(), field, |array, row| array.value(row)),
             (LargeUtf8, _) => texts(array.as_string::<i64>(), field, |array, row| array.value(row)),
             (Utf8View, _) => texts(array.as_string_view(), field, |array, row| array.value(row)),
+            (Binary, _) => bytes(array.as_binary::<i32>(), |array, row| array.value(row)),
+            (LargeBinary, _) => bytes(array.as_binary::<i64>(), |array, row| array.value(row)),
+            (BinaryView, _) => bytes(array.as_binary_view(), |array, row| array.value(row)),
             (FixedSizeBinary(16), Some("arrow.uuid")) => {
                 let uuids = array.as_fixed_size_binary().clone();
                 Box::new(move |row, _| scalars::uuid(uuids.value(row)))
@@ -264,7 +278,7 @@ impl Cells {
         Ok(Cells { array: array.clone(), read })
     }
 
-    /// Returns the value of a cell. NaN remains a float, which no payload may contain.
+    /// Returns the value of a cell. NaN is null.
     ///
     /// # Errors
     /// The value would change, or the row is too large.

@@ -51,6 +51,8 @@ impl Role {
     fn of(column: &Field, spec: &CollectionSpec) -> Role {
         let name = column.name().as_str();
         let after = |prefix: &str| name.strip_prefix(prefix).map(str::to_owned);
+        // As in an import, because no filter can name a field with a dot at its end.
+        let plain = || name.trim_end_matches('.').to_owned();
         match name {
             KEY => Role::Key,
             EXPIRY => Role::Expiry,
@@ -64,7 +66,7 @@ impl Role {
             _ if is_like_vector(name, column.data_type(), spec) => Role::Vector(name.to_owned()),
             _ => (after(VECTOR_PREFIX).map(Role::Vector))
                 .or_else(|| after(ORIGINAL_PREFIX).map(Role::Original))
-                .unwrap_or_else(|| Role::Field(after(PAYLOAD_PREFIX).unwrap_or_else(|| name.to_owned()))),
+                .unwrap_or_else(|| Role::Field(after(PAYLOAD_PREFIX).unwrap_or_else(plain))),
         }
     }
 }
@@ -103,7 +105,7 @@ fn is_like_vector(name: &str, data_type: &DataType, spec: &CollectionSpec) -> bo
 }
 
 fn is_reserved(name: &str) -> bool {
-    matches!(name, "" | KEY | VECTOR | DEFAULT) || name.starts_with('$')
+    matches!(name, "" | KEY | VECTOR | DEFAULT) || name.starts_with('$') || name.ends_with('.')
 }
 
 pub(crate) fn field_column(name: &str, data_type: &DataType, spec: &CollectionSpec) -> String {

@@ -1,4 +1,4 @@
-//! Converts records to Arrow record batches and back. `docs/src/arrow.md` describes the columns.
+//! Converts records to Arrow record batches and back. `docs/src/import-export.md` describes the columns.
 //!
 //! ```text
 //! scan:  stored rows -> TableShape -> schema;  stored rows + schema -> PageBuilder -> IPC messages

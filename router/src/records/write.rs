@@ -14,13 +14,14 @@
 //! filter has no keys to split by: a retry goes to every partition, and those that are done report so.
 
 pub(super) mod check;
+mod merge;
 mod pending;
 mod restricted;
 mod turns;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::action::Change;
+use flotilla_model::action::{Change, WriteMode};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::CONFLICTS_MAX;
@@ -166,7 +167,7 @@ impl Action for Write {
 }
 
 /// The result of a [`Write`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct WriteOutcome {
     /// Number of records written or deleted.
     pub affected: u64,
@@ -241,15 +242,22 @@ pub(crate) async fn write(
 ) -> Result<WriteOutcome, Status> {
     check_writable("collection", &request.collection)?;
     let placement = router.placement.pinned(&request.collection, deadline).await?;
-    let Some(table) = request.action.table.take() else {
+    let merges = matches!(request.action.change, Change::Upsert { mode: WriteMode::Merge, .. });
+    if !merges && request.action.table.is_none() {
         return check_and_apply(router, placement, request, deadline).await;
+    }
+    let Some(table) = request.action.table.take() else {
+        return Box::pin(merge::merge(router, placement, request, deadline)).await;
     };
     let mut input = Box::<TableInput>::default();
     input.fill(&mut request.action.change, table, &placement.spec).await?;
     request.action.decoded = input.take_decoded();
-    Box::pin(check_and_apply(router, placement, request, deadline))
-        .await
-        .map_err(|status| input.locate(status, 0))
+    let outcome = if merges {
+        Box::pin(merge::merge(router, placement, request, deadline)).await
+    } else {
+        Box::pin(check_and_apply(router, placement, request, deadline)).await
+    };
+    outcome.map_err(|status| input.locate(status, 0))
 }
 
 async fn check_and_apply(

@@ -120,7 +120,7 @@ impl Decode<Scan> for v1::ScanRequest {
 impl Decode<Write> for passed::UpsertRequest {
     fn decode(mut self, filters: &mut FilterDecoder) -> Result<RecordRequest<Write>, ApiError> {
         let mode =
-            WriteMode::from_wire(self.mode).ok_or_else(|| Violation::range("mode", 0, 3, self.mode))?;
+            WriteMode::from_wire(self.mode).ok_or_else(|| Violation::range("mode", 0, 4, self.mode))?;
         check_ttl(self.ttl_ms)?;
         let table = checked_table(self.table, &self.records)?;
         let filter = filters.decode_for_hash(self.condition.as_mut())?;

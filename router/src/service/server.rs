@@ -71,6 +71,15 @@ pub trait LoginRoutes: std::fmt::Debug + Send + Sync {
 /// Returns the routes of optional features. They may call the given routes of the API with JSON.
 pub type FeatureRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
 
+/// Lets a page serve the gRPC API to a child process. It is an extension of the requests to [`FeatureRoutes`].
+#[derive(Clone)]
+pub struct NestedApi {
+    /// The calls, behind the access rules.
+    pub calls: axum::Router,
+    /// Applies the limits of the ports for clients.
+    pub port: flotilla_port::PortServer,
+}
+
 /// Settings of a server.
 #[derive(Clone, Debug, SmartDefault)]
 pub struct Options {
@@ -94,7 +103,7 @@ pub struct Options {
     pub cors_origins: Vec<String>,
     /// Adds the files of the console to the route of the page `/`. Default: none.
     pub add_console: Option<fn(axum::Router) -> axum::Router>,
-    /// Serves `/mcp` and `/documents/convert`. Default: none.
+    /// Serves `/mcp`, `/documents/convert` and `/tables`. Default: none.
     pub feature_routes: Option<FeatureRoutes>,
 }
 
@@ -259,7 +268,9 @@ fn routes(router: &Arc<Router>, health: &HealthReporter, options: &Options) -> R
     let json_calls = flotilla_http::routes(public_calls, &options.cors_origins);
     let mut routes = pages(router, options);
     if let Some(feature_routes) = options.feature_routes {
-        let features = feature_routes(json_calls.clone(), options.authenticator.clone());
+        let nested = NestedApi { calls: grpc.clone(), port: router.ports.port(options.port_kind()) };
+        let features =
+            feature_routes(json_calls.clone(), options.authenticator.clone()).layer(axum::Extension(nested));
         routes = routes.merge(flotilla_http::allow_origins(features, &options.cors_origins));
     }
     routes = routes.merge(json_calls).merge(grpc);

@@ -6,7 +6,7 @@ import pytest
 from test_tutorials import check_examples, examples_of
 
 
-@pytest.mark.parametrize("page", ["tutorials/ray.md", "tables.md"])
+@pytest.mark.parametrize("page", ["tutorials/ray.md", "import-export.md"])
 def test_page_prints_documented_output(page, tmp_path, monkeypatch):
     # The sockets of Ray need a shorter path than `tmp_path`.
     with tempfile.TemporaryDirectory() as folder:

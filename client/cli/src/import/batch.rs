@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray as _;
+use arrow_array::{Array, RecordBatch};
 use flotilla_formats::read::row::RowPosition;
-use flotilla_model::parse_memory::TOO_MANY_ELEMENTS;
 use flotilla_model::record::{Payload, Record};
-use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
+use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_table::TableRows;
+use flotilla_table::layout::PAYLOAD_PREFIX;
 
 /// A row that is not a valid record, or that the server rejected.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,13 +51,6 @@ pub struct Batch {
     pub byte_vectors: usize,
 }
 
-/// Whether a request of this size exceeds the memory of the server, or the limit of a proxy.
-pub fn is_too_large(error: &flotilla_client::Error) -> bool {
-    [OVER_BUDGET_ADVICE, TOO_MANY_ELEMENTS, "with HTTP 413"]
-        .iter()
-        .any(|text| error.to_string().contains(text))
-}
-
 impl Batch {
     /// Moves the values of the table into the records.
     pub fn without_table(mut self) -> anyhow::Result<Batch> {
@@ -70,6 +63,28 @@ impl Batch {
             }
         }
         Ok(self)
+    }
+
+    /// Whether the batch has a table whose rows are valid if the types of its columns are.
+    pub fn has_fitting_table(&self, spec: &CollectionSpec) -> bool {
+        let fits = |name: &str, column: &dyn Array| {
+            let kind = name.strip_prefix(PAYLOAD_PREFIX).and_then(|name| spec.fields.get(name));
+            match kind {
+                _ if column.data_type().is_nested() => false,
+                None => !spec.strict,
+                Some(FieldType::Integer) => column.data_type().is_signed_integer(),
+                Some(FieldType::Float) => column.data_type().is_numeric(),
+                Some(FieldType::Datetime) => column.data_type().is_temporal(),
+                Some(FieldType::Bool) => column.as_boolean_opt().is_some(),
+                Some(kind) => {
+                    (*kind == FieldType::Keyword || kind.is_text()) && column.data_type().is_string()
+                }
+            }
+        };
+        self.table.as_ref().is_some_and(|table| {
+            let mut columns = table.schema_ref().fields().iter().zip(table.columns());
+            columns.all(|(field, column)| fits(field.name(), column))
+        })
     }
 
     /// Removes the first `count` records, and returns them.
@@ -101,14 +116,6 @@ impl Batch {
     /// Removes and returns the valid records, with their positions.
     pub fn take_records(&mut self) -> impl Iterator<Item = (RowPosition, Record)> + use<> {
         std::mem::take(&mut self.places).into_iter().zip(std::mem::take(&mut self.records))
-    }
-
-    /// Keeps only the records at some indexes.
-    pub fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
-        let mut index = 0..;
-        self.places.retain(|_| index.next().is_some_and(&is_kept));
-        let mut index = 0..;
-        self.records.retain(|_| index.next().is_some_and(&is_kept));
     }
 }
 

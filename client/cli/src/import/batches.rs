@@ -42,8 +42,8 @@ pub struct Batches {
     /// The reader of the rows.
     pub records: Records,
     vectors: Option<Vectors>,
-    /// Vector name, and the record field that contains the vector.
-    pub field: Option<(String, String)>,
+    /// The names of vectors, and the record fields that contain them.
+    pub fields: Vec<(String, String)>,
     /// Meaning of the components, if they are bytes.
     pub encoding: VectorEncoding,
     /// Number of vectors in the current batch that were lists of bytes.
@@ -54,7 +54,8 @@ pub struct Batches {
     outdated_vectors: Vec<String>,
     /// Number of records without vectors.
     pub without_vector: Arc<AtomicU64>,
-    key: Option<String>,
+    /// The field with the keys.
+    pub key: Option<String>,
     /// The key field, if the collection declares it.
     declared_key: Option<KeyField>,
     /// Whether the key field is the key column of an export without a schema, which is not part of the
@@ -93,15 +94,23 @@ impl Batches {
         Batches { declared_key, outdated_vectors: derived_vectors::outdated(&self.records, spec), ..self }
     }
 
-    /// Omits the columns of an export without a schema that contain vectors of the collection, except the
-    /// selected field.
-    pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
-        let columns = self.records.exported_vectors().into_iter().filter(|column| {
-            let name = column.strip_prefix(VECTOR_PREFIX);
-            spec.zip(name).is_some_and(|(spec, name)| spec.vectors.contains_key(name))
-        });
-        let vector_columns: Vec<String> = columns.map(str::to_owned).collect();
-        Batches { vector_columns, ..self }
+    /// Reads the columns of an export without a schema as the vectors for which `is_read` holds. Omits those,
+    /// and the columns of the collection's vectors, from the payload.
+    pub fn with_vector_columns(
+        mut self,
+        spec: Option<&CollectionSpec>,
+        is_read: impl Fn(&str) -> bool,
+    ) -> Batches {
+        for column in self.records.exported_vectors() {
+            let name = column.trim_prefix(VECTOR_PREFIX);
+            let is_derived = spec.is_some_and(|spec| spec.embeddings.contains_key(name));
+            if is_read(name) && !is_derived {
+                self.fields.push((name.to_owned(), column.to_owned()));
+            } else if spec.is_none_or(|spec| spec.vectors.contains_key(name)) {
+                self.vector_columns.push(column.to_owned());
+            }
+        }
+        self
     }
 
     /// Calls `visit` with the batches of about the next `rows` rows, until it returns `Break`.
@@ -224,15 +233,6 @@ impl Batches {
         Ok(batch)
     }
 
-    /// Reads the remaining rows if their keys need a check, but not the file of their vectors.
-    pub fn check_keys(mut self, progress: impl Fn(u64)) -> anyhow::Result<()> {
-        self.vectors = None;
-        while self.seen_keys.is_some() && self.read_batch()?.is_some() {
-            progress(self.row);
-        }
-        Ok(())
-    }
-
     fn read_records(&mut self) -> anyhow::Result<Option<Batch>> {
         let mut batch = Batch { rows: self.row..self.row, whole: self.whole, ..Batch::default() };
         let mut bytes = 0;
@@ -309,15 +309,15 @@ impl Batches {
         vector: Option<(String, Vector)>,
     ) -> Result<Record, RejectedRow> {
         let key = self.key_of(position.row, &payload);
-        match key.and_then(|key| Ok((key, self.vector_of(&mut payload)?))) {
-            Ok((key, field_vector)) => {
+        match key.and_then(|key| Ok((key, self.vectors_of(&mut payload)?))) {
+            Ok((key, field_vectors)) => {
                 if self.removes_key {
                     payload.remove(EXPORTED_KEY);
                 }
                 for column in &self.vector_columns {
                     remove_field(&mut payload, column);
                 }
-                let vectors = vector.into_iter().chain(field_vector).collect();
+                let vectors = vector.into_iter().chain(field_vectors).collect();
                 let sources = self.removes_key.then(|| payload.remove(DERIVED_FROM)).flatten();
                 let sources = sources.as_ref().map(json::value_to).unwrap_or_default();
                 json::without_edited_vectors(Record { vectors, payload, ..Record::new(key) }, sources)
@@ -329,25 +329,24 @@ impl Batches {
         }
     }
 
-    /// Removes the vector from its payload field and returns it. Returns `None` if the field is missing or
-    /// null.
-    fn vector_of(&mut self, payload: &mut Payload) -> Result<Option<(String, Vector)>, String> {
-        let Some((name, field)) = &self.field else { return Ok(None) };
-        let Some(value) = json::field(payload, field).filter(|value| **value != Value::Null) else {
-            return Ok(None);
-        };
-        let vector_json = match value {
-            // CSV cells contain the JSON as text.
-            Value::Text(text) => serde_json::from_str(text).unwrap_or_default(),
-            value => json::value_to(value),
-        };
-        let vector = json::vector_from(&vector_json)
-            .map_err(str::to_owned)
-            .and_then(|vector| self.encoding.decode(vector));
-        let vector = vector.map_err(|error| format!("field `{field}`: {error}"))?;
-        self.byte_vectors += usize::from(is_byte_list(&vector_json));
-        remove_field(payload, field);
-        Ok(Some((name.clone(), vector)))
+    /// Removes the vectors from their payload fields and returns them. Skips fields that are missing or null.
+    fn vectors_of(&mut self, payload: &mut Payload) -> Result<Vec<(String, Vector)>, String> {
+        let mut vectors = Vec::new();
+        for (name, field) in &self.fields {
+            let vector_json = match json::field(payload, field) {
+                None | Some(Value::Null) => continue,
+                // CSV cells contain the JSON as text.
+                Some(Value::Text(text)) => serde_json::from_str(text).unwrap_or_default(),
+                Some(value) => json::value_to(value),
+            };
+            let vector = json::vector_from(&vector_json)
+                .map_err(str::to_owned)
+                .and_then(|vector| self.encoding.decode(vector));
+            vectors.push((name.clone(), vector.map_err(|error| format!("field `{field}`: {error}"))?));
+            self.byte_vectors += usize::from(is_byte_list(&vector_json));
+            remove_field(payload, field);
+        }
+        Ok(vectors)
     }
 
     fn key_of(&self, row: u64, payload: &Payload) -> Result<Key, String> {

@@ -10,6 +10,7 @@ use itertools::Itertools as _;
 use serde_json::json;
 
 use super::batch::RejectedRow;
+use super::preview::Columns;
 use super::send::reject_invalid_records;
 use super::{PreparedImport, derived_vectors};
 use crate::output;
@@ -41,13 +42,18 @@ struct DryRunReport {
     first: Vec<RejectedRow>,
 }
 
-/// Reads all batches, checks each record against the collection schema, and prints the result.
-pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> {
-    let PreparedImport { mut batches, spec, total, name, .. } = prepared;
+/// Reads all batches, checks each record against the collection schema, and prints the result. For
+/// the console, it is only JSON, and contains the columns.
+pub(super) fn run(prepared: PreparedImport, is_new: bool, is_for_console: bool) -> anyhow::Result<()> {
+    let PreparedImport { mut batches, spec, total, name, columns: order, .. } = prepared;
+    let mut columns = Columns::default();
     let progress = Progress::new("dry run", total);
     let mut report = DryRunReport::default();
     while let Some(batch) = batches.next_batch().with_context(|| name.clone())? {
         progress.advance(batch.rows.end - batch.rows.start);
+        for record in batch.records.iter().filter(|_| is_for_console) {
+            columns.add(record, &spec);
+        }
         report.add(reject_invalid_records(&spec, batch));
     }
     progress.finish();
@@ -55,6 +61,23 @@ pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> 
         report.without_vector = batches.without_vector.load(Ordering::Relaxed);
     }
     let mut out = terminal::stdout();
+    if is_for_console {
+        let rejects = report
+            .first
+            .iter()
+            .map(|row| json!({"line": row.place.line, "row": row.place.row, "reason": row.reason}));
+        let preview = json!({
+            "columns": columns.to_json(&spec, &order),
+            "records": report.rows - report.rejected,
+            "rejected": report.rejected,
+            "rejects": rejects.collect_vec(),
+            "has_keys": batches.whole || batches.removes_key,
+            "has_schema": batches.records.collection().is_some(),
+            "vectors": spec.vectors.keys().collect_vec(),
+            "without_vector": report.without_vector,
+        });
+        return Ok(writeln!(out, "{preview}")?);
+    }
     Ok(out.write_all(report.to_text(&spec, is_new).as_bytes())?)
 }
 

@@ -1,10 +1,12 @@
-//! Finds values in the first rows that probably need an option: vectors of packed bits, and JSON in text.
+//! Finds values in the first rows that probably need an option: vectors of packed bits, and JSON or dates in
+//! text.
 
 use std::collections::BTreeMap;
 
 use anyhow::bail;
+use flotilla_formats::read::csv::{DateOrder, to_iso};
 use flotilla_model::record::Value;
-use flotilla_model::schema::Datatype;
+use flotilla_model::schema::{Datatype, datetime_text_micros};
 use serde::de::IgnoredAny;
 
 use super::batch::Batch;
@@ -44,6 +46,17 @@ pub fn check_packed_bits(
         _ => {}
     }
     Ok(())
+}
+
+/// Returns a note if the first record has a text that only CSV would read as a date.
+pub fn date_note(batch: &Batch) -> Option<String> {
+    batch.records.first().filter(|_| !batch.whole)?.payload.iter().find_map(|(name, value)| {
+        let Value::Text(text) = value else { return None };
+        let iso = to_iso(text, DateOrder::Dmy).or_else(|| to_iso(text, DateOrder::Mdy))?;
+        datetime_text_micros(text)
+            .is_none()
+            .then(|| format!("field `{name}` is text: for dates, write `{text}` as `{iso}`"))
+    })
 }
 
 /// Returns a note about the fields that contain only JSON objects as text in a batch.

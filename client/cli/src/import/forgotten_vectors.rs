@@ -5,8 +5,6 @@
 use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
-use flotilla_formats::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
-use flotilla_formats::read::records::Records;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
 use itertools::Itertools as _;
@@ -60,13 +58,14 @@ fn is_number(item: &Value) -> bool {
 /// Rejects an input without any vector. Reads `survey` until a record has one, or else the first rows of
 /// `batches`.
 pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
+    let has_columns = !batches.fields.is_empty();
     let mut has_records = false;
     let mut has_vector = false;
     batches.inspect(survey, |batch| {
         has_records |= !batch.records.is_empty();
         has_vector |= batch.records.iter().any(|record| !record.vectors.is_empty());
-        // Without an option, only whole records have vectors.
-        let is_decided = has_vector || has_records && !batch.whole;
+        // Without an option, only whole records and exports have vectors.
+        let is_decided = has_vector || has_records && !batch.whole && !has_columns;
         Ok(if is_decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     ensure!(
@@ -88,36 +87,6 @@ pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
         others.is_empty() || !spec.vectors.contains_key(name),
         "the import contains only the vector `{name}`, so replaced records would lose their other vectors ({others}): set --mode merge \
          to keep the vectors of existing records, or --without-vectors to remove them"
-    );
-    Ok(())
-}
-
-/// Rejects an export without a schema, such as CSV, unless options select its keys and its vectors. New keys
-/// would duplicate its records.
-pub fn check_export(records: &Records, has_keys: bool, has_vectors: bool) -> anyhow::Result<()> {
-    let columns = records.exported_vectors();
-    if columns.is_empty() {
-        ensure!(
-            has_keys || !records.starts_with_exported_key(),
-            "the first column is `{EXPORTED_KEY}`, as in a file from `flotilla export`: set --key {EXPORTED_KEY}, or rename the \
-             column to import the rows with new keys"
-        );
-        return Ok(());
-    }
-    let options: Vec<String> = columns
-        .iter()
-        .map(|column| vector_options(column, column.strip_prefix(VECTOR_PREFIX).unwrap_or_default()))
-        .collect();
-    // One import fills one vector.
-    let advice = if options.len() > 1 {
-        "import the file once for each vector into a collection with all of them: set --mode merge "
-    } else {
-        "set "
-    };
-    ensure!(
-        has_keys && has_vectors,
-        "the file is an export with keys and vectors, but without its schema: {advice}--key {EXPORTED_KEY} {}",
-        options.join(", then the same with ")
     );
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use anyhow::{Context as _, ensure};
+use flotilla_formats::read::csv::EXPORTED_KEY;
 use flotilla_formats::read::input::ImportInput;
 use flotilla_formats::read::records::Records;
 use flotilla_formats::read::row_keys::RowKeys;
@@ -25,6 +26,10 @@ use super::{
 };
 use crate::files;
 use crate::progress::Progress;
+
+/// The annotation with the order of the columns in the first file of a collection, as a list in JSON.
+const COLUMNS_ANNOTATION: &str = "columns";
+const COLUMNS_ANNOTATION_BYTES_MAX: usize = 2_000;
 
 impl ImportArgs {
     /// Checks the input and opens it. Infers the schema of a new collection.
@@ -49,7 +54,8 @@ impl ImportArgs {
             self.batches(records, existing.as_ref())
         };
         let mut batches = open()?;
-        if !batches.whole {
+        let columns = batches.records.column_names();
+        if !batches.whole && batches.key.is_none() {
             batches.row_keys = self.row_keys(source)?;
         }
         let vectors_name = self.vectors.as_ref().map(|path| path.display().to_string());
@@ -57,7 +63,7 @@ impl ImportArgs {
         // Standard input can be read only once.
         let is_file = source.is_none_or(ImportInput::is_file);
         // The survey checks the keys before the first write. Standard input checks them while it is written.
-        let checks_keys = !self.allow_repeated_keys && (self.key.is_some() || batches.whole);
+        let checks_keys = !self.allow_repeated_keys && (batches.key.is_some() || batches.whole);
         let seen_keys = || checks_keys.then(SeenKeys::default);
         batches.seen_keys = seen_keys().filter(|_| !is_file);
         let survey = is_file.then(open).transpose()?;
@@ -65,27 +71,67 @@ impl ImportArgs {
         let mut survey = is_file.then(open).transpose()?;
         survey.iter_mut().for_each(|survey| survey.seen_keys = seen_keys());
         let first_rows = survey.as_mut().unwrap_or(&mut batches);
-        self.check_encoded_values(first_rows, existing.as_ref()).with_context(|| name.clone())?;
+        let is_csv = source.is_some_and(ImportInput::is_csv);
+        self.check_encoded_values(first_rows, existing.as_ref(), is_csv).with_context(|| name.clone())?;
         let mut undeclared = UndeclaredFields::default();
         if let Some(spec) = &existing {
             let all_rows = is_file.then(open).transpose()?;
             self.check_forgotten_vectors(spec, &mut batches, all_rows).with_context(|| name.clone())?;
-            let is_csv = source.is_some_and(ImportInput::is_csv);
             let first_rows = survey.as_mut().unwrap_or(&mut batches);
             undeclared = UndeclaredFields::of_first(spec, first_rows, self.key.as_deref(), is_csv)
                 .with_context(|| name.clone())?;
         }
         let spec = match (&existing, batches.records.collection().cloned()) {
             (Some(spec), _) => {
-                check_keys(survey, total).with_context(|| name.clone())?;
+                self.check_all(spec, survey, total).with_context(|| name.clone())?;
                 spec.clone()
             }
             (None, Some(collection)) => {
                 self.exported_spec(collection, &mut batches, survey, total).with_context(|| name.clone())?
             }
-            (None, None) => self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?,
+            (None, None) => {
+                let mut spec = self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?;
+                let order = serde_json::to_string(&columns)?;
+                if !batches.whole && !columns.is_sorted() && order.len() <= COLUMNS_ANNOTATION_BYTES_MAX {
+                    spec.annotations.insert(COLUMNS_ANNOTATION.to_owned(), order);
+                }
+                spec
+            }
         };
-        Ok(PreparedImport { batches: batches.for_collection(&spec), spec, total, name, undeclared })
+        let encodings = source.map(ImportInput::guessed_encodings).unwrap_or_default();
+        let batches = batches.for_collection(&spec);
+        Ok(PreparedImport { batches, spec, total, name, undeclared, columns, encodings })
+    }
+
+    fn accepts_invalid_rows(&self) -> bool {
+        self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run
+    }
+
+    /// Reads a whole file before the first write, so that a repeated key or an invalid row changes nothing.
+    fn check_all(
+        &self,
+        spec: &CollectionSpec,
+        survey: Option<Batches>,
+        total: Option<u64>,
+    ) -> anyhow::Result<()> {
+        // A replacement is atomic.
+        let checks_rows = !self.accepts_invalid_rows() && self.replacement.replace.is_none();
+        let Some(survey) = survey.filter(|survey| checks_rows || survey.seen_keys.is_some()) else {
+            return Ok(());
+        };
+        let mut survey = survey.for_collection(spec);
+        let progress = Progress::new("checking", total);
+        while let Some(batch) = survey.next_to_send()? {
+            progress.set(batch.rows.end);
+            if checks_rows && (batch.rows.start == 0 || !batch.has_fitting_table(spec)) {
+                let rejects = send::reject_invalid_records(spec, batch.without_table()?).rejects;
+                if let Some(first) = rejects.into_iter().min_by_key(|reject| reject.place.row) {
+                    return Err(send::invalid_row_error(first.place, &first.reason));
+                }
+            }
+        }
+        progress.clear();
+        Ok(())
     }
 
     fn batches(&self, records: Records, existing: Option<&CollectionSpec>) -> anyhow::Result<Batches> {
@@ -105,8 +151,13 @@ impl ImportArgs {
             is_whole || self.key.is_some() || !records.starts_with_whole_record(),
             "the file contains whole records: set --whole-records, or --key if `payload` is a field"
         );
-        forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
-        let key = self.key.clone().filter(|_| !is_whole);
+        // New keys would duplicate the records of an export.
+        let is_export = records.starts_with_exported_key() || !records.exported_vectors().is_empty();
+        let key = self
+            .key
+            .clone()
+            .or((is_export && !has_keys).then(|| EXPORTED_KEY.to_owned()))
+            .filter(|_| !is_whole);
         let has_model = self.has_model(&records, existing);
         let size = self
             .batch
@@ -114,10 +165,13 @@ impl ImportArgs {
             .map_or(BATCH_MAX, |size| size as usize);
         let mut batches = Batches::new(records, self.open_vectors()?, key, size);
         batches.has_model = has_model;
-        batches.field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
+        batches.fields.extend(self.vector_field.clone().map(|field| (self.vector_name.clone(), field)));
         batches.encoding = self.form.vector_encoding.unwrap_or_default();
         batches.whole = is_whole;
-        Ok(batches.without_vector_columns(existing))
+        let is_embedded = |name: &str| self.embedding.is_set() && name == self.vector_name;
+        Ok(batches.with_vector_columns(existing, |name| {
+            !has_vectors && !self.without_vectors && !is_embedded(name)
+        }))
     }
 
     fn has_model(&self, records: &Records, existing: Option<&CollectionSpec>) -> bool {
@@ -129,7 +183,7 @@ impl ImportArgs {
     /// Returns the keys of rows without a key field.
     fn row_keys(&self, source: Option<&ImportInput>) -> anyhow::Result<RowKeys> {
         match (source, self.vectors.as_deref()) {
-            _ if self.row_numbers || self.key.is_some() => Ok(RowKeys::Numbers),
+            _ if self.row_numbers => Ok(RowKeys::Numbers),
             (Some(source), _) => source.row_keys(),
             (None, Some(vectors)) => {
                 let start = vector_file::open(vectors)?.start();
@@ -144,6 +198,7 @@ impl ImportArgs {
         &self,
         batches: &mut Batches,
         existing: Option<&CollectionSpec>,
+        is_csv: bool,
     ) -> anyhow::Result<()> {
         let Some((first, records)) = batches.first_batch()? else { return Ok(()) };
         if self.form.vector_encoding.is_none() && !records.has_column_types() {
@@ -152,7 +207,8 @@ impl ImportArgs {
             let dims = vector.map(|vector| vector.dims);
             encoded_values::check_packed_bits(first, datatype, dims, records.is_from_milvus())?;
         }
-        if let Some(note) = encoded_values::json_text_note(first) {
+        let dates = encoded_values::date_note(first).filter(|_| !is_csv);
+        for note in encoded_values::json_text_note(first).into_iter().chain(dates) {
             eprintln!("{note}");
         }
         for field in records.unseen_fields() {
@@ -221,11 +277,9 @@ impl ImportArgs {
         };
         let survey = survey.map(|survey| survey.for_collection(&declared));
         let mut schema = SchemaInference::new(settings, declared);
-        let accepts_invalid_rows =
-            self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
         check_rows(batches, survey, total, |batch| {
             schema.add(batch);
-            let invalid = schema.first_invalid(batch).filter(|_| !accepts_invalid_rows);
+            let invalid = schema.first_invalid(batch).filter(|_| !self.accepts_invalid_rows());
             invalid.map_or(Ok(()), |(position, reason)| Err(send::invalid_row_error(position, &reason)))
         })?;
         let (mut fields, mut vectors) = schema.finish();
@@ -296,7 +350,7 @@ impl ImportArgs {
                 Ok(())
             })?;
         } else {
-            check_keys(survey, total)?;
+            self.check_all(&spec, survey, total)?;
         }
         notes.iter().for_each(|note| eprintln!("{note}"));
         let partitions = self.partitions.unwrap_or(spec.partitions);
@@ -319,13 +373,6 @@ fn check_rows(
     })?;
     progress.finish();
     Ok(())
-}
-
-fn check_keys(survey: Option<Batches>, total: Option<u64>) -> anyhow::Result<()> {
-    let progress = Progress::new("checking", total);
-    let checked = survey.map_or(Ok(()), |survey| survey.check_keys(|rows| progress.set(rows)));
-    progress.clear();
-    checked
 }
 
 /// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only

@@ -15,21 +15,24 @@ use crate::{files, json};
 
 /// A JSON Lines file with the rejected rows of an import, up to a maximum number of rows.
 pub struct RejectsFile {
-    file: files::File,
+    /// `None` is standard error.
+    file: Option<files::File>,
     count: u64,
     max: u64,
     is_synced: bool,
 }
 
 impl RejectsFile {
-    /// Creates or truncates the file, for at most `max` rows.
+    /// Creates or truncates the file, for at most `max` rows. The path `-` is standard error.
     pub fn create(path: &Path, max: u64) -> anyhow::Result<RejectsFile> {
-        Ok(RejectsFile { file: files::create(path)?, count: 0, max, is_synced: true })
+        let file = (path != "-").then(|| files::create(path)).transpose()?;
+        Ok(RejectsFile { file, count: 0, max, is_synced: true })
     }
 
     /// Appends to a file that already contains `count` rows.
     pub fn append(path: &Path, max: u64, count: u64) -> anyhow::Result<RejectsFile> {
-        Ok(RejectsFile { file: files::append(path)?, count, max, is_synced: true })
+        let file = (path != "-").then(|| files::append(path)).transpose()?;
+        Ok(RejectsFile { file, count, max, is_synced: true })
     }
 
     /// Adds a row.
@@ -53,13 +56,17 @@ impl RejectsFile {
         }
         self.count += 1;
         self.is_synced = false;
-        self.file.write_all(format!("{line}\n").as_bytes()).context("writing the rejects file")
+        let Some(file) = &mut self.file else {
+            eprintln!("{line}");
+            return Ok(());
+        };
+        file.write_all(format!("{line}\n").as_bytes()).context("writing the rejects file")
     }
 
     /// Syncs the file to disk and returns its number of rows.
     pub fn sync(&mut self) -> anyhow::Result<u64> {
-        if !self.is_synced {
-            self.file.sync_all()?;
+        if let Some(file) = self.file.as_ref().filter(|_| !self.is_synced) {
+            file.sync_all()?;
             self.is_synced = true;
         }
         Ok(self.count)

@@ -1,6 +1,6 @@
 //! Writes batches to the server with several concurrent workers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +16,9 @@ use serde_json::Value as Json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::batch::{Batch, RejectedRow, is_too_large, reason};
+use super::batch::{Batch, RejectedRow, reason};
 use super::batches::Batches;
 use super::key_order::{KeysInFlight, ReservedKeys};
-use super::merge;
 use super::rejects::RejectsFile;
 use super::resume::ImportProgress;
 use crate::progress::Progress;
@@ -51,14 +50,12 @@ pub struct ImportSummary {
 }
 
 impl ImportSummary {
-    /// Prints the summary as JSON.
-    pub fn print(self, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
-        let line = serde_json::json!({
-            "inserted": self.inserted,
-            "replaced": self.records.saturating_sub(self.inserted),
-            "rejected": self.rejected,
-            "conflicts": self.conflicts,
-        });
+    /// Prints the summary as JSON, after adding it to `line`.
+    pub fn print(self, mut line: Json, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
+        line["inserted"] = self.inserted.into();
+        line["replaced"] = self.records.saturating_sub(self.inserted).into();
+        line["rejected"] = self.rejected.into();
+        line["conflicts"] = self.conflicts.into();
         let counts = [("skipped", self.skipped), ("without_vector", without_vector)];
         print_summary(line, self.records, seconds, &counts)
     }
@@ -89,8 +86,6 @@ pub struct ImportSink {
     pub(super) rejects: Option<Mutex<RejectsFile>>,
     pub(super) resume: Option<ImportProgress>,
     pub(super) mode: WriteMode,
-    /// Whether existing records keep the fields that the input lacks. Requires [`WriteMode::InsertOnly`].
-    pub(super) merges: bool,
     /// Zero means unlimited.
     pub(super) ttl: Duration,
     pub(super) counts: SinkCounts,
@@ -165,7 +160,7 @@ impl ImportSink {
         // The server accepts all integers: see `check_millis`.
         let has_millis =
             fields.any(|(path, kind)| *kind == FieldType::Datetime && may_have_integers(table, path));
-        if has_millis || self.merges || self.client.batch_size(size) < size {
+        if has_millis || self.mode == WriteMode::Merge || self.client.batch_size(size) < size {
             return Ok(false);
         }
         let started = Instant::now();
@@ -176,7 +171,7 @@ impl ImportSink {
                 self.add_result(size, &result);
                 Ok(true)
             }
-            Err(error) if *error.kind() == ErrorKind::FixRequest || is_too_large(&error) => Ok(false),
+            Err(error) if *error.kind() == ErrorKind::FixRequest || error.is_too_large() => Ok(false),
             Err(error) => Err(batch_error(batch, error)),
         }
     }
@@ -188,12 +183,6 @@ impl ImportSink {
         let mut batch = reject_invalid_records(&self.spec, batch);
         self.add_rejects(&mut batch)?;
         while !batch.records.is_empty() {
-            if self.merges {
-                self.merge_existing(&mut batch).await?;
-                if batch.records.is_empty() {
-                    break;
-                }
-            }
             let name = &self.spec.name;
             let records = &batch.records;
             let started = Instant::now();
@@ -201,21 +190,26 @@ impl ImportSink {
                 self.waits(error, started)
             });
             match written.await.inspect(|result| self.warn(&result.warnings)) {
-                // An earlier row of the batch has the same key, so the next attempt merges these records.
-                Ok(result) if self.merges && !result.conflicts.is_empty() => {
-                    self.add_written(result.inserted, result.inserted);
-                    let conflicts = result.conflicts.iter().map(|conflict| conflict.index);
-                    // Rows without values do not change an existing record.
-                    let (unchanged, indexes): (BTreeSet<usize>, BTreeSet<usize>) = conflicts
-                        .partition(|index| batch.records.get(*index).is_some_and(merge::has_no_values));
-                    self.add_written(unchanged.len() as u64, 0);
-                    batch.retain(|index| indexes.contains(&index));
+                // A merge has conflicts only if a row does not fit its record.
+                Ok(result) if self.mode == WriteMode::Merge => {
+                    self.add_written((records.len() - result.conflicts.len()) as u64, result.inserted);
+                    let mut reasons: BTreeMap<_, _> = result
+                        .conflicts
+                        .into_iter()
+                        .map(|conflict| (conflict.index, conflict.reason))
+                        .collect();
+                    for (index, (place, record)) in batch.take_records().enumerate() {
+                        if let Some(reason) = reasons.remove(&index) {
+                            batch.reject(place, record, reason);
+                        }
+                    }
+                    self.add_rejects(&mut batch)?;
                 }
                 Ok(result) => {
                     self.add_result(batch.records.len(), &result);
                     return Ok(());
                 }
-                Err(error) if batch.records.len() > 1 && is_too_large(&error) => {
+                Err(error) if batch.records.len() > 1 && error.is_too_large() => {
                     Box::pin(self.write_records(batch.take_first(batch.records.len() / 2))).await?;
                 }
                 Err(error) => {
@@ -229,20 +223,6 @@ impl ImportSink {
             }
         }
         Ok(())
-    }
-
-    /// Patches the existing records of a batch, so that it contains only new ones.
-    async fn merge_existing(&self, batch: &mut Batch) -> anyhow::Result<()> {
-        let started = Instant::now();
-        let patched = merge::patch_existing(
-            &self.client,
-            &self.spec,
-            batch,
-            |error| self.waits(error, started),
-            |warnings| self.warn(warnings),
-        );
-        self.add_written(patched.await.context("merging a batch")?, 0);
-        self.add_rejects(batch)
     }
 
     /// Returns whether a batch waits for the server after this error. `started` is the time of its first

@@ -16,7 +16,7 @@ struct Line {
 /// Parses the arguments and runs the import with `client`.
 pub(crate) async fn import(client: &Client, args: &[&str]) -> anyhow::Result<()> {
     let args = Line::try_parse_from(["import"].iter().chain(args))?.args;
-    let source = args.source()?;
+    let source = args.source(None)?;
     args.import_with(client.clone(), source).await
 }
 

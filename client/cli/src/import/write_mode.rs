@@ -9,8 +9,10 @@ pub enum ModeArg {
     /// All records
     Upsert,
     /// Only records with a new key
+    #[value(alias = "insert_only")]
     Insert,
     /// Only records with an existing key
+    #[value(alias = "update_only")]
     Update,
     /// All records. Existing ones keep the fields and vectors that the file lacks
     Merge,
@@ -20,8 +22,8 @@ impl From<ModeArg> for WriteMode {
     fn from(mode: ModeArg) -> WriteMode {
         match mode {
             ModeArg::Upsert => WriteMode::Upsert,
-            // Existing records are patched.
-            ModeArg::Insert | ModeArg::Merge => WriteMode::InsertOnly,
+            ModeArg::Insert => WriteMode::InsertOnly,
+            ModeArg::Merge => WriteMode::Merge,
             ModeArg::Update => WriteMode::UpdateOnly,
         }
     }

@@ -65,6 +65,6 @@ fn read_start(source: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// Removes the extension of a compression method: `docs.csv.gz` becomes `docs.csv`.
 pub fn uncompressed_name(path: &Path) -> PathBuf {
-    let is_compressed = path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known));
+    let is_compressed = EXTENSIONS.contains(&crate::files::extension(path).as_str());
     if is_compressed { path.with_extension("") } else { path.to_owned() }
 }

@@ -1,4 +1,4 @@
-//! Reads records from CSV. The first row contains the column names; each following row is a record.
+//! Reads records from CSV. Each row below the column names is a record ([`rows`]).
 //!
 //! A column name is a field path: `owner.team` is the field `team` in the map `owner`. If there is also a
 //! column `owner`, `owner.team` is a field with this name instead. Empty cells are omitted, except that a
@@ -19,48 +19,51 @@
 //! [`ColumnTypes::notes`] names text columns that look like numbers or dates, and numbers that lose digits
 //! ([`column_notes`]).
 //!
-//! **Datetimes** are text in payloads, as written in the file. A quoted empty cell among them is a missing
-//! value.
+//! **Datetimes** are text in payloads, in the notation of ISO 8601 ([`dates`]). A quoted empty cell among
+//! them is a missing value.
 //!
 //! **Numbers** have a decimal point or a decimal comma ([`notation`]). If `1.500` could be both 1.5 and 1500,
 //! the other columns decide it ([`decimal_marks`]); otherwise the file is rejected.
-//!
-//! Rows in which all cells are empty are skipped.
 //!
 //! **Lists** are JSON, as in exported files. Cells of number and boolean columns may contain lists. Plain
 //! text may also start with a bracket, so a text column is parsed as lists only if all its cells are lists;
 //! if the collection declares it as text, only if all are lists of text. In a file that starts with the key
 //! column of an export, a column can also contain both text and lists of text.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use flotilla_model::record::{Key, Payload, Value};
 use flotilla_model::schema::FieldType;
+use itertools::Itertools as _;
 
 use super::encoding::Input;
 use super::field_paths::{column_path, insert_at_path, without_final_dots};
+use super::read_options::FormatArgs;
 use super::row::{InvalidRow, RowResult};
 pub use crate::csv::EXPORTED_KEY;
-use crate::csv::{Cell, CsvReader, CsvRowError, Quoting};
+use crate::csv::{Cell, CsvRowError};
 use crate::json;
 use crate::text_width::truncate;
 
 mod column_notes;
 mod column_type;
+mod dates;
 mod decimal_marks;
 mod delimiter;
 mod header;
 mod notation;
+mod rows;
 mod type_counts;
 
-use column_type::ColumnType;
-pub use column_type::{MissingWords, is_certain_text};
+pub use column_type::is_certain_text;
+use column_type::{ColumnType, MissingWords, Notation};
+pub use dates::{DateOrder, to_iso};
 pub use delimiter::{delimiter_beside, delimiter_name, detect_delimiter};
 pub use header::can_mark_as_text;
 use header::header;
 pub use notation::{DecimalMark, decimal_mark};
+use rows::{Row, Rows};
 use type_counts::TypeCounts;
 
 /// Maximum size of the rows buffered to infer column types from standard input.
@@ -75,10 +78,11 @@ pub const VECTOR_PREFIX: &str = "vector:";
 pub struct ColumnTypes {
     declared: BTreeMap<String, ColumnType>,
     inferred: Vec<InferredColumn>,
-    /// The decimal mark of the file; `None`: inferred.
-    decimal: Option<DecimalMark>,
+    form: FormatArgs,
     missing: MissingWords,
-    quoting: Option<Quoting>,
+    /// Whether the file is a converted sheet, in which exactly the texts have quotes.
+    pub is_sheet: bool,
+    is_export: bool,
     /// The inferred types of the columns with values, by name.
     found: BTreeMap<String, ColumnType>,
     /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or
@@ -90,7 +94,9 @@ pub struct ColumnTypes {
 #[derive(Clone, Copy, Debug)]
 struct InferredColumn {
     kind: ColumnType,
-    decimal: DecimalMark,
+    notation: Notation,
+    /// Whether a sheet stores all numbers of the column as text.
+    has_numbers_as_text: bool,
     /// Whether a word such as `NA` occurs several times.
     repeats_missing_word: bool,
 }
@@ -101,23 +107,16 @@ struct CsvColumn {
     name: String,
     steps: Vec<String>,
     kind: ColumnType,
-    decimal: DecimalMark,
+    notation: Notation,
     repeats_missing_word: bool,
-}
-
-/// A row with its position and its text in the file.
-struct BufferedRow {
-    line: u64,
-    cells: Result<Vec<Cell>, CsvRowError>,
-    text: Vec<u8>,
 }
 
 /// Streaming CSV reader.
 pub struct CsvRecordReader {
-    rows: CsvReader<Input>,
+    rows: Rows,
     columns: Vec<CsvColumn>,
     /// Rows buffered for type inference.
-    buffered: VecDeque<BufferedRow>,
+    buffered: VecDeque<Row>,
     /// The line number at which the last row started.
     pub line: u64,
     /// Index of the column that contains the keys.
@@ -125,30 +124,26 @@ pub struct CsvRecordReader {
     /// The key of the last row; `None` if it is missing or no column contains the keys.
     pub key: Option<Key>,
     missing: MissingWords,
+    /// Whether no earlier pass has read the whole input.
+    is_sampled: bool,
     /// The notes about the columns, see [`ColumnTypes::notes`].
     pub notes: Vec<String>,
 }
 
 impl ColumnTypes {
-    /// Uses the types declared by the collection.
-    pub fn declared(fields: &BTreeMap<String, FieldType>) -> ColumnTypes {
+    /// Uses the types declared by the collection, and the options of the user.
+    pub fn new(fields: &BTreeMap<String, FieldType>, form: &FormatArgs) -> ColumnTypes {
         let declared = fields.iter().map(|(path, field_type)| (path.clone(), declared_type(field_type)));
-        ColumnTypes { declared: declared.collect(), ..ColumnTypes::default() }
+        let missing = MissingWords::new(form.missing.clone());
+        ColumnTypes { declared: declared.collect(), form: form.clone(), missing, ..ColumnTypes::default() }
     }
 
-    /// Sets the decimal mark of the file instead of inferring it.
-    pub fn with_decimal(self, decimal: Option<DecimalMark>) -> ColumnTypes {
-        ColumnTypes { decimal, ..self }
-    }
-
-    /// Adds words for missing values.
-    pub fn with_missing(self, missing: MissingWords) -> ColumnTypes {
-        ColumnTypes { missing, ..self }
-    }
-
-    /// Sets the meaning of quotes.
-    pub fn with_quoting(self, quoting: Option<Quoting>) -> ColumnTypes {
-        ColumnTypes { quoting, ..self }
+    /// Returns the rows below the column names, and these names.
+    fn open(&mut self, input: Input, delimiter: u8) -> anyhow::Result<(Rows, Vec<String>)> {
+        let (mut rows, cells, line) = Rows::open(input, delimiter, &self.form)?;
+        let names = header(&mut rows, &cells, line, &mut self.declared)?;
+        self.is_export = rows.is_export;
+        Ok((rows, names))
     }
 
     /// Selects text for the undeclared columns whose types differ between files, as if the files were one.
@@ -177,22 +172,19 @@ impl ColumnTypes {
 
     /// Returns whether numbers of the file have a decimal comma.
     pub fn has_decimal_comma(&self) -> bool {
-        self.inferred.iter().any(|column| column.decimal == DecimalMark::Comma)
+        self.inferred.iter().any(|column| column.notation.decimal == DecimalMark::Comma)
     }
 
     /// Reads all rows to infer the column types. Returns the number of rows, including invalid ones.
     pub fn infer(&mut self, input: Input, delimiter: u8) -> anyhow::Result<u64> {
-        let mut reader = CsvReader::new(input, delimiter).with_quoting(self.quoting);
-        let (names, notes) = header(&mut reader, &mut self.declared)?;
-        self.notes = notes;
+        let (mut reader, names) = self.open(input, delimiter)?;
         let mut counts = vec![TypeCounts::default(); names.len()];
         let mut rows = 0;
-        while let Some(row) = next_cells(&mut reader)? {
+        while let Some(row) = reader.next_row()? {
             rows += 1;
-            if let Ok(cells) = row {
-                count_types(&mut counts, &cells, &self.missing);
-            }
+            count_types(&mut counts, &row, &self.missing);
         }
+        self.notes = reader.notes;
         self.set_inferred(&names, &counts, delimiter)?;
         Ok(rows)
     }
@@ -201,7 +193,7 @@ impl ColumnTypes {
         for (index, (name, count)) in names.iter().zip(counts).enumerate() {
             let advice = match index {
                 0 => "add one, or write the file without an index (`index=False` in pandas)",
-                _ => "add one, or remove the lines above the column names, such as a title",
+                _ => "add one, or set --header-line to the line with the names",
             };
             ensure!(
                 !name.is_empty() || !count.has_values(),
@@ -210,17 +202,62 @@ impl ColumnTypes {
             );
         }
         let (marks, mark_notes) = self.decimal_marks(names, counts, delimiter)?;
-        let inferred = counts.iter().zip(marks).map(|(count, mark)| {
+        let mut inferred = Vec::new();
+        for ((name, count), mark) in names.iter().zip(counts).zip(marks) {
             let (kind, decimal) = count.kind(mark);
-            InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word }
-        });
-        self.inferred = inferred.collect();
+            let date_order = self.date_order(name, count, kind, counts)?;
+            let has_numbers_as_text = self.is_sheet
+                && self.form.decimal.is_none()
+                && !count.has_plain_cells
+                && matches!(kind, ColumnType::Integer | ColumnType::Float);
+            inferred.push(InferredColumn {
+                kind: if has_numbers_as_text { ColumnType::Text } else { kind },
+                notation: Notation {
+                    decimal,
+                    date_order,
+                    has_mixed_units: count.has_mixed_units(),
+                    is_export: self.is_export,
+                },
+                has_numbers_as_text,
+                repeats_missing_word: count.repeats_missing_word,
+            });
+        }
+        self.inferred = inferred;
         let columns =
             names.iter().zip(counts).zip(&self.inferred).filter(|((_, count), _)| count.has_cells());
         self.found = columns.map(|((name, _), column)| (name.clone(), column.kind)).collect();
         let column_notes = self.column_notes(names, counts);
         self.notes.extend(mark_notes.into_iter().chain(column_notes));
         Ok(())
+    }
+
+    /// Returns the order of a column's dates. If they do not prove one, the other columns can.
+    fn date_order(
+        &self,
+        name: &str,
+        count: &TypeCounts,
+        kind: ColumnType,
+        all: &[TypeCounts],
+    ) -> anyhow::Result<Option<DateOrder>> {
+        if !matches!(
+            self.declared.get(name).unwrap_or(&kind),
+            ColumnType::Datetime | ColumnType::DatetimeText
+        ) {
+            return Ok(None);
+        }
+        let others = all.iter().filter(|other| other.prevailing() == Some(ColumnType::DatetimeText));
+        let order = count.date_order().or(self.form.date_order);
+        let order = order.or_else(|| others.filter_map(TypeCounts::date_order).all_equal_value().ok());
+        match (&count.ambiguous_date, order) {
+            (Some(date), None) => bail!(
+                "column `{name}`: no date shows the order of `{date}`; set `--date-order dmy` if the day is first, or \
+                 `--date-order mdy` if the month is"
+            ),
+            (Some(date), _) if self.form.date_order.is_some_and(|set| Some(set) != order) => {
+                bail!("column `{name}`: other dates contradict --date-order for `{date}`; remove the option")
+            }
+            _ => Ok(order),
+        }
     }
 }
 
@@ -235,19 +272,11 @@ fn declared_type(field_type: &FieldType) -> ColumnType {
     }
 }
 
-/// Returns the next row, or `None` at the end. Skips rows in which all cells are empty, as spreadsheets write
-/// them.
-fn next_cells(rows: &mut CsvReader<Input>) -> anyhow::Result<Option<Result<Vec<Cell>, CsvRowError>>> {
-    loop {
-        match rows.next_row()? {
-            Some(Ok(cells)) if cells.iter().all(|cell| cell.text.is_empty() && !cell.is_quoted) => {}
-            row => return Ok(row),
-        }
+fn count_types(counts: &mut [TypeCounts], row: &Row, missing: &MissingWords) {
+    for (count, cell) in counts.iter_mut().zip(row.cells.iter().flatten()) {
+        count.has_plain_cells |= !cell.is_quoted && !cell.text.is_empty();
+        count.add(&cell.text, missing);
     }
-}
-
-fn count_types(counts: &mut [TypeCounts], cells: &[Cell], missing: &MissingWords) {
-    counts.iter_mut().zip(cells).for_each(|(count, cell)| count.add(&cell.text, missing));
 }
 
 impl CsvRecordReader {
@@ -257,8 +286,7 @@ impl CsvRecordReader {
     /// # Errors
     /// Returns read errors, and an error if the header is invalid.
     pub fn open(input: Input, delimiter: u8, mut kinds: ColumnTypes, sample: usize) -> anyhow::Result<Self> {
-        let mut rows = CsvReader::new(input, delimiter).with_quoting(kinds.quoting);
-        let (names, notes) = header(&mut rows, &mut kinds.declared)?;
+        let (rows, names) = kinds.open(input, delimiter)?;
         let mut csv = CsvRecordReader {
             rows,
             columns: Vec::new(),
@@ -267,11 +295,13 @@ impl CsvRecordReader {
             key_column: None,
             key: None,
             missing: kinds.missing.clone(),
+            is_sampled: sample > 0,
             notes: Vec::new(),
         };
         if sample > 0 {
-            kinds.notes = notes;
-            kinds.set_inferred(&names, &csv.sample(names.len(), sample)?, delimiter)?;
+            let counts = csv.sample(names.len(), sample)?;
+            kinds.notes = std::mem::take(&mut csv.rows.notes);
+            kinds.set_inferred(&names, &counts, delimiter)?;
         }
         let ColumnTypes { declared, inferred, notes, .. } = kinds;
         csv.notes = notes;
@@ -284,7 +314,7 @@ impl CsvRecordReader {
                 Some(ColumnType::Text) if inferred.kind == ColumnType::TextLists => inferred.kind,
                 Some(declared) => *declared,
             },
-            decimal: inferred.decimal,
+            notation: inferred.notation,
             repeats_missing_word: inferred.repeats_missing_word,
             name,
         });
@@ -296,31 +326,27 @@ impl CsvRecordReader {
         let mut counts = vec![TypeCounts::default(); columns];
         let mut bytes = 0;
         while self.buffered.len() < rows && bytes < SAMPLE_BYTES {
-            let Some(cells) = next_cells(&mut self.rows)? else { break };
-            if let Ok(cells) = &cells {
-                count_types(&mut counts, cells, &self.missing);
-                bytes += cells.iter().map(|cell| cell.text.len() + size_of::<Cell>()).sum::<usize>();
-            }
-            let text = self.rows.raw().to_vec();
-            bytes += text.len();
-            self.buffered.push_back(BufferedRow { line: self.rows.line(), cells, text });
+            let Some(row) = self.rows.next_row()? else { break };
+            count_types(&mut counts, &row, &self.missing);
+            bytes += 2 * row.text.len() + columns * size_of::<Cell>();
+            self.buffered.push_back(row);
         }
         Ok(counts)
     }
 
     /// Returns whether numbers have a decimal comma.
     pub fn has_decimal_comma(&self) -> bool {
-        self.columns.iter().any(|column| column.decimal == DecimalMark::Comma)
+        self.columns.iter().any(|column| column.notation.decimal == DecimalMark::Comma)
     }
 
     /// Returns the next row, or `None` at the end.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
-        let (line, cells, text): (u64, _, Cow<'_, [u8]>) = match self.buffered.pop_front() {
-            Some(BufferedRow { line, cells, text }) => (line, cells, Cow::Owned(text)),
-            None => {
-                let Some(cells) = next_cells(&mut self.rows)? else { return Ok(None) };
-                (self.rows.line(), cells, Cow::Borrowed(self.rows.raw()))
+        let row = if self.buffered.is_empty() { self.rows.next_row()? } else { self.buffered.pop_front() };
+        let Some(Row { line, cells, text }) = row else {
+            for note in self.rows.notes.drain(..).filter(|_| self.is_sampled) {
+                eprintln!("{note}");
             }
+            return Ok(None);
         };
         self.line = line;
         self.key = self
@@ -330,6 +356,11 @@ impl CsvRecordReader {
         // Lists can contain maps.
         let payload = payload.and_then(without_final_dots);
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, &text))))
+    }
+
+    /// Returns the names of the columns, in the order of the file.
+    pub fn column_names(&self) -> Vec<String> {
+        self.columns.iter().map(|column| column.name.clone()).collect()
     }
 
     /// Reads the record keys from the first column with this name, if there is one.
@@ -367,7 +398,7 @@ impl CsvRecordReader {
         if cells.len() != self.columns.len() {
             let has_quoted_tab = cells.iter().any(|cell| cell.is_quoted && cell.text.contains('\t'));
             let advice = match self.columns.len() {
-                1 => "; if the first line is a title, remove it",
+                1 => "; if the first line is a title, set --header-line",
                 _ if has_quoted_tab => "; if quotes are part of the text, set --quotes none",
                 _ => "",
             };
@@ -383,7 +414,7 @@ impl CsvRecordReader {
                 } else if let Some(list) = self.exported_list(index, cell) {
                     Ok(Some(list))
                 } else {
-                    column.kind.value(cell, column.decimal, &self.missing)
+                    column.kind.value(cell, column.notation, &self.missing)
                 };
             match value {
                 Ok(Some(_)) if name.is_empty() && !cell.text.trim().is_empty() => {
@@ -408,7 +439,7 @@ impl CsvColumn {
     /// `1E3`.
     fn is_text_among_integers(&self, cell: &Cell, missing: &MissingWords) -> bool {
         self.kind == ColumnType::Integer
-            && match self.kind.value(cell, self.decimal, missing) {
+            && match self.kind.value(cell, self.notation, missing) {
                 Ok(value) => value.is_some() && cell.text.contains(['+', 'e', 'E']),
                 Err(_) => true,
             }
@@ -421,17 +452,18 @@ impl CsvColumn {
         let is_text = self.kind == ColumnType::Text;
         let text = if is_text { cell.text.as_str() } else { trimmed };
         if text.is_empty()
-            || missing.contains(trimmed, self.decimal) && (self.repeats_missing_word || !is_text)
+            || missing.contains(trimmed, self.notation.decimal) && (self.repeats_missing_word || !is_text)
         {
             return None;
         }
         match self.kind {
             _ if self.is_text_among_integers(cell, missing) => Some(Key::from_cell(text)),
             ColumnType::Integer | ColumnType::Float => {
-                let value = self.kind.value(cell, self.decimal, missing).ok()??;
-                json::key_of(&value).or_else(|| Some(Key::from_cell(&self.decimal.normalized(text)?)))
+                let value = self.kind.value(cell, self.notation, missing).ok()??;
+                json::key_of(&value)
+                    .or_else(|| Some(Key::from_cell(&self.notation.decimal.normalized(text)?)))
             }
-            _ if self.decimal == DecimalMark::Comma => Some(text.into()),
+            _ if self.notation.decimal == DecimalMark::Comma => Some(text.into()),
             _ => Some(Key::from_cell(text)),
         }
     }

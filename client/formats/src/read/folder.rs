@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use flotilla_model::record::{Payload, Value};
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
+use super::compression::uncompressed_name;
 use super::format::Format;
 use crate::cells::canonical_integer;
 
@@ -31,6 +33,8 @@ const SHOWN_MAX: usize = 3;
 pub struct RecordFile {
     pub path: PathBuf,
     pub fields: Payload,
+    /// If present, the path is only a name.
+    pub content: Option<Bytes>,
 }
 
 /// Returns the record files of a folder, sorted by name. `format` selects the files of one format. Prints the
@@ -42,8 +46,13 @@ pub fn record_files(folder: &Path, format: Option<Format>) -> anyhow::Result<Vec
     let mut paths = Vec::new();
     list(folder, 0, &mut 0, &mut paths)?;
     paths.sort_by_cached_key(|path| (natural_order(path), path.clone()));
+    // Beside other files, texts and workbooks usually describe the data.
+    let is_plain = |path: &PathBuf| Format::of(&uncompressed_name(path)).is_ok();
+    let has_plain =
+        paths.iter().any(is_plain) || has_extension(&paths, "arrow") || has_extension(&paths, "npy");
     let (selected, skipped): (Vec<PathBuf>, Vec<PathBuf>) = paths.into_iter().partition(|path| {
-        Format::of_input(path).is_ok_and(|found| format.is_none_or(|format| format == found))
+        is_plain(path) == has_plain
+            && Format::of_input(path).is_ok_and(|found| format.is_none_or(|format| format == found))
     });
     let name = folder.display();
     ensure!(!selected.is_empty(), "{name} contains no record files{}", advice(&skipped));
@@ -76,7 +85,8 @@ fn list(folder: &Path, depth: usize, entries: &mut usize, paths: &mut Vec<PathBu
             file_name != "_delta_log",
             "{name} is a Delta Lake table, whose files also contain deleted rows: write the table to Parquet first"
         );
-        let is_hidden = file_name.starts_with(['.', '_']) && !file_name.contains('=');
+        let is_hidden =
+            file_name.starts_with(['.', '_']) && !file_name.contains('=') || file_name.starts_with("~$");
         if is_hidden || DESCRIPTIONS.contains(&file_name.as_str()) {
             continue;
         }
@@ -121,7 +131,7 @@ fn with_folder_fields(folder: &Path, paths: Vec<PathBuf>) -> Vec<RecordFile> {
             let number = canonical_integer(text).filter(|_| !texts.contains(name));
             (name.clone(), number.map_or_else(|| Value::Text(text.clone()), Value::Int))
         });
-        RecordFile { path, fields: typed.collect() }
+        RecordFile { path, fields: typed.collect(), content: None }
     });
     files.collect()
 }

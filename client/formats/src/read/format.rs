@@ -6,6 +6,7 @@ use anyhow::bail;
 use clap::ValueEnum;
 
 use super::compression::uncompressed_name;
+use crate::files::extension;
 
 /// Format of the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -21,10 +22,10 @@ pub enum Format {
 impl Format {
     /// Determines the format from the file extension.
     pub fn of(path: &Path) -> anyhow::Result<Format> {
-        match path.extension().and_then(|extension| extension.to_str()) {
-            Some("jsonl" | "ndjson" | "json") => Ok(Format::Jsonl),
-            Some("csv" | "tsv") => Ok(Format::Csv),
-            Some("parquet") => Ok(Format::Parquet),
+        match extension(path).as_str() {
+            "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
+            "csv" | "tsv" => Ok(Format::Csv),
+            "parquet" => Ok(Format::Parquet),
             _ => bail!(
                 "{}: unknown file extension; use .jsonl, .json, .csv, .tsv or .parquet, or set --format",
                 path.display()
@@ -32,10 +33,20 @@ impl Format {
         }
     }
 
-    /// Like [`Format::of`], for a file that can be compressed, such as `docs.csv.gz`.
+    /// Like [`Format::of`], for a file that can be compressed, such as `docs.csv.gz`. Workbooks and other
+    /// text files follow the rules of CSV.
     pub fn of_input(path: &Path) -> anyhow::Result<Format> {
-        Format::of(&uncompressed_name(path)).or_else(|_| Format::of(path))
+        let name = uncompressed_name(path);
+        if is_workbook(path) || matches!(extension(&name).as_str(), "txt" | "tab") {
+            return Ok(Format::Csv);
+        }
+        Format::of(&name).or_else(|_| Format::of(path))
     }
+}
+
+/// Returns whether a file has the extension of a spreadsheet program.
+pub fn is_workbook(path: &Path) -> bool {
+    matches!(extension(path).as_str(), "xlsx" | "xlsm" | "xlsb" | "xls" | "ods")
 }
 
 /// Arrangement of the records in JSON.

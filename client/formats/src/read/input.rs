@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use flotilla_model::schema::FieldType;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,6 +62,21 @@ impl ImportInput {
             }
         };
         Ok(ImportInput { sources, name })
+    }
+
+    /// Reads a file from memory. Its name selects the format, and never refers to the disk.
+    pub fn in_memory(name: &Path, content: Bytes, options: ReadOptions) -> anyhow::Result<ImportInput> {
+        let file = RecordFile { path: name.to_owned(), content: Some(content), ..RecordFile::default() };
+        let source = ImportSource::new(file, Arc::new(options))?;
+        Ok(ImportInput { name: source.name(), sources: vec![source] })
+    }
+
+    /// Returns the guessed encodings other than UTF-8, by file. Requires [`ImportInput::prescan`].
+    pub fn guessed_encodings(&self) -> BTreeMap<String, &'static str> {
+        self.sources
+            .iter()
+            .filter_map(|source| Some((source.name(), source.guessed_encoding?.name())))
+            .collect()
     }
 
     /// Returns the paths of the files. Standard input has none.

@@ -3,12 +3,13 @@
 //! In JSON Lines, blank lines are skipped. If the input starts with `[`, or with a `{` alone on its line, it
 //! contains values over several lines. A byte order mark is skipped.
 
-use std::io::{BufRead, Read as _};
+use std::io::BufRead;
 
 use anyhow::ensure;
 
 use super::encoding::Input;
 use super::json_layout::wrapped_rows;
+use crate::csv::read_line;
 
 /// Maximum length of an object in bytes. Vectors take several times their binary size as text.
 const OBJECT_BYTES_MAX: usize = 128 << 20;
@@ -143,7 +144,7 @@ impl JsonValues {
         loop {
             // The buffer can end before the line.
             match self.file.fill_buf()?.first().copied() {
-                Some(b'\n') => return Ok(ObjectSeparator::Comma),
+                Some(b'\n' | b'\r') => return Ok(ObjectSeparator::Comma),
                 Some(byte) if self.text.is_empty() || byte.is_ascii_whitespace() => self.text.push(byte),
                 _ => return Ok(ObjectSeparator::Line),
             }
@@ -155,8 +156,7 @@ impl JsonValues {
     fn next_line(&mut self) -> anyhow::Result<bool> {
         loop {
             self.row_line = self.lines + 1;
-            let mut limited = (&mut self.file).take(self.bytes_max as u64 + 1);
-            if limited.read_until(b'\n', &mut self.text)? == 0 && self.text.is_empty() {
+            if !read_line(&mut self.file, &mut self.text, self.bytes_max)? && self.text.is_empty() {
                 return Ok(false);
             }
             self.check_length()?;

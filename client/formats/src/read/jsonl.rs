@@ -118,6 +118,10 @@ impl JsonlRecordReader {
     /// Converts the last value to rows. An invalid document is an error, because it can contain any number of
     /// rows.
     fn add_rows(&mut self, value: Result<Json, String>) -> anyhow::Result<()> {
+        let value = value.map_err(|reason| match str::from_utf8(self.values.text()) {
+            Ok(_) => reason,
+            Err(_) => format!("{reason}; the text is not UTF-8: set --encoding, for example to windows-1252"),
+        });
         let rows = value.and_then(|value| match self.records_field() {
             Some(path) => json_layout::list_at(value, path),
             None => self.layout.rows(value, self.values.text(), &self.options),
@@ -141,6 +145,16 @@ impl JsonlRecordReader {
     /// document.
     pub fn line(&self) -> Option<u64> {
         (!self.has_documents()).then_some(self.values.row_line)
+    }
+
+    /// Returns the names in the next row, in the order of the file.
+    pub fn column_names(&self) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.pending.iter().take(1).flatten().flat_map(Map::keys).cloned().collect();
+        let position =
+            |name: &String| memchr::memmem::find(self.values.text(), format!("\"{name}\"").as_bytes());
+        names.sort_by_cached_key(|name| position(name).unwrap_or(usize::MAX));
+        names
     }
 
     /// Counts the remaining rows by reading the file to its end.

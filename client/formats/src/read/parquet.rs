@@ -1,7 +1,6 @@
 //! Reads records from Parquet, as Arrow record batches.
 //!
-//! Each column becomes a field of the same name, without dots at its end: `owner.team` is the field `team` in
-//! the map `owner`, unless a column `owner` contains other values. The cells become the same values as in a
+//! Each column becomes a field of the same name, without dots at its end. The cells become the same values as in a
 //! table that the server receives ([`column_cells`]). Null and NaN omit the field of a column, and are null
 //! within lists and structs. The reader skips columns with binary data, and names them ([`binary_columns`]).
 //!
@@ -26,7 +25,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use arrow_array::cast::AsArray as _;
-use arrow_array::{Array as _, ArrayRef, RecordBatch, StringArray};
+use arrow_array::{Array as _, ArrayRef, RecordBatch, RecordBatchReader as _, StringArray};
 use bytes::Bytes;
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, check_path};
@@ -39,7 +38,6 @@ use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::ParquetMetaData;
 use parquet::file::reader::{ChunkReader, FileReader as _, Length};
 use parquet::file::serialized_reader::SerializedFileReader;
-use parquet::schema::types::TypePtr;
 
 use self::column_cells::ColumnCells;
 use self::column_selection::{ColumnSelection, tensor_width};
@@ -137,7 +135,12 @@ impl ParquetRecordReader {
     pub fn open(path: &Path, options: &ReadOptions) -> anyhow::Result<ParquetRecordReader> {
         let file = files::open(path)?;
         let len = file.size()?;
-        catch_panics(|| ParquetRecordReader::new(ParquetFile { file, len }, options))
+        catch_panics(|| ParquetRecordReader::new(ParquetFile::Disk { file, len }, options))
+    }
+
+    /// Like [`ParquetRecordReader::open`], for the content of a file.
+    pub fn in_memory(content: Bytes, options: &ReadOptions) -> anyhow::Result<ParquetRecordReader> {
+        catch_panics(|| ParquetRecordReader::new(ParquetFile::Memory(content), options))
     }
 
     fn new(file: ParquetFile, options: &ReadOptions) -> anyhow::Result<ParquetRecordReader> {
@@ -156,10 +159,9 @@ impl ParquetRecordReader {
         let paths = fields.iter().map(|field| {
             let name = field.name();
             let path = match check_path("name", field_name(name)) {
+                Ok(_) if has_old_columns => column_path(field_name(name), |_| false),
+                Ok(_) => vec![field_name(name).to_owned()],
                 // The special columns of an export are not fields.
-                Ok(_) => column_path(field_name(name), |parent| {
-                    !has_old_columns && has_primitive_column(fields, parent)
-                }),
                 Err(_) => vec![name.to_owned()],
             };
             (name.to_owned(), path)
@@ -205,6 +207,11 @@ impl ParquetRecordReader {
             payload.entry(name).or_insert(Value::Int(value));
         }
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, b""))))
+    }
+
+    /// Returns the names of the columns, in the order of the file.
+    pub fn column_names(&self) -> Vec<String> {
+        self.batches.schema().fields().iter().map(|field| field.name().clone()).collect()
     }
 
     /// Returns the columns with vectors of an edited export.
@@ -292,10 +299,6 @@ impl ParquetRecordReader {
     }
 }
 
-fn has_primitive_column(fields: &[TypePtr], name: &str) -> bool {
-    fields.iter().any(|field| field.is_primitive() && field_name(field.name()) == name)
-}
-
 /// Converts panics of the Parquet library into errors. It panics on some corrupt files.
 fn catch_panics<T>(read: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| anyhow::bail!("the file is corrupt"))
@@ -329,14 +332,17 @@ fn check_compression(metadata: &ParquetMetaData) -> anyhow::Result<()> {
 
 /// Random access to the file for the Parquet library.
 #[derive(Clone)]
-struct ParquetFile {
-    file: files::File,
-    len: u64,
+enum ParquetFile {
+    Disk { file: files::File, len: u64 },
+    Memory(Bytes),
 }
 
 impl Length for ParquetFile {
     fn len(&self) -> u64 {
-        self.len
+        match self {
+            ParquetFile::Disk { len, .. } => *len,
+            ParquetFile::Memory(content) => content.len() as u64,
+        }
     }
 }
 
@@ -344,27 +350,32 @@ impl ChunkReader for ParquetFile {
     type T = BufReader<OffsetReader>;
 
     fn get_read(&self, start: u64) -> ParquetResult<Self::T> {
-        Ok(BufReader::new(OffsetReader { file: self.file.clone(), offset: start }))
+        Ok(BufReader::new(OffsetReader { file: self.clone(), offset: start }))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> ParquetResult<Bytes> {
-        if start.checked_add(length as u64).is_none_or(|end| end > self.len) {
-            return Err(ParquetError::EOF(format!("{length} bytes at {start} of a file of {}", self.len)));
+        if start.checked_add(length as u64).is_none_or(|end| end > self.len()) {
+            return Err(ParquetError::EOF(format!("{length} bytes at {start} of a file of {}", self.len())));
         }
         let mut bytes = vec![0; length];
-        self.file.read_exact_at(&mut bytes, start)?;
+        OffsetReader { file: self.clone(), offset: start }.read_exact(&mut bytes)?;
         Ok(bytes.into())
     }
 }
 
 struct OffsetReader {
-    file: files::File,
+    file: ParquetFile,
     offset: u64,
 }
 
 impl Read for OffsetReader {
     fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
-        let read = self.file.read_at(bytes, self.offset)?;
+        let read = match &self.file {
+            ParquetFile::Disk { file, .. } => file.read_at(bytes, self.offset)?,
+            ParquetFile::Memory(content) => {
+                content.get(self.offset as usize..).unwrap_or_default().read(bytes)?
+            }
+        };
         self.offset += read as u64;
         Ok(read)
     }

@@ -3,12 +3,13 @@
 use anyhow::ensure;
 use clap::Args;
 
-use super::csv::{DecimalMark, decimal_mark};
-use super::encoding::Encoding;
+use super::csv::{DateOrder, DecimalMark, decimal_mark};
+use super::encoding;
 use super::field_paths::field_name;
 use super::format::{Format, Layout};
 use super::vector_encoding::VectorEncoding;
 use crate::csv::{self, Quoting};
+use crate::text::Encoding;
 
 /// Format options of the records.
 #[derive(Args, Clone, Debug, Default)]
@@ -31,9 +32,21 @@ pub struct FormatArgs {
     /// can be repeated. Empty cells, `-`, `NA`, `N/A`, `NaN`, `NULL` and `None` are always missing values
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub missing: Vec<String>,
-    /// Encoding of CSV and JSON [default: detected]
+    /// Order in dates such as 2/3/2026 [default: that which other dates of the file prove]
     #[arg(long, value_enum)]
-    pub encoding: Option<Encoding>,
+    pub date_order: Option<DateOrder>,
+    /// Line with the column names, or 0 to name the columns column_1, column_2 and so on [default: detected]
+    #[arg(long, value_name = "N")]
+    pub header_line: Option<u64>,
+    /// Import a last row with a label such as `Total` too
+    #[arg(long)]
+    pub keep_total: bool,
+    /// Sheet of a workbook [default: the one with the most values]
+    #[arg(long, value_name = "NAME")]
+    pub sheet: Option<String>,
+    /// Encoding of CSV and JSON: any standard label, such as windows-1251 [default: guessed; UTF-8 for JSON]
+    #[arg(long, value_name = "LABEL", value_parser = encoding::label)]
+    pub encoding: Option<&'static Encoding>,
     /// Arrangement of the records in JSON [default: detected]
     #[arg(long, value_enum)]
     pub layout: Option<Layout>,
@@ -65,6 +78,11 @@ impl FormatArgs {
             "--delimiter, --decimal and --missing require CSV"
         );
         ensure!(format == Format::Csv || self.quotes.is_none(), "--quotes requires CSV");
+        ensure!(
+            format == Format::Csv
+                || self.date_order.is_none() && self.header_line.is_none() && !self.keep_total,
+            "--date-order, --header-line and --keep-total require CSV or a workbook"
+        );
         ensure!(format != Format::Parquet || self.encoding.is_none(), "--encoding requires CSV or JSON");
         ensure!(
             format == Format::Jsonl || self.layout.is_none() && self.records_field.is_none(),
@@ -78,6 +96,9 @@ impl FormatArgs {
     pub fn conversion_key(&self) -> String {
         let mut words = self.missing.clone();
         words.extend(self.quotes.map(|quotes| format!("--quotes={quotes:?}")));
+        words.extend(self.date_order.map(|order| format!("--date-order={order:?}")));
+        words.extend(self.header_line.map(|line| format!("--header-line={line}")));
+        words.extend(self.sheet.iter().map(|name| format!("--sheet={name}")));
         words.extend(self.layout.map(|layout| format!("--layout={layout:?}")));
         words.extend(self.records_field.iter().map(|field| format!("--records-field={field}")));
         words.extend(self.skipped_fields.iter().map(|field| format!("--skip-field={field}")));

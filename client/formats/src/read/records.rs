@@ -7,6 +7,8 @@ use anyhow::Context as _;
 use flotilla_model::record::{Key, Payload, Record};
 use smart_default::SmartDefault;
 
+use super::csv::EXPORTED_KEY;
+use super::field_paths::field_name;
 use super::parquet::PlainRows;
 use super::row::{InputFile, InvalidRow, RowPosition, RowResult};
 use super::row_edits::RowEdits;
@@ -51,6 +53,9 @@ impl Records {
         self.rows = source.open()?;
         match (&mut self.rows, &source.options.key) {
             (RowSource::Csv(file), Some(column)) => file.set_key_column(column),
+            (RowSource::Csv(file), None) if file.starts_with_exported_key() => {
+                file.set_key_column(EXPORTED_KEY)
+            }
             (RowSource::Parquet(file), _) => self.edits.mark_seen(file.skipped()),
             _ => {}
         }
@@ -98,6 +103,17 @@ impl Records {
     /// Returns whether the file contains the type of each column.
     pub fn has_column_types(&self) -> bool {
         matches!(self.rows, RowSource::Parquet(_))
+    }
+
+    /// Returns the fields in the order of the file. Must be called before the first row is read.
+    pub fn column_names(&self) -> Vec<String> {
+        let names = match &self.rows {
+            RowSource::Csv(file) => file.column_names(),
+            RowSource::Jsonl(file) => file.column_names(),
+            RowSource::Parquet(file) => file.column_names(),
+            RowSource::Empty(_) => Vec::new(),
+        };
+        names.iter().map(|name| field_name(name).to_owned()).collect()
     }
 
     /// Returns the fields of `--skip-field` and `--json-field` that no row has had yet.
@@ -155,7 +171,7 @@ impl Records {
     }
 
     /// Returns the columns with vectors if the file is a CSV export, or an edited Parquet export. Its keys
-    /// are in the column [`EXPORTED_KEY`](super::csv::EXPORTED_KEY).
+    /// are in the column [`EXPORTED_KEY`].
     pub fn exported_vectors(&self) -> Vec<&str> {
         match &self.rows {
             RowSource::Csv(file) => file.exported_vectors(),

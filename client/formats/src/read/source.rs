@@ -14,20 +14,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use clap::ValueEnum as _;
 use flotilla_model::record::Payload;
 use flotilla_model::schema::FieldType;
 
 use super::compression::{decompressed, is_compressed, uncompressed_name};
-use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, delimiter_name, detect_delimiter};
-use super::encoding::{Encoding, Input, new_input};
+use super::csv::{ColumnTypes, CsvRecordReader, delimiter_name, detect_delimiter};
+use super::encoding::{self, Input, new_input};
 use super::folder::RecordFile;
-use super::format::{Format, Layout};
+use super::format::{Format, Layout, is_workbook};
 use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
 use super::read_options::ReadOptions;
 use super::row_source::RowSource;
+use super::sheet;
 use crate::files;
+use crate::text::{Encoding, UTF_8};
 
 /// The path that means standard input.
 pub const STANDARD_INPUT: &str = "-";
@@ -41,6 +44,8 @@ const START_BYTES: u64 = 64 << 10;
 pub struct ImportSource {
     /// `None` means standard input.
     pub(super) path: Option<PathBuf>,
+    /// An uploaded file, or the CSV of a sheet. It replaces the file at the path.
+    memory: Option<Bytes>,
     /// The fields that the names of its folders add to each record.
     pub(super) folder_fields: Payload,
     pub(super) format: Format,
@@ -48,7 +53,9 @@ pub struct ImportSource {
     pub(super) options: Arc<ReadOptions>,
     /// Options of the user, and detected values after [`ImportSource::prescan`].
     delimiter: Option<u8>,
-    encoding: Option<Encoding>,
+    encoding: Option<&'static Encoding>,
+    /// Unless it is UTF-8.
+    pub(super) guessed_encoding: Option<&'static Encoding>,
     /// The types of the CSV columns.
     pub(super) column_types: ColumnTypes,
     /// The number of rows after [`ImportSource::prescan`]. `None` for standard input.
@@ -60,8 +67,9 @@ pub struct ImportSource {
 impl ImportSource {
     /// Checks that a file can be read with these options. The path `-` is standard input.
     pub fn new(file: RecordFile, options: Arc<ReadOptions>) -> anyhow::Result<ImportSource> {
-        let path = Some(file.path).filter(|path| path != Path::new(STANDARD_INPUT));
-        if let Some(path) = path.as_deref().filter(|path| files::is_stream(path)) {
+        let path = Some(file.path).filter(|path| path != Path::new(STANDARD_INPUT) || file.content.is_some());
+        let on_disk = path.as_deref().filter(|_| file.content.is_none());
+        if let Some(path) = on_disk.filter(|path| files::is_stream(path)) {
             bail!(
                 "{} is not a file but a stream, which can be read only once: redirect it to standard input and set --records -",
                 path.display()
@@ -77,7 +85,7 @@ impl ImportSource {
             "Parquet cannot be read from standard input, since its index is at the end of the file; set --records to a file"
         );
         options.form.check(format)?;
-        if let Some(path) = &path {
+        if let Some(path) = on_disk {
             let file = files::open(path)?;
             ensure!(
                 format != Format::Parquet || !is_compressed(file)?,
@@ -87,6 +95,8 @@ impl ImportSource {
         }
         Ok(ImportSource {
             path,
+            memory: file.content,
+            guessed_encoding: None,
             folder_fields: file.fields,
             format,
             delimiter: options.form.delimiter,
@@ -118,9 +128,7 @@ impl ImportSource {
     /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred
     /// ones.
     pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
-        let missing = MissingWords::new(self.options.form.missing.clone());
-        self.column_types =
-            ColumnTypes::declared(declared).with_missing(missing).with_quoting(self.options.form.quotes);
+        self.column_types = ColumnTypes::new(declared, &self.options.form);
         if self.path.is_some() {
             self.rows = Some(self.count().with_context(|| self.name())?);
         }
@@ -152,15 +160,27 @@ impl ImportSource {
     }
 
     fn prescan_csv(&mut self) -> anyhow::Result<u64> {
-        let detected = if self.encoding.is_none() { Some(Encoding::detect(self.content()?)?) } else { None };
-        self.encoding = self.encoding.or(detected);
+        let form = &self.options.form;
+        if form.format.is_none() && self.path.as_deref().is_some_and(is_workbook) {
+            let mut workbook = Vec::new();
+            self.bytes()?.read_to_end(&mut workbook)?;
+            let (csv, notes) = sheet::to_csv(workbook.into(), form.sheet.as_deref())?;
+            self.print_notes(&notes);
+            (self.memory, self.delimiter, self.encoding) = (Some(csv), Some(b','), Some(UTF_8));
+            self.column_types.is_sheet = true;
+        }
+        ensure!(self.column_types.is_sheet || form.sheet.is_none(), "--sheet requires a workbook");
+        if self.encoding.is_none() && self.marked_encoding()?.is_none() {
+            self.encoding = Some(encoding::guessed(self.content()?)?);
+            self.guessed_encoding = self.encoding.filter(|encoding| *encoding != UTF_8);
+        }
         let mut start = Vec::new();
         self.file()?.take(START_BYTES).read_to_end(&mut start)?;
         let delimiter = self.delimiter_of(&start)?;
-        self.column_types = std::mem::take(&mut self.column_types).with_decimal(self.decimal_with(delimiter));
         let input = self.file()?;
         let rows = self.column_types.infer(input, delimiter)?;
-        self.print_notation(delimiter, detected, self.column_types.has_decimal_comma());
+        let encoding = self.encoding.or(self.marked_encoding()?);
+        self.print_notation(delimiter, encoding, self.column_types.has_decimal_comma());
         self.print_notes(&self.column_types.notes);
         self.delimiter = Some(delimiter);
         Ok(rows)
@@ -175,19 +195,15 @@ impl ImportSource {
         self.path.as_ref().map_or(b',', |path| crate::csv::default_delimiter(&uncompressed_name(path)))
     }
 
-    /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"`
-    /// could also be a list.
-    fn decimal_with(&self, delimiter: u8) -> Option<DecimalMark> {
-        self.options.form.decimal.or_else(|| (delimiter == b',').then_some(DecimalMark::Point))
-    }
-
     /// Prints the properties of a CSV file that differ from the defaults and were not set by the user.
-    fn print_notation(&self, delimiter: u8, encoding: Option<Encoding>, has_decimal_comma: bool) {
+    fn print_notation(&self, delimiter: u8, encoding: Option<&'static Encoding>, has_decimal_comma: bool) {
         let mut found = Vec::new();
         if self.delimiter.is_none() && delimiter != self.default_delimiter() {
             found.push(format!("delimiter {}", delimiter_name(delimiter)));
         }
-        if let Some(encoding) = encoding.filter(|encoding| *encoding != Encoding::Utf8) {
+        if let Some(encoding) =
+            encoding.filter(|encoding| *encoding != UTF_8 && self.options.form.encoding.is_none())
+        {
             found.push(format!("encoding {}", encoding.name()));
         }
         if self.options.form.decimal.is_none() && has_decimal_comma {
@@ -218,9 +234,10 @@ impl ImportSource {
                 self.print_layout(&rows);
                 rows
             }
-            (Format::Parquet, Some(path)) => {
-                RowSource::Parquet(Box::new(ParquetRecordReader::open(path, &options)?))
-            }
+            (Format::Parquet, Some(path)) => RowSource::Parquet(Box::new(match self.memory.clone() {
+                Some(content) => ParquetRecordReader::in_memory(content, &options)?,
+                None => ParquetRecordReader::open(path, &options)?,
+            })),
             (Format::Parquet, None) => bail!("Parquet cannot be read from standard input"),
             (Format::Csv, Some(_)) => {
                 let delimiter = self.delimiter.unwrap_or_else(|| self.default_delimiter());
@@ -230,9 +247,8 @@ impl ImportSource {
             (Format::Csv, None) => {
                 let (input, start, encoding) = self.stdin()?;
                 let delimiter = self.delimiter_of(&start)?;
-                let column_types = self.column_types.clone().with_decimal(self.decimal_with(delimiter));
-                let file = CsvRecordReader::open(input, delimiter, column_types, SAMPLE_ROWS)?;
-                self.print_notation(delimiter, encoding, file.has_decimal_comma());
+                let file = CsvRecordReader::open(input, delimiter, self.column_types.clone(), SAMPLE_ROWS)?;
+                self.print_notation(delimiter, Some(encoding), file.has_decimal_comma());
                 self.print_notes(&file.notes);
                 RowSource::Csv(Box::new(file))
             }
@@ -241,39 +257,41 @@ impl ImportSource {
 
     /// Opens the uncompressed bytes.
     pub fn content(&self) -> anyhow::Result<Box<dyn Read + Send>> {
-        Ok(match &self.path {
-            Some(path) => decompressed(files::open(path)?)?,
-            None => decompressed(std::io::stdin())?,
+        Ok(decompressed(self.bytes()?)?)
+    }
+
+    fn bytes(&self) -> anyhow::Result<Box<dyn Read + Send>> {
+        Ok(match (&self.memory, &self.path) {
+            (Some(content), _) => Box::new(Cursor::new(content.clone())),
+            (None, Some(path)) => Box::new(files::open(path)?),
+            (None, None) => Box::new(std::io::stdin()),
         })
+    }
+
+    fn marked_encoding(&self) -> anyhow::Result<Option<&'static Encoding>> {
+        let mut start = Vec::new();
+        self.content()?.take(3).read_to_end(&mut start)?;
+        Ok(encoding::marked(&start))
     }
 
     /// Opens a text file and converts it to UTF-8.
     fn file(&self) -> anyhow::Result<Input> {
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None => Encoding::marked(self.content()?)?,
-        };
-        Ok(new_input(self.content()?, encoding))
+        Ok(new_input(self.content()?, self.encoding.or(self.marked_encoding()?).unwrap_or(UTF_8)))
     }
 
-    /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the
-    /// delimiter, and the encoding if it was detected.
-    fn stdin(&self) -> anyhow::Result<(Input, Vec<u8>, Option<Encoding>)> {
+    /// Opens standard input and converts it to UTF-8. Also returns its start, which determines the delimiter
+    /// of CSV, and its encoding.
+    fn stdin(&self) -> anyhow::Result<(Input, Vec<u8>, &'static Encoding)> {
         let mut bytes = Vec::new();
-        let mut start = Vec::new();
         // JSON only needs the byte order mark, and may come from a slow source.
         let length = if self.format == Format::Csv { START_BYTES } else { 3 };
         let mut content = self.content()?;
         (&mut content).take(length).read_to_end(&mut bytes)?;
-        let detected = match self.format {
-            Format::Csv if bytes.len() as u64 == length => Encoding::detect_start(&bytes)?,
-            Format::Csv => Encoding::detect(&bytes[..])?,
-            Format::Jsonl | Format::Parquet => Encoding::marked(&bytes[..])?,
+        let encoding = match self.encoding.or(encoding::marked(&bytes)) {
+            None if self.format == Format::Csv => encoding::guessed(&bytes[..])?,
+            known => known.unwrap_or(UTF_8),
         };
-        let encoding = self.encoding.unwrap_or(detected);
-        encoding.decode(&bytes[..]).read_to_end(&mut start)?;
-        let source = Cursor::new(bytes).chain(content);
-        let detected = self.encoding.is_none().then_some(encoding);
-        Ok((new_input(source, encoding), start, detected))
+        let start = encoding.decode(&bytes).0.into_owned().into_bytes();
+        Ok((new_input(Cursor::new(bytes).chain(content), encoding), start, encoding))
     }
 }

@@ -1,5 +1,5 @@
 //! Writes Parquet exports: the table of a scan, with the schema of the collection in the metadata
-//! ([`ExportLayout`]). `docs/src/arrow.md` describes the columns.
+//! ([`ExportLayout`]). `docs/src/import-export.md` describes the columns.
 
 use std::sync::Arc;
 

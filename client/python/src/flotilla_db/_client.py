@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import os
 from collections.abc import AsyncGenerator, Awaitable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
@@ -15,7 +16,7 @@ from ._errors import FlotillaError, NotFoundError, error_with_code, invalid
 from ._filters import FilterLike
 from ._history import Change, ChangePage, History, UndoResult, change_pages
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
-from ._ingest import IngestReport, run_ingest
+from ._ingest import ImportReport, IngestReport, run_import, run_ingest
 from ._local_server import LocalServer
 from ._models import Distance, Embedding, TextSettings, VectorParams
 from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
@@ -116,6 +117,7 @@ class AsyncClient:
         *,
         model: str | None = None,
         fields: Mapping[str, object] | None = None,
+        encoding: str | None = None,
         progress: bool = True,
     ) -> IngestReport:
         """Stores the documents, sheets, slides, mails and scans of a folder, or one file.
@@ -127,12 +129,25 @@ class AsyncClient:
             collection: It is created if it is missing.
             model: The embedding model of a new collection. Default: the only one in `models`.
             fields: Added to all records, such as `{"team": "sales"}`.
+            encoding: That of text files which do not state one. Default: guessed.
             progress: Shows the progress and the skipped files on standard error.
         """
         # This call checks the credentials, and finds a host that answers.
         await self.models()
-        options = {"collection": collection, "model": model}
+        options = {"collection": collection, "model": model, "encoding": encoding}
         return await run_ingest(self._caller.transport, folder, options, fields or {}, progress)
+
+    async def import_file(
+        self, path: FilePath, collection: str, *, progress: bool = True, **options: object
+    ) -> ImportReport:
+        """Imports a file or a folder of CSV, workbooks, JSON or Parquet, with `flotilla import`.
+
+        `options` are those of that command, such as `key="id"`, `create=True`, `mode="merge"` or
+        `date_order="dmy"`. A list repeats an option. An invalid file changes nothing.
+        """
+        await self.models()
+        options |= {"collection": collection, "records": os.path.expanduser(path)}
+        return await run_import(self._caller.transport, options, progress)
 
     async def delete_collection(
         self, name: str, *, missing_ok: bool = False, permanent: bool = False
@@ -404,6 +419,7 @@ class Client:
     collection = converted(AsyncClient.collection, Collection)
     create_collection = converted(AsyncClient.create_collection, _blocking_collection)
     ingest = blocking(AsyncClient.ingest)
+    import_file = blocking(AsyncClient.import_file)
     delete_collection = blocking(AsyncClient.delete_collection)
     rename_collection = blocking(AsyncClient.rename_collection)
     branch = converted(AsyncClient.branch, _blocking_collection)

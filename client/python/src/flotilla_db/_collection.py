@@ -236,7 +236,8 @@ class AsyncCollection:
             vectors: A matrix of the shape (rows, dims), the name of a column, or a dict of these by vector
                 name. Default: the column `vector`, and those with the name of a vector. Sent as float32.
                 The server computes derived vectors. An empty dict writes records without vectors.
-            mode: Which records to write. The others are `conflicts` of the result.
+            mode: Which records to write. The others are `conflicts` of the result. With `merge`, an
+                existing record keeps the fields and vectors that its row lacks or has as null.
             ttl_ms: The server deletes the records after this time.
             condition: Replaces an existing record only if it matches. The others are conflicts.
             progress: Shows a progress bar. Default: in terminals and notebooks, after one second.
@@ -412,6 +413,8 @@ class AsyncCollection:
         filter: FilterLike | None = None,
         limit: int = 10,
         offset: int | None = None,
+        order_by: str | Sequence[str] = (),
+        descending: bool | Sequence[bool] = False,
         vector_name: str | None = None,
         fields: Sequence[str] | None = None,
         with_vectors: bool = False,
@@ -428,6 +431,8 @@ class AsyncCollection:
         aggregations: Aggregations | None = None,
         aggregation_scope: Literal["matches", "hits"] | None = None,
         with_total: bool = False,
+        with_suggestion: bool = False,
+        lines: int | None = None,
         target_recall: float | None = None,
         ef: int | None = None,
         oversampling: float | None = None,
@@ -441,6 +446,7 @@ class AsyncCollection:
                 For a derived vector also a text, which the server embeds.
             text: Words to find in all text fields, or a `Text` with fields and options.
             limit: The number of hits or groups. `offset + limit` is at most 10,000.
+            order_by: Sorts all matches by these fields, as in `scan`. The hits then have the score 1.
             vector_name: Default: the only vector, or `default`; for a text, the derived vector.
             fields: Dotted paths of the payload to return. Default: all. An empty list omits the payload.
             highlight: Returns the passages with the words found, as `Hit.highlights`.
@@ -451,6 +457,9 @@ class AsyncCollection:
             group_by: Returns `Hits.groups` by this field, with `group_size` hits each (default: 3).
                 `offset` then skips groups.
             aggregations: Computed over all matches, or with `aggregation_scope` only over the hits.
+            with_suggestion: Returns `text` with corrected typing errors, as `Hits.suggestion`.
+            lines: The number of `Hit.lines` that match a regular expression or `*part*` of the filter.
+                With it or with `order_by`, a search needs neither `vector` nor `text`.
             target_recall: The share of the true nearest records to find, above 0 and at most 1.
             ef: Instead of `target_recall`, the number of candidates in the index.
             oversampling: Re-ranks `limit * oversampling` quantized candidates, 1 to 100.
@@ -466,6 +475,7 @@ class AsyncCollection:
             filter=filter,
             limit=limit,
             offset=offset,
+            **(order_to_json(order_by, descending, None) if order_by or descending else {}),
             vector_name=vector_name,
             highlight=Highlight() if highlight is True else highlight or None,
             passages=present(limit=passages, as_hits=passages_as_hits or None) or None,
@@ -479,6 +489,8 @@ class AsyncCollection:
             aggregations=aggregations,
             aggregation_scope=aggregation_scope,
             with_total=with_total,
+            with_suggestion=with_suggestion or None,
+            lines=lines,
             target_recall=target_recall,
             ef=ef,
             oversampling=oversampling,
@@ -580,6 +592,8 @@ class AsyncCollection:
         aggregations: Aggregations | None = None,
         aggregation_scope: Literal["matches", "hits"] | None = None,
         with_total: bool = False,
+        with_suggestion: bool = False,
+        lines: int | None = None,
         explain: bool = False,
     ) -> Hits:
         """Runs a tree of stages from the module `stage`. The other arguments are those of `search`."""
@@ -592,6 +606,8 @@ class AsyncCollection:
             aggregations=aggregations,
             aggregation_scope=aggregation_scope,
             with_total=with_total,
+            with_suggestion=with_suggestion or None,
+            lines=lines,
             explain=explain,
             **_selection(fields, with_vectors),
         )

@@ -57,7 +57,8 @@ def is_reserved(name: object) -> bool:
 
 def field_column(name: str) -> str:
     # polars renames a column without a name.
-    return PAYLOAD_PREFIX + name if name in ("", "key", "vector", "default") or name[0] == "$" else name
+    has_prefix = name in ("", "key", "vector", "default") or name[0] == "$" or name[-1] == "."
+    return PAYLOAD_PREFIX + name if has_prefix else name
 
 
 def json_texts(values: list[Any]) -> list[Any]:

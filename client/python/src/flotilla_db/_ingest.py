@@ -1,4 +1,4 @@
-"""Runs `flotilla ingest` against the server of a client."""
+"""Runs `flotilla ingest` and `flotilla import` against the server of a client."""
 
 import os
 import ssl
@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any, cast
 
 import msgspec
 
@@ -18,7 +19,7 @@ from ._transport import Transport
 
 
 class SkippedFile(msgspec.Struct):
-    """A file that `Client.ingest` could not read. It keeps its former records."""
+    """A file that `Client.ingest` could not read completely."""
 
     file: str
     reason: str
@@ -37,6 +38,22 @@ class IngestReport(msgspec.Struct, repr_omit_defaults=True):
     skipped: list[SkippedFile] = []
     incomplete: list[SkippedFile] = []
     """Stored files with a part that could not be read, such as a scanned page."""
+    guessed_encodings: dict[str, str] = {}
+    """The guessed encodings by file."""
+
+
+class ImportReport(msgspec.Struct, repr_omit_defaults=True):
+    """The numbers of rows of `Client.import_file`."""
+
+    records: int = 0
+    inserted: int = 0
+    replaced: int = 0
+    rejected: int = 0
+    conflicts: int = 0
+    """Rows that the mode has excluded."""
+    guessed_encodings: dict[str, str] = {}
+    messages: list[str] = []
+    """How the import has read the file, such as a skipped total."""
 
 
 def _system_ca_file(cleanup: ExitStack) -> FilePath:
@@ -60,15 +77,18 @@ def _target(transport: Transport, cleanup: ExitStack) -> dict[str, FilePath | No
     return {"to": address.url, "tls-ca": ca_file, "tls-cert": cert_file, "tls-key": key_file or cert_file}
 
 
-def _read_result(lines: Iterable[str], progress: bool) -> str:
-    """Returns the report or the error, and shows the lines before it."""
+def _read_result(lines: Iterable[str], progress: bool, messages: list[str]) -> str:
+    """Returns the report or the error, and shows and collects the lines before it."""
     result = ""
     width = 0
     for line in lines:
         if result or line.startswith(("{", "flotilla: ", "error: ")):
             result += line
-        elif progress:
-            is_counter = line.startswith("ingest: ")
+            continue
+        is_counter = line.startswith(("ingest: ", "checking: ", "rows read: "))
+        if not is_counter:
+            messages.append(line.rstrip())
+        if progress:
             print(line.rstrip().ljust(width), end="\r" if is_counter else "\n", file=sys.stderr, flush=True)
             width = len(line) if is_counter else 0
     if width:
@@ -83,17 +103,43 @@ async def run_ingest(
     fields: Mapping[str, object],
     progress: bool,
 ) -> IngestReport:
+    values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items()]
+    arguments = ["--", os.path.expanduser(folder)]
+    status, result, _ = await _run(transport, "ingest", {**options, "field": values}, arguments, progress)
+    # 3: the report names skipped or incomplete files.
+    if status not in (0, 3):
+        # Errors about an argument start with its flag, or name the folder.
+        is_invalid = result.startswith(("--", "error: ", "cannot read the folder"))
+        raise (InvalidArgumentError if is_invalid else UnavailableError)(result.removeprefix("--"))
+    return msgspec.json.decode(result.partition("\n")[0], type=IngestReport)
+
+
+async def run_import(transport: Transport, options: Mapping[str, object], progress: bool) -> ImportReport:
+    status, result, messages = await _run(transport, "import", options, [], progress)
+    if status:
+        # Other errors precede the first write.
+        raise (UnavailableError if "stopped after" in result else InvalidArgumentError)(result)
+    report = msgspec.json.decode(result.splitlines()[-1], type=ImportReport)
+    return msgspec.structs.replace(report, messages=messages)
+
+
+async def _run(
+    transport: Transport, action: str, options: Mapping[str, Any], arguments: list[str], progress: bool
+) -> tuple[int, str, list[str]]:
+    """Returns the exit status, the report or the error, and the messages before it."""
     with ExitStack() as cleanup:
-        values = options | _target(transport, cleanup)
-        flags = [f"--{name}={value}" for name, value in values.items() if value is not None]
-        flags += [f"--field={name}={msgspec.json.encode(value).decode()}" for name, value in fields.items()]
-        return await _run_command(transport, folder, flags, progress)
+        flags = [
+            f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}")
+            for name, values in {**options, **_target(transport, cleanup)}.items()
+            for value in (cast(list[object], values) if isinstance(values, list | tuple) else [values])
+            if value is not None and value is not False
+        ]
+        command = [find_program(), action, "--output=json", *flags, *arguments]
+        return await _run_command(transport, command, progress)
 
 
-async def _run_command(
-    transport: Transport, folder: FilePath, flags: list[str], progress: bool
-) -> IngestReport:
-    command = [find_program(), "ingest", "--output=json", *flags, "--", os.path.expanduser(folder)]
+async def _run_command(transport: Transport, command: list[str], progress: bool) -> tuple[int, str, list[str]]:
+    messages: list[str] = []
     # Other users can read the arguments of a process, but not its environment.
     environment = {**os.environ, "FLOTILLA_API_KEY": transport.api_key or ""}
     try:
@@ -110,15 +156,10 @@ async def _run_command(
     with process:
         try:
             result = await transport.runtime.run_blocking(
-                lambda: _read_result(process.stdout or [], progress)
+                lambda: _read_result(process.stdout or [], progress, messages)
             )
         except BaseException:
             process.kill()
             raise
-    # 3: the report names skipped or incomplete files.
-    if process.returncode not in (0, 3):
-        reason = result.strip().removeprefix("flotilla: ") or f"exit status {process.returncode}"
-        # Errors about an argument start with its flag, or name the folder.
-        is_invalid = reason.startswith(("--", "error: ", "cannot read the folder"))
-        raise (InvalidArgumentError if is_invalid else UnavailableError)(reason.removeprefix("--"))
-    return msgspec.json.decode(result.partition("\n")[0], type=IngestReport)
+    status = process.returncode
+    return status, result.strip().removeprefix("flotilla: ") or f"exit status {status}", messages

@@ -229,9 +229,11 @@ def _metadata(frame: Any) -> dict[str, Any]:
 
 def _frame_columns(frame: Any) -> dict[str, Any]:
     names = list(frame.column_names if hasattr(frame.__class__, "column_names") else frame.columns)
-    if len(set(names)) < len(names) or not all(isinstance(name, str) for name in names):
+    # As in an import, `Nr.` is the field `Nr`.
+    plain = [name if is_reserved(name) else name.rstrip(".") for name in names if isinstance(name, str)]
+    if len(set(plain)) < len(names):
         raise invalid("data", f"the names of the columns must be distinct texts, got {show(names)}")
-    columns = {name: frame[name] for name in names}
+    columns = {field: frame[name] for field, name in zip(plain, names, strict=True)}
     if hasattr(frame, "iloc"):
         for name in frame.index.names:
             if isinstance(name, str):
@@ -277,6 +279,8 @@ class Input:
         self._keys = None if keys is None else _sliceable(keys, "keys")
         self.has_embedding = has_embedding(declared)
         self.accepts_omissions = False
+        self.is_merge = False
+        """The server then keeps the parts that the rows lack."""
         self.accepts_arrow = True
         self.is_patch = is_patch
         self._declared = declared
@@ -316,7 +320,7 @@ class Input:
 
     def _note_omission(self, parts: _Parts, fields: Any, row: int) -> None:
         vectors = self._plain_vectors if parts.lacks_vectors and not self._is_explicit else []
-        if not vectors and fields is None:
+        if self.is_merge or (not vectors and fields is None):
             return
         if not self.accepts_omissions:
             problem = "lacks stored vectors or fields; read whole records, or pass vectors={} for no vectors"
@@ -354,6 +358,8 @@ class Input:
     ) -> _Parts:
         payload = dict(fields)
         if self._keys is None:
+            if self._key not in payload and self._key.rstrip(".") in payload:
+                self._key = self._key.rstrip(".")
             if self._key not in payload:
                 raise invalid("key", f"no column {self._key!r} in {list(fields)}; pass key= or keys=", row)
             key = payload.pop(self._key) if self._key == "key" or self.is_patch else payload[self._key]
@@ -430,7 +436,8 @@ class Input:
         return self._column_batches(parts, 0, metadata)
 
     def _has_omissions(self, table: _Parts) -> bool:
-        return table.fields is not None or bool(table.lacks_vectors and self._plain_vectors)
+        lacks_parts = table.fields is not None or bool(table.lacks_vectors and self._plain_vectors)
+        return lacks_parts and not self.is_merge
 
     def _to_arrow(self, table: _Parts, metadata: dict[str, Any] | None) -> Any:
         """Returns `None` for columns that need JSON. `metadata` is `None` for a dict of columns."""

@@ -9,7 +9,7 @@ from msgspec.structs import force_setattr
 from ._values import Key, Vector
 
 Distance: TypeAlias = Literal["cosine", "dot", "euclidean", "manhattan", "hamming"]
-WriteMode: TypeAlias = Literal["upsert", "insert_only", "update_only", "if_version"]
+WriteMode: TypeAlias = Literal["upsert", "insert_only", "update_only", "if_version", "merge"]
 
 
 class Record(Struct, repr_omit_defaults=True):
@@ -44,6 +44,15 @@ class Passage(Struct, frozen=True):
     """The last Markdown heading. Can be empty."""
 
 
+class Line(Struct, frozen=True):
+    """A line of a text that matches a pattern of the filter."""
+
+    field: str
+    number: int
+    """Starts at 1."""
+    text: str
+
+
 class Hit(Record):
     """A record that a search has found."""
 
@@ -55,6 +64,10 @@ class Hit(Record):
     """The field of each highlight."""
     passages: list[Passage] = []
     """After a search of a derived vector: the best parts of the text, best first."""
+    lines: list[Line] = []
+    """With `lines`: the first ones that match."""
+    more_lines: int = 0
+    """With `lines`: the number of further ones."""
 
 
 class Patch(Struct, frozen=True):

@@ -319,6 +319,8 @@ class Hits(Records[Hit]):
             self.extend(hits)
         self.total: int | None = response.get("total")
         """With `with_total`: the number of all matches."""
+        self.suggestion: str | None = response.get("suggestion") or None
+        """With `with_suggestion`: the corrected text, if it seems to have typing errors."""
         self.aggregations = aggregations_from_json(response.get("results", {}))
         """The results of `aggregations`, by name."""
         self.is_truncated = bool(response.get("groups_truncated") or response.get("matches_truncated"))

@@ -41,6 +41,7 @@ async def write_input(
     method = "records/patch" if is_patch else "records/upsert"
     write = BulkWrite(caller, method, message, source.has_embedding)
     source.accepts_omissions = True
+    source.is_merge = request.get("mode") == "merge"
     # Only a list of patches has a condition.
     source.accepts_arrow = not (is_patch and "condition" in request)
     if not request_id:

@@ -1,4 +1,4 @@
-// Runs `flotilla ingest` against the server of a client.
+// Runs a command of the program against the server of a client.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,49 +10,51 @@ import { text } from "node:stream/consumers";
 import { rootCertificates } from "node:tls";
 
 import { aborted, FlotillaError } from "../error.js";
-import type { Ingest, IngestOptions, IngestReport } from "../ingest.js";
+import type { CommandLine, CommandResult, RunCommand } from "../commands.js";
 import type { ConnectOptions } from "../options.js";
 import { findProgram } from "./program.js";
 
-export async function runIngest(
-  folder: string,
-  { collection, model, fields = {}, onProgress, signal }: IngestOptions,
+export async function runCommand(
+  { command, options, operands = [], onProgress, signal }: CommandLine,
   target: Record<string, string>,
   apiKey = "",
-): Promise<IngestReport> {
-  const flags = Object.entries({ ...target, collection, model, output: "json" })
-    .filter(([, value]) => value !== undefined)
-    .map(([name, value]) => `--${name}=${value}`);
-  flags.push(...Object.entries(fields).map(([name, value]) => `--field=${name}=${JSON.stringify(value)}`));
+): Promise<CommandResult> {
+  const flags = Object.entries({ ...options, ...target, output: "json" }).flatMap(([name, values]) =>
+    [values as unknown]
+      .flat()
+      .filter((value) => value !== undefined && value !== false)
+      .map((value) => `--${name.replaceAll("_", "-")}${value === true ? "" : `=${value}`}`),
+  );
   // Other users can read the arguments of a process, but not its environment.
   const env = { ...process.env, FLOTILLA_API_KEY: apiKey };
-  const child = spawn(findProgram(), ["ingest", ...flags, "--", folder], { env, signal, windowsHide: true });
+  const child = spawn(findProgram(), [command, ...flags, "--", ...operands], {
+    env,
+    signal,
+    windowsHide: true,
+  });
   let reason = "";
+  const messages: string[] = [];
   createInterface(child.stderr).on("line", (line) => {
-    const counter = /^ingest: (\d+) of (\d+)/.exec(line);
+    const counter = /^(?:ingest|rows read): (\d+)(?: of |\/)(\d+)/.exec(line);
     if (counter) {
       onProgress?.(Number(counter[1]), Number(counter[2]));
     } else if (reason || /^(flotilla|error): /.test(line)) {
       reason += `${line.replace(/^flotilla: /, "")}\n`;
+    } else if (!/^(checking|rows read): /.test(line)) {
+      messages.push(line);
     }
   });
   const [report, [status]] = await Promise.all([text(child.stdout), once(child, "close")]).catch((cause) => {
     throw signal?.aborted ? aborted(signal) : new FlotillaError("unavailable", cause.message, { cause });
   });
-  // 3: the report names skipped or incomplete files.
-  if (status !== 0 && status !== 3) {
-    // Errors about an argument start with its flag, or name the folder.
-    const code = /^(--|error: |cannot read the folder)/.test(reason) ? "invalid_argument" : "unavailable";
-    throw new FlotillaError(code, reason.trim().replace(/^--/, "") || "`flotilla ingest` was stopped");
-  }
-  return JSON.parse(report);
+  return { status, report, messages, reason: reason.trim() || `\`flotilla ${command}\` was stopped` };
 }
 
-export function remoteIngest(url: string, { apiKey, tls }: ConnectOptions): Ingest {
-  return async (folder, options) => {
+export function remoteIngest(url: string, { apiKey, tls }: ConnectOptions): RunCommand {
+  return async (line) => {
     const target: Record<string, string> = { to: url };
     if (!url.startsWith("https:")) {
-      return runIngest(folder, options, target, apiKey);
+      return runCommand(line, target, apiKey);
     }
     // The program reads certificates from files. Only this user can open the new folder.
     const files = await mkdtemp(join(tmpdir(), "flotilla-"));
@@ -64,7 +66,7 @@ export function remoteIngest(url: string, { apiKey, tls }: ConnectOptions): Inge
           await writeFile(join(files, name), pem, { mode: 0o600 });
         }
       }
-      return await runIngest(folder, options, target, apiKey);
+      return await runCommand(line, target, apiKey);
     } finally {
       await rm(files, { recursive: true });
     }

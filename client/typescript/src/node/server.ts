@@ -6,10 +6,10 @@ import { once } from "node:events";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 
+import type { RunCommand } from "../commands.js";
 import { aborted, FlotillaError } from "../error.js";
-import type { Ingest } from "../ingest.js";
 import type { OpenOptions } from "../options.js";
-import { runIngest } from "./ingest.js";
+import { runCommand } from "./ingest.js";
 import { findProgram } from "./program.js";
 
 const STDERR_CHARS_MAX = 8_192;
@@ -34,7 +34,7 @@ export class FolderServer {
   readonly #child: ChildProcessWithoutNullStreams;
   /** Resolves with the reason when the command has ended. */
   readonly ended: Promise<string>;
-  readonly ingest: Ingest = (documents, options) => runIngest(documents, options, { data: this.folder });
+  readonly run: RunCommand = (line) => runCommand(line, { data: this.folder });
 
   constructor(
     readonly folder: string,

@@ -3,6 +3,7 @@
 use flotilla_model::schema::datetime_micros;
 
 use super::column_type::ColumnType;
+use super::dates::{self, DateOrder};
 use super::notation::DecimalMark;
 use super::type_counts::{Outlier, TypeCounts};
 use super::{ColumnTypes, InferredColumn};
@@ -12,30 +13,68 @@ impl ColumnTypes {
     /// Returns a note for each undeclared text column that looks like numbers or dates, and for each column
     /// of numbers that looks like chapters, versions or codes.
     pub(super) fn column_notes(&self, names: &[String], counts: &[TypeCounts]) -> Vec<String> {
-        let columns = names.iter().zip(counts).zip(&self.inferred);
-        let undeclared = columns.filter(|((name, _), _)| !self.declared.contains_key(*name));
-        undeclared.filter_map(|((name, count), column)| column_note(name, count, column)).collect()
+        let mut notes = Vec::new();
+        for ((name, count), column) in names.iter().zip(counts).zip(&self.inferred) {
+            let declared = self.declared.get(name).copied();
+            notes.extend(conversion_note(
+                name,
+                count,
+                declared.unwrap_or(column.kind),
+                column.notation.date_order,
+            ));
+            notes.extend(declared.is_none().then(|| column_note(name, count, column)).flatten());
+        }
+        notes
     }
 }
 
+/// Shows how the import reads units and years with two digits.
+fn conversion_note(
+    name: &str,
+    count: &TypeCounts,
+    kind: ColumnType,
+    order: Option<DateOrder>,
+) -> Option<String> {
+    let (example, result) = match (kind, &count.with_unit) {
+        (ColumnType::Integer | ColumnType::Float, Some((example, '%'))) => {
+            (example, "a fraction of 1".to_owned())
+        }
+        (ColumnType::Integer | ColumnType::Float, Some((example, unit))) => {
+            (example, format!("a number without `{unit}`"))
+        }
+        (ColumnType::Datetime | ColumnType::DatetimeText, _) => {
+            let example = count.short_date.as_ref()?;
+            (example, dates::to_iso(example, order.unwrap_or(DateOrder::Dmy))?.into_owned())
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "column `{name}`: `{example}` is read as {result}; to keep it as text, {}",
+        declare(name, "keyword")
+    ))
+}
+
 fn column_note(name: &str, count: &TypeCounts, column: &InferredColumn) -> Option<String> {
+    let decimal = column.notation.decimal;
+    let keep = declare(name, "keyword");
     match column.kind {
-                ColumnType::Text => text_note(name, count, column.decimal),
-                ColumnType::Float => count.padded_number(column.decimal).map(|number| {
-                    let value = number.trim_end_matches('0').trim_end_matches(['.', ',']);
-                    format!(
-                        "column `{name}` contains numbers, so `{number}` and `{value}` are equal; to keep chapters, versions or \
-                         times as text, {}", declare(name, "keyword")
-                    )
-                }),
-                ColumnType::Integer => count.grouped_code().map(|code| {
-                    format!(
-                        "column `{name}`: `{code}` is read as {}; to keep codes as text, {}",
-                        code.replace('.', ""), declare(name, "keyword")
-                    )
-                }),
-                _ => None,
-            }
+        ColumnType::Text if column.has_numbers_as_text => Some(format!(
+            "column `{name}` is text, because the sheet stores its numbers as text; for numbers, {}",
+            declare(name, "float")
+        )),
+        ColumnType::Text => text_note(name, count, decimal),
+        ColumnType::Float => count.padded_number(decimal).map(|number| {
+            let value = number.trim_end_matches('0').trim_end_matches(['.', ',']);
+            format!(
+                "column `{name}` contains numbers, so `{number}` and `{value}` are equal; to keep chapters, versions or \
+                 times as text, {keep}"
+            )
+        }),
+        ColumnType::Integer => count.grouped_code().map(|code| {
+            format!("column `{name}`: `{code}` is read as {}; to keep codes as text, {keep}", code.replace('.', ""))
+        }),
+        _ => None,
+    }
 }
 
 fn declare(name: &str, kind: &str) -> String {
@@ -48,6 +87,17 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
         return Some(format!(
             "column `{name}` is text, because `{number}` has more digits than a float keeps; for numbers, round it to 15 digits"
         ));
+    }
+    if let Some(code) = count.code() {
+        let advice = declare(name, "integer");
+        return Some(format!(
+            "column `{name}` is text, because `{code}` looks like a code; for numbers, {advice}"
+        ));
+    }
+    if let Some((number, _)) =
+        count.with_unit.as_ref().filter(|_| count.has_mixed_units() && count.prevailing().is_some())
+    {
+        return Some(format!("column `{name}` is text, because not all numbers have the unit of `{number}`"));
     }
     if let Some(number) = count.point_example() {
         return Some(format!(
@@ -65,9 +115,7 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
         let has_grouping_points = example.contains('.') && DecimalMark::Comma.normalized(example).is_some();
         let advice: &str = match decimal {
             _ if is_period(example) => &declaration,
-            _ if example.contains(['€', '$', '£', '¥']) => "remove the currency sign",
-            _ if example.contains('%') => "remove the percent sign",
-            _ if example.ends_with('-') => "write the minus sign before the number",
+            _ if example.ends_with(char::is_alphabetic) => "for numbers, remove the unit",
             DecimalMark::Point if has_comma_notation(example, DecimalMark::GroupedPoint) => {
                 "set `--decimal .` if the comma separates thousands, or `--decimal ,` if it is a decimal comma"
             }
@@ -88,9 +136,7 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
     let has_value = example.contains(|c: char| c.is_ascii_digit() && (c != '0' || kind == "numbers"));
     // An integer above 2^64 - 1, or with a plus sign.
     let is_integer = has_value && example.trim_start_matches('+').bytes().all(|byte| byte.is_ascii_digit());
-    let advice = if example.starts_with('\u{2212}') {
-        "write the minus sign as `-`".to_owned()
-    } else if kind == "dates" && is_period(example) {
+    let advice = if kind == "dates" && is_period(example) {
         declaration
     } else if is_integer && json::is_rounded(example) {
         "integers have at most 64 bits".to_owned()
@@ -128,7 +174,7 @@ mod tests {
     fn import(text: &str, missing: &[&str]) -> (String, Vec<String>) {
         let input = || -> Input { BufReader::new(Box::new(Cursor::new(text.as_bytes().to_vec()))) };
         let missing = MissingWords::new(missing.iter().map(|word| (*word).to_owned()).collect());
-        let mut types = ColumnTypes::default().with_missing(missing);
+        let mut types = ColumnTypes { missing, ..ColumnTypes::default() };
         types.infer(input(), b';').unwrap();
         let notes = types.notes.to_vec();
         let mut csv = CsvRecordReader::open(input(), b';', types, 0).unwrap();

@@ -3,14 +3,47 @@
 use flotilla_model::record::{FLOAT_INTEGERS_END, Value};
 use flotilla_model::schema::datetime_text_micros;
 
-use super::notation::DecimalMark;
+use super::dates::{self, DateOrder};
+use super::notation::{DecimalMark, undecorated};
 use crate::csv::Cell;
 use crate::json;
 
 /// Missing values in columns of numbers, booleans and datetimes, as R, pandas, Excel, databases and people
-/// write them.
-const MISSING_WORDS: [&str; 12] =
-    ["NA", "N/A", "#N/A", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N", "-", "\u{2013}"];
+/// write them. Their case does not matter.
+const MISSING_WORDS: [&str; 21] = [
+    "NA", "N/A", "N.A.", "#N/A", "#NV", "<NA>", "NaN", "NaT", "NULL", "None", "\\N", "-", "--", "\u{2013}",
+    "\u{2014}", "#DIV/0!", "#VALUE!", "#WERT!", "#REF!", "#NUM!", "#NAME?",
+];
+
+fn is_missing_word(text: &str) -> bool {
+    !text.starts_with(|c: char| c.is_ascii_digit())
+        && MISSING_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+/// How the cells of a column are written.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Notation {
+    pub decimal: DecimalMark,
+    /// `None` if no date of the column shows it.
+    pub date_order: Option<DateOrder>,
+    /// Whether numbers have different units, which they cannot lose.
+    pub has_mixed_units: bool,
+    /// Whether the texts of valid datetimes are the stored values.
+    pub is_export: bool,
+}
+
+impl Notation {
+    /// Returns a datetime in ISO 8601, and other text unchanged.
+    fn datetime(self, text: &str) -> Value {
+        let iso = match self.date_order {
+            _ if self.is_export && datetime_text_micros(text).is_some() => None,
+            Some(order) => dates::to_iso(text, order),
+            None => dates::to_iso(text, DateOrder::Dmy)
+                .filter(|iso| dates::to_iso(text, DateOrder::Mdy).as_ref() == Some(iso)),
+        };
+        Value::Text(iso.map_or_else(|| text.to_owned(), Into::into))
+    }
+}
 
 /// Words for missing values in columns of numbers, booleans and datetimes: common ones, and those of the
 /// user.
@@ -27,7 +60,7 @@ impl MissingWords {
     /// by value: the word `-999` also matches `-999.0`.
     pub fn contains(&self, text: &str, decimal: DecimalMark) -> bool {
         let mut words = self.0.iter().map(|word| word.trim_matches(' '));
-        MISSING_WORDS.contains(&text) || words.any(|word| word == text || is_same_number(word, text, decimal))
+        is_missing_word(text) || words.any(|word| word == text || is_same_number(word, text, decimal))
     }
 }
 
@@ -72,14 +105,14 @@ impl ColumnType {
     pub fn value(
         self,
         cell: &Cell,
-        decimal: DecimalMark,
+        notation: Notation,
         missing: &MissingWords,
     ) -> Result<Option<Value>, &'static str> {
         let text = if self == ColumnType::Text { cell.text.as_str() } else { cell.text.trim_matches(' ') };
         let is_missing = match self {
             ColumnType::Text => text.is_empty() && !cell.is_quoted,
             ColumnType::Point | ColumnType::TextLists | ColumnType::Lists => text.is_empty(),
-            _ => text.is_empty() || missing.contains(text, decimal),
+            _ => text.is_empty() || missing.contains(text, notation.decimal),
         };
         if is_missing {
             return Ok(None);
@@ -90,13 +123,24 @@ impl ColumnType {
             return Ok(Some(Value::List(items)));
         }
         let value = match self {
-            ColumnType::Integer | ColumnType::Float => self.number(text, decimal)?,
+            ColumnType::Integer | ColumnType::Float => match undecorated(text) {
+                Some((_, Some(_))) if notation.has_mixed_units => {
+                    return Err("has a unit that other cells lack");
+                }
+                Some((number, Some('%'))) => {
+                    let number = notation.decimal.normalized(&number).unwrap_or_default();
+                    self.number(&format!("{number}e-2"), DecimalMark::Point)?
+                }
+                Some((number, _)) => self.number(&number, notation.decimal)?,
+                None => self.number(text, notation.decimal)?,
+            },
             ColumnType::Bool => parse_bool(text).map(Value::Bool).ok_or("is not true or false")?,
-            ColumnType::Datetime => declared_datetime(text)?,
+            ColumnType::Datetime => declared_datetime(text)?.unwrap_or_else(|| notation.datetime(text)),
             ColumnType::Point => parse_points(text)
                 .ok_or("is not a geo point, {\"lat\": .., \"lon\": ..} or [lon, lat], or a list")?,
             ColumnType::TextLists | ColumnType::Lists => return Err("is not a JSON list"),
-            ColumnType::Text | ColumnType::DatetimeText => Value::Text(text.to_owned()),
+            ColumnType::DatetimeText => notation.datetime(text),
+            ColumnType::Text => Value::Text(text.to_owned()),
         };
         Ok(Some(value))
     }
@@ -137,7 +181,11 @@ impl ColumnType {
 /// Returns whether one cell with this text makes its column a text column, whatever the other cells contain.
 pub fn is_certain_text(text: &str) -> bool {
     let text = text.trim_matches(' ');
-    text.starts_with(char::is_alphabetic) && parse_bool(text).is_none() && !MISSING_WORDS.contains(&text)
+    text.starts_with(char::is_alphabetic)
+        && parse_bool(text).is_none()
+        && !is_missing_word(text)
+        && !(text.ends_with(|c: char| c.is_ascii_digit() || c == 'M')
+            && dates::to_iso(text, DateOrder::Mdy).is_some())
 }
 
 /// Parses an integer, from -2^63 to 2^64 - 1.
@@ -178,17 +226,17 @@ fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
     }
 }
 
-/// Converts a cell of a field that is declared as datetime: a text, a date such as `20260131`, a year or
-/// milliseconds since 1970.
-fn declared_datetime(text: &str) -> Result<Value, &'static str> {
+/// Converts a cell of a field that is declared as datetime: a date such as `20260131`, a year or
+/// milliseconds since 1970. Returns `None` for other text.
+fn declared_datetime(text: &str) -> Result<Option<Value>, &'static str> {
     if let Some(date) = basic_date(text) {
-        return Ok(Value::Text(date));
+        return Ok(Some(Value::Text(date)));
     }
     match parse_integer(text) {
         Some(Value::Int(0)) => {
             Err("is 1970-01-01; write it as a date, or set --missing 0 if it is a missing value")
         }
-        integer => Ok(integer.unwrap_or_else(|| Value::Text(text.to_owned()))),
+        integer => Ok(integer),
     }
 }
 
@@ -199,8 +247,9 @@ fn basic_date(text: &str) -> Option<String> {
     datetime_text_micros(&date).map(|_| date)
 }
 
-/// Parses `true` and `false` in any case.
+/// Parses `true` and `false` in any case, and as spreadsheets write them in German, French and Spanish.
 pub fn parse_bool(text: &str) -> Option<bool> {
-    let is_true = text.eq_ignore_ascii_case("true");
-    (is_true || text.eq_ignore_ascii_case("false")).then_some(is_true)
+    let is_true = text.eq_ignore_ascii_case("true") || matches!(text, "WAHR" | "VRAI" | "VERDADERO");
+    (is_true || text.eq_ignore_ascii_case("false") || matches!(text, "FALSCH" | "FAUX" | "FALSO"))
+        .then_some(is_true)
 }

@@ -1,14 +1,14 @@
 //! Selects the decimal mark of each column.
 //!
 //! Only columns that can contain numbers are evidence: a keyword such as `7,5` is not. In the ambiguous
-//! number `1.500`, the point can be a decimal point or separate thousands. The other columns decide this if
+//! numbers `1.500` and `1,500`, the mark can precede the fraction or separate thousands. The other columns decide this if
 //! they agree, and a note contains the number that the import reads.
 
 use anyhow::bail;
 
 use super::ColumnTypes;
 use super::column_type::ColumnType;
-use super::notation::{DecimalMark, with_decimal_point};
+use super::notation::DecimalMark;
 use super::type_counts::TypeCounts;
 
 impl ColumnTypes {
@@ -22,13 +22,22 @@ impl ColumnTypes {
         counts: &[TypeCounts],
         delimiter: u8,
     ) -> anyhow::Result<(Vec<DecimalMark>, Vec<String>)> {
-        if let Some(decimal) = self.decimal {
-            let marks = names.iter().zip(counts).map(|(name, count)| column_mark(name, count, decimal));
-            return Ok((marks.collect(), Vec::new()));
+        if let Some(decimal) = self.form.decimal {
+            let mark = |(name, count): (&String, &TypeCounts)| match count.has_plain_cells && self.is_sheet {
+                true => DecimalMark::Point,
+                false => column_mark(name, count, decimal),
+            };
+            return Ok((names.iter().zip(counts).map(mark).collect(), Vec::new()));
+        }
+        let is_default = b",\t".contains(&delimiter);
+        if self.is_sheet || self.is_export && is_default {
+            return Ok((vec![DecimalMark::Point; counts.len()], Vec::new()));
         }
         let numeric = names.iter().zip(counts).filter(|(name, _)| self.may_have_numbers(name));
-        let has_comma = numeric.clone().any(|(_, count)| count.has_decimal_comma());
         let has_point = numeric.clone().any(|(_, count)| count.has_decimal_point());
+        // Between commas, a quoted `1,22` can also be a list.
+        let has_comma =
+            numeric.clone().any(|(_, count)| count.has_decimal_comma()) && !(has_point && delimiter == b',');
         let file_mark = if has_comma { DecimalMark::Comma } else { DecimalMark::Point };
         let mut marks = Vec::with_capacity(counts.len());
         let mut notes = Vec::new();
@@ -41,12 +50,14 @@ impl ColumnTypes {
                 marks.push(mark);
                 continue;
             };
-            let point = number.parse::<f64>()?.to_string();
-            let comma = with_decimal_point(number).unwrap_or_default();
+            let [point, comma] = [DecimalMark::GroupedPoint, DecimalMark::Comma].map(|mark| {
+                mark.normalized(number).and_then(|number| number.parse::<f64>().ok()).unwrap_or_default()
+            });
+            // Files with commas between their cells rarely have decimal commas.
+            let is_english = delimiter == b',' && (number.contains(',') || !count.looks_grouped());
             let mark = match (has_comma, has_point) {
-                _ if delimiter == b'\t' => DecimalMark::Point,
                 (true, false) => DecimalMark::Comma,
-                (false, true) => DecimalMark::Point,
+                (false, _) if is_english || has_point => DecimalMark::GroupedPoint,
                 (has_both, _) => {
                     let reason = if has_both {
                         "the other columns have both decimal points and decimal commas"
@@ -59,7 +70,7 @@ impl ColumnTypes {
                     )
                 }
             };
-            if has_comma || has_point && delimiter != b'\t' {
+            if has_comma || !is_default || number.contains(',') || count.looks_grouped() {
                 notes.push(match mark {
                     DecimalMark::Point | DecimalMark::GroupedPoint => format!(
                         "column `{name}`: `{number}` is read as {point}; set `--decimal ,` if it is {comma}"

@@ -34,17 +34,7 @@ pub fn detect_delimiter(start: &[u8], default: u8) -> anyhow::Result<u8> {
     let mut candidates: Vec<Candidate> =
         DELIMITERS.into_iter().filter_map(|delimiter| candidate(start, delimiter, default)).collect();
     candidates.sort_unstable();
-    let Some(best) = candidates.pop() else {
-        // A title above the column names has a single cell.
-        let below_title =
-            DELIMITERS.into_iter().find(|delimiter| match widths(start, *delimiter).as_slice() {
-                [_, columns, rows @ ..] => {
-                    *columns > 2 && !rows.is_empty() && rows.iter().all(|width| width == columns)
-                }
-                _ => false,
-            });
-        return Ok(below_title.unwrap_or(default));
-    };
+    let Some(best) = candidates.pop() else { return Ok(default) };
     // Many commas can also be decimal commas.
     let tied = candidates.iter().find(|other| {
         (other.weight, other.rows) == (best.weight, best.rows)
@@ -60,8 +50,15 @@ pub fn detect_delimiter(start: &[u8], default: u8) -> anyhow::Result<u8> {
 
 fn candidate(start: &[u8], delimiter: u8, default: u8) -> Option<Candidate> {
     let widths = widths(start, delimiter);
-    let columns = widths.first().copied().filter(|columns| *columns > 1)?;
-    let rows = widths.iter().filter(|width| **width == columns).count();
+    let count = |columns: usize| widths.iter().filter(|width| **width == columns).count();
+    let common = widths.iter().copied().max_by_key(|columns| (*columns > 1, count(*columns)))?;
+    // A title above the names has another number of cells. A single column can contain a few delimiters.
+    let is_below_title = count(common) > 1
+        && 2 * count(common) >= widths.len()
+        && (common > 2 || b";\t".contains(&delimiter))
+        && !start.starts_with(b"key\n");
+    let columns = Some(if is_below_title { common } else { widths[0] }).filter(|columns| *columns > 1)?;
+    let rows = count(columns);
     let plausibility = match delimiter {
         b',' if has_commas_in_names(start) => 1,
         // The file name ends with `.tsv`.
@@ -75,18 +72,13 @@ fn candidate(start: &[u8], delimiter: u8, default: u8) -> Option<Candidate> {
 fn widths(start: &[u8], delimiter: u8) -> Vec<usize> {
     let mut reader = CsvReader::new(start, delimiter);
     let rows = std::iter::from_fn(|| reader.next_row().ok().flatten()).take(ROWS_MAX);
-    let mut widths: Vec<usize> = rows.map(|row| row.map_or(0, |cells| cells.len())).collect();
-    // The last row may be incomplete.
-    if widths.len() > 2 {
-        widths.pop();
-    }
-    widths
+    rows.map(|row| row.map_or(0, |cells| cells.len())).collect()
 }
 
 /// Returns whether all commas of the header are followed by a space or are between digits, so that they
 /// probably belong to the names of columns.
 fn has_commas_in_names(start: &[u8]) -> bool {
-    let mut lines = start.split(|byte| *byte == b'\n');
+    let mut lines = start.split(|byte| b"\r\n".contains(byte));
     let header = lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
     (0..header.len()).filter(|index| header[*index] == b',').all(|index| {
         let neighbors = (header.get(index.wrapping_sub(1)), header.get(index + 1));

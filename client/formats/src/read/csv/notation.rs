@@ -1,12 +1,10 @@
-//! Reads numbers with a decimal comma in CSV files, and finds unsupported notations.
+//! Reads the notations of numbers in CSV files, and finds unsupported ones.
 
 use std::borrow::Cow;
 
-/// First letters of the months in English and German.
-const MONTHS: [&str; 16] = [
-    "jan", "feb", "mar", "mär", "apr", "may", "mai", "jun", "jul", "aug", "sep", "oct", "okt", "nov", "dec",
-    "dez",
-];
+const UNITS: [char; 11] = ['%', '$', '€', '£', '¥', '₹', '₽', '₩', '₺', '₪', '₴'];
+const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
+const NUMBER_BYTES_MAX: usize = 48;
 
 /// Character between the integer part and the fraction of a number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,68 +72,63 @@ pub fn has_certain_comma(number: &str) -> bool {
     })
 }
 
-/// Returns whether a text looks like a number or a date that an import stores as text: with a currency, a
-/// percent sign, or marks between groups of digits, with the day or the month first, with the name of a
-/// month, or without a day.
+/// Removes what spreadsheets display around a number, and the spaces or apostrophes between its groups.
+/// Returns the digits with their points, commas and sign, and the unit. Returns `None` for other text, and for
+/// a plain number.
+pub fn undecorated(text: &str) -> Option<(String, Option<char>)> {
+    let is_plain = |byte: u8| matches!(byte, b'0'..=b'9' | b'.' | b',');
+    if text.len() > NUMBER_BYTES_MAX || text.trim_prefix(['-', '+']).bytes().all(is_plain) {
+        return None;
+    }
+    let start = text.find(|c: char| c.is_ascii_digit() || c == '.')?;
+    let end = text.rfind(|c: char| c.is_ascii_digit())? + 1;
+    let (digits, around) = (text.get(start..end)?, [&text[..start], &text[end..]]);
+    let (integer, fraction) = digits.split_at(digits.find(['.', ',']).unwrap_or(digits.len()));
+    let mut groups = integer.split(GROUP_MARKS);
+    let first = groups.next()?;
+    if !first.bytes().chain(fraction.bytes()).all(is_plain)
+        || !groups.all(|group| group.len() == 3 && is_digits(group) && first.len() <= 3)
+    {
+        return None;
+    }
+    let unit = text.chars().find(|c| UNITS.contains(c));
+    let mut signs = around.concat().replacen(UNITS, "", 1);
+    signs.retain(|c| !c.is_whitespace());
+    let sign = match signs.as_str() {
+        "" => "",
+        // Without a unit, it is a phone number.
+        "+" if unit.is_some() && text.starts_with('+') => "",
+        "-" | "\u{2212}" | "()" => "-",
+        _ => return None,
+    };
+    Some((format!("{sign}{}", digits.replace(GROUP_MARKS, "")), unit))
+}
+
+/// Returns whether a text that can be a number is more often a phone number, an address or a label.
+pub fn resembles_code(text: &str) -> bool {
+    let has_groups = |mark| text.matches(mark).count() > 1 && text.split(mark).all(is_digits);
+    has_groups('.')
+        || has_groups(' ')
+        || text.strip_prefix('(').is_some_and(|rest| is_digits(rest.trim_suffix(')')))
+}
+
+/// Returns whether a text looks like a number or a date that an import stores as text: with the name of a
+/// unit, with other marks between its digits, or without a day.
 pub fn has_unsupported_notation(text: &str) -> bool {
-    let trimmed = text.trim_matches(|c: char| c.is_whitespace() || "€$£¥%-()".contains(c));
-    // Texts that only have a plus sign are phone numbers.
-    let number = if trimmed == text { text } else { trimmed.trim_start_matches('+') };
-    let has_sign = trimmed != text && is_digits(number);
-    has_sign || is_grouped_number(number) || is_other_date(text) || is_month(text) || has_month_name(text)
+    let is_number = |text: &str| {
+        [DecimalMark::GroupedPoint, DecimalMark::Comma]
+            .into_iter()
+            .any(|mark| mark.normalized(text).is_some_and(|number| number.parse::<f64>().is_ok()))
+    };
+    let is_unit = |word: &str| word.len() <= 4 && word.chars().all(|c| c.is_alphabetic() || c == '°');
+    match text.split_once([' ', '\u{a0}']) {
+        Some((number, unit)) => is_unit(unit) && is_number(number),
+        None => text.contains([',', '.']) && is_number(text) || is_month(text),
+    }
 }
 
 fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Returns whether a text consists of groups of three digits, and at most one other group at each end.
-fn is_grouped_number(number: &str) -> bool {
-    let groups: Vec<&str> = number.split(is_mark).collect();
-    let marks: Vec<char> = number.chars().filter(|c| is_mark(*c)).collect();
-    let ([first, inner @ .., last], [other_marks @ .., last_mark]) = (groups.as_slice(), marks.as_slice())
-    else {
-        return false;
-    };
-    let has_fraction = ".,".contains(*last_mark) && !other_marks.contains(last_mark);
-    groups.iter().all(|group| is_digits(group))
-        && (*first == "0" || !first.starts_with('0'))
-        && inner.iter().all(|group| group.len() == 3)
-        && (has_fraction || last.len() == 3)
-}
-
-fn is_mark(c: char) -> bool {
-    ".,'’\u{a0}\u{202f} ".contains(c)
-}
-
-/// Returns whether a text starts with a date such as `1/31/2026`, `31-01-2026`, `1.2.2026` or `2026/1/31`.
-fn is_other_date(text: &str) -> bool {
-    let date = text.split([' ', 'T']).next().unwrap_or_default();
-    // `0000-00-00` is a missing value.
-    let has_value = date.contains(|c: char| matches!(c, '1'..='9'));
-    has_value
-        && ['/', '-', '.'].into_iter().any(|mark| {
-            let parts: Vec<&str> = date.split(mark).collect();
-            let [first, second, last] = parts.as_slice() else { return false };
-            let has_short_year = match mark {
-                '/' => true,
-                // `10.2.11` is usually a version, and `31.01.24` a date.
-                '.' => first.len() == 2 && second.len() == 2 && *first <= "31" && *second <= "12",
-                _ => false,
-            };
-            let has_last_year = last.len() == 4 || last.len() == 2 && has_short_year;
-            // `2026.1.3` is usually a version.
-            let has_first_year = first.len() == 4
-                && is_up_to(second, 12)
-                && is_up_to(last, 31)
-                && (mark != '.' || second.len() == 2 && last.len() == 2);
-            (has_first_year || first.len() <= 2 && second.len() <= 2 && has_last_year)
-                && parts.iter().all(|part| is_digits(part))
-        })
-}
-
-fn is_up_to(part: &str, max: u8) -> bool {
-    part.parse().is_ok_and(|number: u8| number <= max)
 }
 
 /// Returns whether a text is a month such as `2026-01`.
@@ -146,26 +139,6 @@ fn is_month(text: &str) -> bool {
             && [year, month].into_iter().all(is_digits)
             && ("01"..="12").contains(&month)
     })
-}
-
-/// Returns whether a text starts with a date such as `31-Jan-2026` or `Jan 31, 2026`.
-fn has_month_name(text: &str) -> bool {
-    let mut parts = text.split(|c: char| !c.is_alphanumeric()).filter(|part| !part.is_empty());
-    let (Some(first), Some(second), Some(year)) = (parts.next(), parts.next(), parts.next()) else {
-        return false;
-    };
-    is_digits(year)
-        && matches!(year.len(), 2 | 4)
-        && (is_day(first) && is_month_name(second) || is_day(second) && is_month_name(first))
-}
-
-fn is_day(part: &str) -> bool {
-    part.len() <= 2 && is_digits(part)
-}
-
-fn is_month_name(part: &str) -> bool {
-    let start: String = part.chars().take(3).flat_map(char::to_lowercase).collect();
-    MONTHS.contains(&start.as_str())
 }
 
 #[cfg(test)]
@@ -222,57 +195,22 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_notations_are_found() {
-        for text in [
-            "1,234.50",
-            "1'234.50",
-            "1’234",
-            "1 234,5",
-            "1\u{a0}234\u{a0}567,89",
-            "12 %",
-            "+5 %",
-            "-€ 12.50",
-            "$1,234",
-            "1/31/2026",
-            "31/01/26 08:00",
-            "1.2.2026",
-            "31-12-2026",
-            "31.01.24",
-            "2026/1/31",
-            "2026-01-31 07:00 PM",
-            "2026-01",
-            "31-Jan-2026",
-            "31-OCT-26 08:00",
-            "Jan 31, 2026",
-            "1. März 2026",
-            "(12.50)",
+    fn decorations_are_removed() {
+        for (text, number, unit) in [
+            ("1'234.50", "1234.50", None),
+            ("1\u{a0}234\u{a0}567,89", "1234567,89", None),
+            ("+5 %", "5", Some('%')),
+            ("-€ 12.50", "-12.50", Some('€')),
+            ("($1,234.50)", "-1,234.50", Some('$')),
+            ("\u{2212}3", "-3", None),
+            ("1.000,50-", "-1.000,50", None),
         ] {
-            assert!(has_unsupported_notation(text), "{text}");
+            assert_eq!(undecorated(text), Some((number.to_owned(), unit)), "{text}");
         }
-        for text in [
-            "",
-            "%",
-            "a",
-            "10.0.0.1",
-            "1.2.3",
-            "10.2.11",
-            "10.20.11",
-            "030 123456",
-            "555 1234",
-            "12-34",
-            "1,2,3",
-            "A 1.5",
-            "2026-W01",
-            "2026-13",
-            "0000-00-00",
-            "00.00.0000",
-            "2026.1.3",
-            "1234-56-78",
-            "5 Jahre 20 Tage",
-            "(030) 123456",
-            "+49 301 234 567",
-        ] {
-            assert!(!has_unsupported_notation(text), "{text}");
+        for text in
+            ["%", "a", "-1.5", "030 123456", "12-34", "A 1.5", "(030) 123", "+49 301 234", "5+", "$5€"]
+        {
+            assert_eq!(undecorated(text), None, "{text}");
         }
     }
 }

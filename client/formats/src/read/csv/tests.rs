@@ -7,9 +7,20 @@ fn input(text: &str) -> Input {
     BufReader::new(Box::new(Cursor::new(text.as_bytes().to_vec())))
 }
 
+fn declaring(fields: &BTreeMap<String, FieldType>) -> ColumnTypes {
+    ColumnTypes::new(fields, &FormatArgs::default())
+}
+
+impl ColumnTypes {
+    fn with_decimal(mut self, decimal: Option<DecimalMark>) -> ColumnTypes {
+        self.form.decimal = decimal;
+        self
+    }
+}
+
 fn open(text: &str, declared: &[(&str, FieldType)]) -> CsvRecordReader {
     let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
-    let mut kinds = ColumnTypes::declared(&declared);
+    let mut kinds = declaring(&declared);
     kinds.infer(input(text), b',').unwrap();
     CsvRecordReader::open(input(text), b',', kinds, 0).unwrap()
 }
@@ -66,7 +77,7 @@ fn integers_in_datetime_fields_are_dates_years_or_milliseconds() {
 fn declared_numbers_are_not_rounded() {
     let declared = [("x", FieldType::Float), ("n", FieldType::Float)];
     let text = "x;n;list\n99999999999999,99;1;\n0,30000000000000004;18446744073709551617;\n1;2;[99999999999999.99]\n";
-    let mut kinds = ColumnTypes::declared(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
+    let mut kinds = declaring(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
     kinds.infer(input(text), b';').unwrap();
     let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
     let reason = "has more digits than a float keeps; round it to 15 digits, or use a field of type keyword";
@@ -100,7 +111,7 @@ fn integer_fields_accept_floats_without_fraction() {
 fn json_lists_are_parsed_if_unambiguous() {
     let text = "n;tags;note;disks;said\n[1,2];\"[\"\"a\"\",\"\"b\"\"]\";[1];\"[{\"\"gb\"\":5}]\";[x]\n3;[];;[];\"[\"\"x\"\"]\"\n";
     let declared = [("n", FieldType::Integer), ("tags", FieldType::Keyword), ("note", FieldType::TEXT)];
-    let mut kinds = ColumnTypes::declared(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
+    let mut kinds = declaring(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
     kinds.infer(input(text), b';').unwrap();
     let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
     let first = r#"{"disks":[{"gb":5}],"n":[1,2],"note":"[1]","said":"[x]","tags":["a","b"]}"#;
@@ -115,7 +126,7 @@ fn geo_points_are_json_or_two_columns() {
     let text =
         "at;office.lat;office.lon\n[13.5, 52];52.5;13\n\"{\"\"lat\"\": 1, \"\"lon\"\": 2}\";;\n13.5,52;;\n";
     let declared = [("at".to_owned(), FieldType::Geo), ("office".to_owned(), FieldType::Geo)].into();
-    let mut kinds = ColumnTypes::declared(&declared);
+    let mut kinds = declaring(&declared);
     kinds.infer(input(text), b';').unwrap();
     let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
     assert_eq!(got[0], Ok(r#"{"at":[13.5,52],"office":{"lat":52.5,"lon":13}}"#.to_owned()));
@@ -187,13 +198,13 @@ fn decimal_commas_are_inferred_for_the_whole_file() {
     assert!(sampled.has_decimal_comma());
     assert_eq!(rows(sampled)[0], Ok(expected[0].to_owned()));
     // Declared fields use the decimal mark of the file as well.
-    let mut kinds = ColumnTypes::declared(&[("Notiz".to_owned(), FieldType::Float)].into());
+    let mut kinds = declaring(&[("Notiz".to_owned(), FieldType::Float)].into());
     kinds.infer(input(text), b';').unwrap();
     let declared = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
     assert!(declared[0].as_ref().unwrap().contains(r#""Notiz":1.5"#), "{declared:?}");
     assert_eq!(declared[1], Err("column `Notiz`: \"ca. 3\" is not a finite number".to_owned()));
     // A single text among the numbers hides the decimal commas.
-    let mut kinds = ColumnTypes::declared(&[("x".to_owned(), FieldType::Float)].into());
+    let mut kinds = declaring(&[("x".to_owned(), FieldType::Float)].into());
     let text = "id;x\n1;12,5\n2;ca. 3\n";
     kinds.infer(input(text), b';').unwrap();
     let mixed = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
@@ -208,7 +219,7 @@ fn rows_with_decimal(
     decimal: Option<DecimalMark>,
 ) -> Result<Vec<Result<String, String>>, String> {
     let declared = [("Version".to_owned(), FieldType::Keyword)].into();
-    let mut kinds = ColumnTypes::declared(&declared).with_decimal(decimal);
+    let mut kinds = declaring(&declared).with_decimal(decimal);
     kinds.infer(input(text), b';').map_err(|error| error.to_string())?;
     Ok(rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap()))
 }
@@ -243,7 +254,7 @@ fn inferred(
     declared: &[(&str, FieldType)],
 ) -> Result<(Vec<String>, Vec<String>), String> {
     let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
-    let mut kinds = ColumnTypes::declared(&declared);
+    let mut kinds = declaring(&declared);
     kinds.infer(input(text), delimiter).map_err(|error| error.to_string())?;
     let notes = kinds.notes.to_vec();
     let csv = CsvRecordReader::open(input(text), delimiter, kinds, 0).unwrap();
@@ -373,7 +384,7 @@ fn excel_separators_and_empty_columns_are_skipped() {
 fn invalid_rows_contain_the_text_of_the_file() {
     let text = "id;n\n1;\"5\"\n\"2\";x\n";
     for sample in [0, 1, 5] {
-        let mut kinds = ColumnTypes::declared(&[("n".to_owned(), FieldType::Integer)].into());
+        let mut kinds = declaring(&[("n".to_owned(), FieldType::Integer)].into());
         kinds.infer(input(text), b';').unwrap();
         let mut csv = CsvRecordReader::open(input(text), b';', kinds, sample).unwrap();
         assert!(csv.next_row().unwrap().unwrap().is_ok());
@@ -456,7 +467,7 @@ fn words_for_missing_values_do_not_change_the_type() {
 fn numbers_and_dates_in_other_notations_are_reported() {
     let text =
         "a;b;zip;price;rate;when;known\n1;x;01234;1'234.50;12 %;1/31/2026;5 %\n2;y;10115;99;5;2/1/2026;\n";
-    let mut kinds = ColumnTypes::declared(&[("known".to_owned(), FieldType::Keyword)].into());
+    let mut kinds = declaring(&[("known".to_owned(), FieldType::Keyword)].into());
     kinds.infer(input(text), b';').unwrap();
     let example = |note: &String| note.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
     let examples: Vec<Vec<String>> = kinds.notes.iter().map(example).collect();

@@ -1,13 +1,19 @@
 //! Counts the types that fit the cells of a CSV column, and infers the type of the column.
 
 use std::borrow::Cow;
+use std::net::Ipv4Addr;
 
 use flotilla_model::schema::datetime_text_micros;
 use serde::de::IgnoredAny;
 
 use super::SHOWN_CHARS_MAX;
-use super::column_type::{ColumnType, MissingWords, has_leading_zeros, parse_bool, parse_integer};
-use super::notation::{DecimalMark, has_certain_comma, has_unsupported_notation, with_decimal_point};
+use super::column_type::{
+    ColumnType, MissingWords, has_leading_zeros, is_certain_text, parse_bool, parse_integer,
+};
+use super::dates::{self, DateOrder};
+use super::notation::{
+    DecimalMark, has_certain_comma, has_unsupported_notation, resembles_code, undecorated, with_decimal_point,
+};
 use crate::json;
 use crate::text_width::truncate;
 
@@ -32,6 +38,22 @@ pub struct TypeCounts {
     grouped_floats: u64,
     bools: u64,
     datetimes: u64,
+    /// The datetimes in other spellings, if the day or the month is first.
+    day_first: u64,
+    month_first: u64,
+    /// The first date that depends on this order.
+    pub ambiguous_date: Option<String>,
+    /// The first date with a year of two digits.
+    pub short_date: Option<String>,
+    /// The first number with a currency or a percent sign, and this unit.
+    pub with_unit: Option<(String, char)>,
+    /// The numbers with this unit, and those with another one.
+    same_units: u64,
+    other_units: u64,
+    /// The first cell, if all cells resemble codes of its length or are IP addresses.
+    code: Option<String>,
+    /// Whether a cell has no quotes.
+    pub has_plain_cells: bool,
     /// All lists; `texts` counts those that contain only text.
     lists: u64,
     texts: u64,
@@ -40,8 +62,12 @@ pub struct TypeCounts {
     comma_floats: u64,
     /// Whether a number can only have a decimal comma.
     has_certain_comma: bool,
-    /// The first number such as `1.500`, which is 1.5 or 1500.
+    /// The first number such as `1.500` or `1,500`, which is 1.5 or 1500.
     ambiguous_number: Option<String>,
+    /// Whether such a number ends with a zero.
+    has_padded_group: bool,
+    /// Whether a number has several commas.
+    has_comma_groups: bool,
     /// The first text such as `1.500.000`. Beside `1.500`, its points can only separate thousands.
     grouped_example: Option<String>,
     /// Numbers and dates in an unsupported notation, and the first of them.
@@ -100,13 +126,67 @@ impl TypeCounts {
             return;
         }
         self.cells += 1;
+        if self.cells == 1 {
+            self.code = resembles_code(text).then(|| truncate(text, SHOWN_CHARS_MAX));
+        }
+        self.code.take_if(|first| {
+            !(first.len() == text.len() && resembles_code(text)
+                || [first.as_str(), text].iter().all(|text| text.parse::<Ipv4Addr>().is_ok()))
+        });
+        // Most cells are words or small integers, which need none of the other checks.
+        let is_small_integer =
+            text.len() <= 18 && !has_leading_zeros(text) && text.bytes().all(|byte| byte.is_ascii_digit());
+        if is_small_integer || is_certain_text(text) {
+            for count in [&mut self.integers, &mut self.comma_integers, &mut self.numbers] {
+                *count += u64::from(is_small_integer);
+            }
+            if !is_small_integer {
+                self.not_number.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
+            }
+            self.not_datetime.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
+        } else if self.add_datetime(text) {
+            self.not_number.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
+        } else {
+            self.not_datetime.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
+            let plain = undecorated(text);
+            if let Some((_, Some(unit))) = plain {
+                let is_same = self.with_unit.get_or_insert_with(|| (text.to_owned(), unit)).1 == unit;
+                *(if is_same { &mut self.same_units } else { &mut self.other_units }) += 1;
+            }
+            self.add_other(plain.as_ref().map_or(text, |(number, _)| number));
+        }
+    }
+
+    /// Counts a datetime. Returns whether the text is one.
+    fn add_datetime(&mut self, text: &str) -> bool {
+        if datetime_text_micros(text).is_some() {
+            self.datetimes += 1;
+            return true;
+        }
+        let [dmy, mdy] = [DateOrder::Dmy, DateOrder::Mdy].map(|order| dates::to_iso(text, order));
+        // An invalid date in the notation of ISO stays unchanged.
+        if !matches!(dmy.as_ref().or(mdy.as_ref()), Some(Cow::Owned(_))) {
+            return false;
+        }
+        self.day_first += u64::from(dmy.is_some());
+        self.month_first += u64::from(mdy.is_some());
+        if dmy.zip(mdy).is_some_and(|(dmy, mdy)| dmy != mdy) {
+            self.ambiguous_date.get_or_insert_with(|| text.to_owned());
+        }
+        if !dates::has_century(text) {
+            self.short_date.get_or_insert_with(|| text.to_owned());
+        }
+        true
+    }
+
+    fn add_other(&mut self, text: &str) {
         if self.long_decimal.is_none() && is_long_decimal(text) {
             self.long_decimal = Some(truncate(text, SHOWN_CHARS_MAX));
         }
         let number = DecimalMark::GroupedPoint.normalized(text).unwrap_or_default();
         let is_integer = is_canonical_integer(&number);
         let is_float = has_decimal_form(&number);
-        let is_comma_number = self.add_comma_number(text, is_float);
+        let is_comma_number = self.add_comma_number(text, is_integer, is_float);
         if is_float && !is_comma_number {
             self.point_example.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
         }
@@ -114,14 +194,13 @@ impl TypeCounts {
         let has_groups = text.contains(',');
         self.grouped_integers += u64::from(is_integer && has_groups);
         self.grouped_floats += u64::from(is_float && has_groups);
+        self.has_comma_groups |= is_integer && has_groups && !is_comma_number;
         if is_integer && !has_groups {
             self.integers += 1;
         } else if is_float && !has_groups {
             self.floats += 1;
         } else if parse_bool(text).is_some() {
             self.bools += 1;
-        } else if datetime_text_micros(text).is_some() {
-            self.datetimes += 1;
         } else if text.starts_with('[') {
             // Parses without building the list, since it may be a large vector.
             let texts = serde_json::from_str::<Vec<Cow<'_, str>>>(text).is_ok();
@@ -133,9 +212,9 @@ impl TypeCounts {
         }
     }
 
-    /// Counts a number with a decimal comma. Returns whether the text is one. `is_float` means that it is
-    /// also a float with a decimal point.
-    fn add_comma_number(&mut self, text: &str, is_float: bool) -> bool {
+    /// Counts a number with a decimal comma. Returns whether the text is one. The flags contain its
+    /// type if the decimal mark is a point.
+    fn add_comma_number(&mut self, text: &str, is_integer: bool, is_float: bool) -> bool {
         let Some(number) = with_decimal_point(text) else { return false };
         let is_comma_integer = is_canonical_integer(&number);
         let is_comma_float = has_decimal_form(&number);
@@ -146,8 +225,9 @@ impl TypeCounts {
         if is_comma_integer && text.matches('.').count() > 1 {
             self.grouped_example.get_or_insert_with(|| text.to_owned());
         }
-        if is_comma_integer && is_float && self.ambiguous_number.is_none() {
-            self.ambiguous_number = Some(text.to_owned());
+        if is_comma_integer && is_float || is_comma_float && is_integer {
+            self.ambiguous_number.get_or_insert_with(|| text.to_owned());
+            self.has_padded_group |= text.ends_with('0');
         }
         is_number
     }
@@ -166,9 +246,41 @@ impl TypeCounts {
             self.not_number.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
             self.has_codes |= is_code(text);
         }
-        if self.not_datetime.is_none() && datetime_text_micros(text).is_none() {
-            self.not_datetime = Some(truncate(text, SHOWN_CHARS_MAX));
-        }
+    }
+
+    /// Returns the type of most cells, unless it is text. All numbers count as floats.
+    pub fn prevailing(&self) -> Option<ColumnType> {
+        let types = [
+            (ColumnType::Float, self.numbers),
+            (ColumnType::DatetimeText, self.dates()),
+            (ColumnType::Bool, self.bools),
+        ];
+        types.into_iter().find(|(_, count)| 2 * count > self.cells).map(|(kind, _)| kind)
+    }
+
+    fn dates(&self) -> u64 {
+        self.datetimes + self.day_first.max(self.month_first)
+    }
+
+    /// Returns the order that fits more dates than the other one.
+    pub fn date_order(&self) -> Option<DateOrder> {
+        let order = if self.day_first > self.month_first { DateOrder::Dmy } else { DateOrder::Mdy };
+        (self.day_first != self.month_first).then_some(order)
+    }
+
+    /// Returns whether the numbers have several currencies, or only some of them are percentages.
+    pub fn has_mixed_units(&self) -> bool {
+        self.other_units > 0 || matches!(self.with_unit, Some((_, '%'))) && self.same_units < self.numbers
+    }
+
+    /// Returns an example if all cells resemble codes, and could also be numbers.
+    pub fn code(&self) -> Option<&str> {
+        self.code.as_deref().filter(|_| self.cells == self.numbers)
+    }
+
+    /// Returns whether the column has both `1.500` and `750`. No program writes decimals like that.
+    pub fn looks_grouped(&self) -> bool {
+        self.has_padded_group && self.integers > 0
     }
 
     /// Returns whether the column has values that are not missing.
@@ -207,12 +319,16 @@ impl TypeCounts {
     /// Returns a cell that prevents a column of numbers or datetimes, if most of the other cells have this
     /// type.
     pub fn outlier(&self) -> Option<Outlier<'_>> {
-        let (kind, fitting, example) = if self.numbers >= self.datetimes {
+        let (kind, fitting, example) = if self.numbers >= self.dates() {
             ("numbers", self.numbers, &self.not_number)
         } else {
-            ("dates", self.datetimes, &self.not_datetime)
+            ("dates", self.dates(), &self.not_datetime)
         };
-        let example = example.as_deref().filter(|_| !self.has_codes && fitting > self.cells / 2)?;
+        // Dates in both orders have no other cell.
+        let example = example
+            .as_deref()
+            .or(self.not_number.as_deref())
+            .filter(|_| !self.has_codes && (fitting > self.cells / 2 || example.is_none()))?;
         Some(Outlier { example, kind, fitting, cells: self.cells })
     }
 
@@ -223,7 +339,7 @@ impl TypeCounts {
 
     /// Returns an example if all cells look like numbers or dates, some of them in an unsupported notation.
     pub fn unsupported_example(&self) -> Option<&str> {
-        let is_all = self.cells == self.integers + self.floats + self.datetimes + self.unsupported;
+        let is_all = self.cells == self.integers + self.floats + self.dates() + self.unsupported;
         self.unsupported_example.as_deref().filter(|_| is_all)
     }
 
@@ -243,7 +359,7 @@ impl TypeCounts {
     /// Returns whether the column contains only numbers, and some of them have both commas and a point, such
     /// as `1,234.56`.
     fn has_certain_groups(&self) -> bool {
-        self.grouped_floats > 0 && self.cells == self.point_numbers()
+        (self.grouped_floats > 0 || self.has_comma_groups) && self.cells == self.point_numbers()
     }
 
     /// Returns the number of cells that are numbers with a decimal point or none, also with commas between
@@ -264,15 +380,23 @@ impl TypeCounts {
     pub fn kind(&self, decimal: DecimalMark) -> (ColumnType, DecimalMark) {
         match self.kind_of_numbers(decimal) {
             (ColumnType::Float, decimal) if self.long_decimal.is_some() => (ColumnType::Text, decimal),
+            (ColumnType::Integer | ColumnType::Float, decimal)
+                if self.has_mixed_units() || self.code.is_some() =>
+            {
+                (ColumnType::Text, decimal)
+            }
+            (ColumnType::Integer, decimal) if matches!(self.with_unit, Some((_, '%'))) => {
+                (ColumnType::Float, decimal)
+            }
             kind => kind,
         }
     }
 
     fn kind_of_numbers(&self, decimal: DecimalMark) -> (ColumnType, DecimalMark) {
         let point = (self.kind_with_point(), DecimalMark::Point);
+        let decimal = if self.has_certain_groups() { DecimalMark::GroupedPoint } else { decimal };
         match (decimal, self.cells) {
             (_, 0) => point,
-            _ if self.has_certain_groups() => (ColumnType::Float, DecimalMark::GroupedPoint),
             (DecimalMark::Point, _) => point,
             (DecimalMark::GroupedPoint, n) if n == self.integers + self.grouped_integers => {
                 (ColumnType::Integer, decimal)
@@ -294,7 +418,7 @@ impl TypeCounts {
             n if n == self.integers => ColumnType::Integer,
             n if n == self.integers + self.floats => ColumnType::Float,
             n if n == self.bools => ColumnType::Bool,
-            n if n == self.datetimes => ColumnType::DatetimeText,
+            n if n == self.dates() => ColumnType::DatetimeText,
             _ if !self.missing_words.is_empty() => ColumnType::Text,
             n if n == self.texts => ColumnType::TextLists,
             n if n == self.lists => ColumnType::Lists,

@@ -69,9 +69,7 @@ impl ColumnCells {
         if let Some((_, reason)) = self.invalid.iter().find(|(other, _)| *other == row) {
             return Err(reason.clone());
         }
-        let mut value = self.cells.value(row, &mut RowSize::default())?;
-        remove_nan(&mut value);
-        Ok(value)
+        self.cells.value(row, &mut RowSize::default())
     }
 
     /// Returns some rows, if all have a value that an import does not change.
@@ -85,22 +83,12 @@ impl ColumnCells {
     }
 }
 
-/// An import removes NaN, and the dots at the end of names.
+/// An import removes the dots at the end of names.
 fn is_plain(value: &Value) -> bool {
     match value {
-        Value::Float(float) => !float.is_nan(),
         Value::List(items) => items.iter().all(is_plain),
         Value::Map(fields) => fields.iter().all(|(name, value)| !name.ends_with('.') && is_plain(value)),
         _ => true,
-    }
-}
-
-fn remove_nan(value: &mut Value) {
-    match value {
-        Value::Float(float) if float.is_nan() => *value = Value::Null,
-        Value::List(items) => items.iter_mut().for_each(remove_nan),
-        Value::Map(fields) => fields.values_mut().for_each(remove_nan),
-        _ => {}
     }
 }
 

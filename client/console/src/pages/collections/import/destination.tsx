@@ -6,6 +6,9 @@ import { useState } from "preact/hooks";
 import { client, useCall, useDebounced, useLoad, useParam } from "../../../app";
 import { Input, Prose, Select } from "../../../ui";
 
+/** The server knows the task of a model only after it has loaded or called it. */
+const RERANKER = /rerank|cross-encoder|ms-marco/i;
+
 /** Returns null if the collection does not exist. */
 async function findCollection(name: string, signal: AbortSignal): Promise<v1.CollectionSpec | null> {
   try {
@@ -18,9 +21,20 @@ async function findCollection(name: string, signal: AbortSignal): Promise<v1.Col
   }
 }
 
-/** With `prefersModel`, a new collection gets the server's first model, unless the user changes it. */
+/** Letters lose their accents, and other characters become underscores. */
+function collectionName(text: string): string {
+  const plain = text.replaceAll("ß", "ss").normalize("NFKD").replace(/\p{M}/gu, "");
+  return (
+    plain
+      .replace(/[^\w-]+/g, "_")
+      .replace(/^[_-]+|_+$/g, "")
+      .slice(0, 60) || "table"
+  );
+}
+
+/** With `prefersModel`, a new collection gets the server's first embedding model, unless the user changes it. */
 export function useDestination(defaultName: string, prefersModel: boolean) {
-  const [initialName, rememberName] = useParam("collection", defaultName.replace(/[^\w-]+/g, "_"));
+  const [initialName, rememberName] = useParam("collection", collectionName(defaultName));
   const [typedName, setTypedName] = useState(initialName);
   const name = useDebounced(typedName.trim(), 200);
   const target = useLoad((signal) => findCollection(name, signal), [name], { enabled: name !== "" });
@@ -29,8 +43,9 @@ export function useDestination(defaultName: string, prefersModel: boolean) {
   const models = allowed.data?.models.map((model) => model.name) ?? [];
   const [chosenModel, setModel] = useState<string>();
   const existing = target.data ?? undefined;
-  const model = chosenModel ?? (prefersModel ? models[0] : "") ?? "";
-  const isChecked = target.data !== undefined && name === typedName.trim() && !allowed.isLoading;
+  const model = chosenModel ?? (prefersModel ? models.find((each) => !RERANKER.test(each)) : "") ?? "";
+  const isChecked =
+    target.data !== undefined && name === typedName.trim() && Boolean(allowed.data || allowed.error);
   const modelHint =
     allowed.data?.models.length === 0
       ? "To search by meaning, start the server with `--model`."
@@ -58,8 +73,7 @@ export function useDestination(defaultName: string, prefersModel: boolean) {
   );
 
   async function create(spec: v1.CollectionSpecInput) {
-    // The collection can also exist after a failed call.
-    await client().createCollection(name, spec).finally(target.reload);
+    await client().createCollection(name, spec);
   }
 
   return { name, existing, model: existing ? "" : model, isChecked, target, controls, create };

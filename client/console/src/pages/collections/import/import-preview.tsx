@@ -1,9 +1,9 @@
-// The preview of the first rows, with the choice of the collection, the key and the types.
+// The server's preview of a file, with the choice of the collection, the key and the types.
 
 import type { v1 } from "flotilla-db";
-import { useMemo, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { useAction } from "../../../app";
+import { useLoad } from "../../../app";
 import {
   Button,
   Card,
@@ -14,245 +14,241 @@ import {
   Select,
   TableCard,
   truncate,
+  Warnings,
 } from "../../../ui";
 import { DISTANCES, FIELD_TYPES } from "../create-dialog";
-import { derivedVectors } from "../schema";
-import { previewText } from "../values";
+import { quoteField } from "../filter/text";
+import { type Options, runCommand } from "../table-command";
 import { useDestination } from "./destination";
-import { type ImportTask, RejectList } from "./import-progress";
-import { ImportJob, type Reject, rejectOf } from "./job";
-import {
-  type Column,
-  defaultKeyPath,
-  encodeRow,
-  type ImportPlan,
-  isEmbedded,
-  isFieldType,
-  passageVectors,
-  planColumns,
-  plannedSchema,
-  plannedVectors,
-  type Sample,
-  suitsModel,
-} from "./plan";
-import { convertCell, isTextType } from "./types";
+import { type ImportTask, type Reject, RejectList } from "./import-progress";
 
 const MODES = [
-  { value: "insert_only", label: "Keep the stored record" },
+  { value: "insert", label: "Keep the stored record" },
+  { value: "merge", label: "Change only the fields of the file" },
   { value: "upsert", label: "Replace the record" },
 ];
+/** A shorter list of numbers is more probably a field than a vector. */
+const VECTOR_DIMS_MIN = 8;
+const SENTENCE_WORDS_MIN = 4;
+/** A model can need hours for more rows, so the user must choose it. */
+const EMBEDDED_ROWS_MAX = 10_000;
 
-function sampleRejects(plan: ImportPlan): Reject[] {
-  return plan.sample.rows.flatMap((row) => {
-    try {
-      encodeRow(row, plan);
-      return [];
-    } catch (error) {
-      return rejectOf(row, error);
-    }
-  });
+interface Column {
+  path: string;
+  /** Null without a declaration. */
+  type: string | null;
+  examples: string[];
+  /** Above 0 for a list of numbers. */
+  dims: number;
 }
 
-export function ImportPreview({
-  file,
-  sample,
-  onStart,
-}: {
+export interface Preview {
+  columns: Column[];
+  records: number;
+  rejected: number;
+  rejects: Reject[];
+  has_keys: boolean;
+  has_schema: boolean;
+  vectors: string[];
+  without_vector: number;
+  notes: string[];
+}
+
+/** Checks the whole file, and writes nothing. */
+export async function readPreview(file: File, options: Options, signal: AbortSignal): Promise<Preview> {
+  const { live, output } = await runCommand("import", { ...options, "dry-run": true }, { file, signal });
+  const lines = (await live.text())
+    .split("\n")
+    .filter((line) => line.startsWith(`${file.name}: `) || line.includes(" is text"));
+  return { ...JSON.parse(output), notes: lines.map((line) => line.replace(`${file.name}: `, "")) };
+}
+
+function hasSentences({ type, examples }: Column): boolean {
+  return (
+    type === "text" ||
+    (type === "keyword" && examples.some((text) => text.split(" ").length >= SENTENCE_WORDS_MIN))
+  );
+}
+
+interface ImportPreviewProps {
   file: File;
-  sample: Sample;
+  /** How to read the file. */
+  reading: Options;
+  /** The preview without any choice. */
+  first: Preview;
+  /** True during the import, which changes the collection. */
+  isPaused: boolean;
   onStart(task: ImportTask): void;
-}) {
-  const { name, existing, model, isChecked, target, controls, create } = useDestination(
-    file.name.replace(/\.\w+$/, ""),
-    suitsModel(sample),
+}
+
+export function ImportPreview({ file, reading, first, isPaused, onStart }: ImportPreviewProps) {
+  const longList = first.columns.find(({ dims }) => dims >= VECTOR_DIMS_MIN);
+  const { name, existing, model, isChecked, target, controls } = useDestination(
+    file.name.replace(/\.\w+(\.gz|\.zst)?$/i, ""),
+    first.records <= EMBEDDED_ROWS_MAX &&
+      first.columns.some(hasSentences) &&
+      !longList &&
+      !first.vectors.length &&
+      !first.has_schema,
   );
-  const [keyPath, setKeyPath] = useState(() => defaultKeyPath(sample));
-  const [mode, setMode] = useState<v1.WriteMode>("insert_only");
+  const paths = first.columns.map(({ path }) => path);
+  const [key, setKey] = useState(paths.find((path) => /^(_?id|_?key|uuid)$/i.test(path)) ?? "");
+  const [mode, setMode] = useState("insert");
   const [distance, setDistance] = useState<v1.Distance>("cosine");
-  const [choices, setChoices] = useState(new Map<string, Partial<Column>>());
-  const plan = useMemo(
-    () => ({
-      sample,
-      keyPath,
-      columns: planColumns(sample, choices, existing),
-      omittedVectors: existing ? [] : passageVectors(sample),
+  const [types, setTypes] = useState(new Map<string, string>());
+  const [meanings, setMeanings] = useState(new Map<string, boolean>());
+
+  const vectorFor = (column: Column) =>
+    Object.entries(existing?.vectors ?? {})
+      .filter(
+        ([, { dims, embedding }]) => dims === column.dims && !embedding && !existing!.fields[column.path],
+      )
+      .map(([vector]) => vector)
+      .sort((a, b) => Number(b === column.path) - Number(a === column.path))[0];
+  const canBeVector = (column: Column) =>
+    !first.has_keys && column.dims > 0 && (!existing || vectorFor(column));
+  const vector = first.columns.find(
+    (column) =>
+      canBeVector(column) &&
+      (types.get(column.path) ?? (existing || column === longList ? "vector" : "")) === "vector",
+  );
+  const isText = (column: Column) => /^(text|keyword)/.test(types.get(column.path) ?? column.type ?? "");
+  const isEmbedded = (column: Column) =>
+    isText(column) && (meanings.get(column.path) ?? hasSentences(column));
+  const chosen = [...types].filter(([, type]) => FIELD_TYPES.includes(type as v1.FieldType));
+  const isDesigned = !existing && !first.has_schema;
+  const options: Options = {
+    ...reading,
+    collection: name,
+    create: !existing,
+    key: first.has_keys ? "" : key,
+    mode: existing ? mode : "upsert",
+    "skip-field": paths.filter((path) => types.get(path) === "skip"),
+    "vector-field": vector?.path,
+    "vector-name": existing && vector && vectorFor(vector),
+    ...(isDesigned && {
+      field: chosen.map(([path, type]) => `${path}:${type}`),
+      distance: (vector || first.vectors.length > 0) && distance,
+      model,
+      embed:
+        model &&
+        first.columns
+          .filter(isEmbedded)
+          .map(({ path }) => quoteField(path))
+          .join(","),
     }),
-    [sample, keyPath, choices, existing],
-  );
-  const rejects = useMemo(() => sampleRejects(plan), [plan]);
-  const vectors = plannedVectors(plan);
-  const derived = existing ? derivedVectors(existing) : [];
-  const absentVectors = Object.keys(existing?.vectors ?? {}).filter(
-    (vector) => !vectors.has(vector) && !derived.includes(vector),
-  );
-  const keyOptions = sample.columns
-    .filter(({ path, shape }) => path && !shape)
-    .map(({ path }) => ({ value: path, label: truncate(path, 60) }));
-
-  const start = useAction(async () => {
-    if (!existing) {
-      await create(plannedSchema(plan, distance, model));
-    }
-    onStart({
-      collection: name,
-      mode: existing ? mode : "upsert",
-      job: new ImportJob(file, plan, derived.length > 0 || model !== ""),
-    });
+  };
+  const lacksText = isDesigned && model && !options.embed;
+  const check = useLoad((signal) => readPreview(file, options, signal), [file, JSON.stringify(options)], {
+    enabled: isChecked && !lacksText && !isPaused,
+    isFixed: true,
   });
+  const preview = check.data ?? first;
+  const checked = (column: Column) => preview.columns.find(({ path }) => path === column.path) ?? column;
+  const typeOf = (column: Column) =>
+    column === vector ? "vector" : (types.get(column.path) ?? checked(column).type ?? "any");
 
+  function typeOptions(column: Column): string[] {
+    const declared = isDesigned
+      ? [column.type ?? "any", ...FIELD_TYPES]
+      : [existing?.fields[column.path] ?? "any"];
+    return [...new Set([...declared, ...(canBeVector(column) ? ["vector"] : []), typeOf(column), "skip"])];
+  }
+
+  const meaningColumn = {
+    header: "Meaning",
+    cell: (column: Column) =>
+      isText(column) && (
+        <Checkbox
+          hideLabel
+          label={`Search ${column.path} by meaning`}
+          checked={isEmbedded(column)}
+          onValue={(isOn) => setMeanings(new Map(meanings).set(column.path, isOn))}
+        />
+      ),
+  };
+  const skipping = preview.rejected > 0 && { rejects: "-", "rejects-max": String(preview.rejected + 1_000) };
   return (
     <>
       <Card title="Destination">
         <div class="import-fields">
           {controls}
-          {!sample.hasWholeRecords && (
+          {!first.has_keys && (
             <Select
               label="Key"
-              hint={keyPath && !plan.columns.get(keyPath)?.isUnique && "Some rows repeat or lack this value."}
-              options={[{ value: "", label: "Generate keys" }, ...keyOptions]}
-              value={keyPath}
-              onValue={setKeyPath}
+              options={[
+                { value: "", label: "Generate keys" },
+                ...paths.map((path) => ({ value: path, label: truncate(path, 60) })),
+              ]}
+              value={key}
+              onValue={setKey}
             />
           )}
           {existing && <Select label="If a key exists" options={MODES} value={mode} onValue={setMode} />}
-          {!existing && vectors.size > 0 && (
+          {options.distance && (
             <Select label="Vector distance" options={DISTANCES} value={distance} onValue={setDistance} />
           )}
         </div>
       </Card>
       <ErrorNotice error={target.error} onRetry={target.reload} />
-      {sample.hasWholeRecords && (
-        <Notice
-          title={`The file contains whole records, with their keys and ${plural(vectors.size, "vector")}.`}
-        >
-          {!existing &&
-            "The new collection gets the types below and default settings, not the schema of the original."}
-        </Notice>
+      {first.has_schema && !existing && (
+        <Notice>The new collection gets the schema of the exported one.</Notice>
       )}
-      {plan.omittedVectors.length > 0 && (
-        <Notice tone="warning" title={`The import omits the passages of ${plan.omittedVectors.join(", ")}.`}>
-          The file does not name their model. Choose a model to embed the texts again, or a collection with
-          the original embedding.
-        </Notice>
+      {existing && mode !== "merge" && preview.without_vector > 0 && (
+        <Notice tone="warning">{plural(preview.without_vector, "row")} without a vector.</Notice>
       )}
-      {absentVectors.length > 0 && (
-        <Notice tone="warning" title={`The file has no values for the vector ${absentVectors.join(", ")}.`}>
-          {mode === "upsert"
-            ? "Replaced records lose this vector."
-            : "Searches by this vector will not find the new records."}
-        </Notice>
-      )}
-      <ColumnTable
-        plan={plan}
-        existing={existing}
-        hasModel={model !== ""}
-        onChoose={(path, choice) =>
-          setChoices(new Map(choices).set(path, { ...choices.get(path), ...choice }))
-        }
+      <Warnings warnings={preview.notes} />
+      <TableCard
+        label="Columns"
+        description={`Types detected in all ${plural(preview.records + preview.rejected, "row")}.`}
+        rows={first.columns}
+        rowKey={({ path }) => path}
+        pageSize={25}
+        empty="The records have no fields."
+        columns={[
+          { header: "Field", cell: ({ path }) => <span class="mono">{truncate(path, 40)}</span> },
+          {
+            header: "Type",
+            cell: (column) => (
+              <Select
+                class="import-type"
+                aria-label={`Type of ${column.path}`}
+                options={typeOptions(column)}
+                value={typeOf(column)}
+                onValue={(type) => setTypes(new Map(types).set(column.path, type))}
+              />
+            ),
+          },
+          ...(isDesigned && model ? [meaningColumn] : []),
+          {
+            header: "Examples",
+            cell: (column) => (
+              <span class="muted">
+                {checked(column)
+                  .examples.map((text) => truncate(text, 36))
+                  .join(" · ")}
+              </span>
+            ),
+          },
+        ]}
       />
       <RejectList
-        rejects={rejects}
-        description="The import skips these rows, and lists further invalid rows as it finds them."
+        rejects={preview.rejects}
+        count={preview.rejected}
+        description="The import skips these rows."
       />
-      <ErrorNotice error={start.error} />
+      {lacksText && <Notice tone="warning">Select a field in the column Meaning, or choose no model.</Notice>}
+      <ErrorNotice error={check.error} onRetry={check.reload} />
       <div class="row">
-        <Button variant="primary" disabled={!isChecked} busy={start.isRunning} onClick={start.run}>
+        <Button
+          variant="primary"
+          disabled={!check.data?.records}
+          busy={check.isLoading}
+          onClick={() => onStart({ file, collection: name, options: { ...options, ...skipping } })}
+        >
           {existing ? "Import records" : "Create collection and import"}
         </Button>
       </div>
     </>
-  );
-}
-
-function typeOptions(column: Column, existing?: v1.CollectionSpec): string[] {
-  if (existing && column.isDeclared) {
-    return [...new Set([column.type, existing.fields[column.path]!, "skip"])];
-  }
-  const canBeVector = existing ? column.vectorName : column.shape;
-  return [...FIELD_TYPES, ...(canBeVector ? ["vector"] : []), "any", "skip"];
-}
-
-function describeExamples(column: Column, { dialect }: Sample): string {
-  if (column.type === "vector") {
-    return `Vector ${column.vectorName}: ${column.shape!.dims ? plural(column.shape!.dims, "dimension") : "sparse"}`;
-  }
-  const examples = column.examples.map((value) => {
-    try {
-      return (
-        previewText(
-          dialect.format === "csv" ? convertCell(value as string, column, dialect.decimalMark) : value,
-          36,
-        ) || "(missing)"
-      );
-    } catch {
-      return "(invalid)";
-    }
-  });
-  return examples.join(" · ");
-}
-
-interface ColumnTableProps {
-  plan: ImportPlan;
-  existing?: v1.CollectionSpec;
-  hasModel: boolean;
-  onChoose(path: string, choice: Partial<Column>): void;
-}
-
-function ColumnTable({ plan, existing, hasModel, onChoose }: ColumnTableProps) {
-  const { isComplete, rows } = plan.sample;
-  const meaningColumn = {
-    header: "Meaning",
-    cell: (column: Column) =>
-      isTextType(column.type) && (
-        <Checkbox
-          hideLabel
-          label={`Search ${column.path} by meaning`}
-          checked={isEmbedded(column)}
-          onValue={(isOn) => onChoose(column.path, { isEmbedded: isOn })}
-        />
-      ),
-  };
-  return (
-    <TableCard
-      label="Columns"
-      description={`Types detected in ${isComplete ? "" : "the first "}${plural(rows.length, "row")}.`}
-      rows={[...plan.columns.values()]}
-      rowKey={({ path }) => path}
-      pageSize={25}
-      empty="The records have no fields."
-      columns={[
-        { header: "Field", cell: ({ path }) => <span class="mono">{truncate(path, 40)}</span> },
-        {
-          header: "Type",
-          cell: (column) => (
-            <Select
-              class="import-type"
-              aria-label={`Type of ${column.path}`}
-              options={typeOptions(column, existing)}
-              value={column.type}
-              onValue={(type) => onChoose(column.path, { type })}
-            />
-          ),
-        },
-        {
-          header: "Index",
-          cell: ({ path, type, isDeclared }) =>
-            isFieldType(type) && (
-              <Checkbox
-                hideLabel
-                label={`Index ${path}`}
-                disabled={Boolean(existing)}
-                checked={isDeclared}
-                onValue={(isOn) => onChoose(path, { isDeclared: isOn })}
-              />
-            ),
-        },
-        ...(hasModel ? [meaningColumn] : []),
-        {
-          header: "Examples",
-          cell: (column) => <span class="muted">{describeExamples(column, plan.sample)}</span>,
-        },
-      ]}
-    />
   );
 }

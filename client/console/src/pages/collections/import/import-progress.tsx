@@ -1,9 +1,8 @@
-import type { v1 } from "flotilla-db";
 import { Download } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
-import { client, collectionHref, useAction, useUnsavedGuard } from "../../../app";
+import { collectionHref, useAction, useUnsavedGuard } from "../../../app";
 import {
   Button,
   Card,
@@ -20,12 +19,19 @@ import {
   Warnings,
 } from "../../../ui";
 import { download } from "../download";
-import { type ImportJob, type Reject, REJECTS_MAX } from "./job";
+import { type Options, runCommand } from "../table-command";
 
 export interface ImportTask {
+  file: File;
   collection: string;
-  mode: v1.WriteMode;
-  job: ImportJob;
+  options: Options;
+}
+
+export interface Reject {
+  /** Null in formats without lines. */
+  line: number | null;
+  row: number;
+  reason: string;
 }
 
 const PAUSE = new Error("The import is paused.");
@@ -91,66 +97,79 @@ export function ImportProgress({
   onBack(): void;
   onReset(): void;
 }) {
-  const { collection, mode, job } = task;
-  const [undoStep] = useState(() => crypto.getRandomValues(new BigUint64Array(1))[0]!);
-  const { isStopped, failure, resume, pause } = usePausable((checkpoint) =>
-    job.run((records, timeoutMs) => {
-      checkpoint();
-      const request = { collection, mode, records: records as v1.RecordInput[], undo_step: undoStep };
-      return client().call("records/upsert", request, { timeoutMs });
-    }),
-  );
-  const activity = isStopped
-    ? `The import stopped after line ${formatCount(job.line)}. The written records remain.`
+  const { file, collection, options } = task;
+  const [progress, setProgress] = useState(0);
+  const [result, setResult] = useState<{ counts: Record<string, number>; lines: string[] }>();
+  const controller = useMemo(() => new AbortController(), []);
+  const { run, error } = useAction(async () => {
+    function onPart(part: Uint8Array) {
+      const [, done, total] = /.*rows read: (\d+)\/(\d+)/s.exec(new TextDecoder().decode(part)) ?? [];
+      // Only the summary proves the end.
+      setProgress((shown) => (total ? Math.min(Number(done) / Number(total), 0.99) : shown));
+    }
+    const { live, output } = await runCommand("import", options, { file, signal: controller.signal, onPart });
+    setResult({ counts: JSON.parse(output), lines: (await live.text()).split("\n") });
+  });
+  useEffect(() => (void run(), () => controller.abort()), []);
+  const { records = 0, inserted = 0, replaced = 0, conflicts = 0, rejected = 0 } = result?.counts ?? {};
+  const starting = (start: string) => result?.lines.filter((line) => line.startsWith(start)) ?? [];
+  const activity = error
+    ? "The import stopped. Written records remain, and a repeated import completes them."
     : "The import is running. Keep this page open.";
   return (
     <>
       <ProgressCard
         collection={collection}
-        progress={job.progress}
-        isComplete={job.isComplete}
-        status={job.isComplete ? `Imported ${plural(job.inserted + job.replaced, "row")}.` : activity}
+        progress={result ? 1 : progress}
+        isComplete={Boolean(result)}
+        status={result ? `Imported ${plural(records, "row")}.` : activity}
       >
-        <Warnings warnings={job.warnings} />
-        <ErrorNotice error={failure} />
+        <Warnings warnings={starting("warning: ").map((line) => line.replace("warning: ", ""))} />
+        <ErrorNotice error={!controller.signal.aborted && error} />
         <div class="row">
-          {job.isComplete && (
-            <Button variant="primary" href={collectionHref(collection)}>
-              Show records
-            </Button>
+          {result && (
+            <>
+              <Button variant="primary" href={collectionHref(collection)}>
+                Show records
+              </Button>
+              <Button href={collectionHref(collection, "search")}>Search</Button>
+            </>
           )}
-          {job.isComplete && job.isEmbedded && (
-            <Button href={collectionHref(collection, "search")}>Search</Button>
-          )}
-          {!job.isComplete && job.rejects.size < REJECTS_MAX && (
-            <Button onClick={isStopped ? resume : pause}>{isStopped ? "Continue" : "Pause"}</Button>
-          )}
-          {(job.isComplete || isStopped) && (
+          {result || error ? (
             <>
               <Button onClick={onBack}>Back to the preview</Button>
               <Button onClick={onReset}>Import another file</Button>
             </>
+          ) : (
+            <Button onClick={() => controller.abort()}>Stop</Button>
           )}
         </div>
       </ProgressCard>
-      <Stats>
-        <Stat label="New records" value={formatCount(job.inserted)} />
-        <Stat
-          label={mode === "upsert" ? "Replaced: same key" : "Skipped: key exists"}
-          value={formatCount(job.replaced + job.skipped)}
-        />
-        <Stat label="Invalid rows" value={formatCount(job.rejects.size)} />
-      </Stats>
+      {result && (
+        <Stats>
+          <Stat label="New records" value={formatCount(inserted)} />
+          <Stat
+            label={options.mode === "insert" ? "Skipped: key exists" : "Changed: same key"}
+            value={formatCount(replaced + conflicts)}
+          />
+          <Stat label="Invalid rows" value={formatCount(rejected)} />
+        </Stats>
+      )}
       <RejectList
-        rejects={[...job.rejects.values()].sort((a, b) => a.line - b.line)}
+        rejects={starting("{")
+          .map((line): Reject => JSON.parse(line))
+          .sort((a, b) => a.row - b.row)}
+        count={rejected}
         description="These rows were not imported."
       />
     </>
   );
 }
 
+const placeOf = ({ line, row }: Reject) => line ?? `row ${row}`;
+
 const REJECT_COLUMNS: Column<Reject>[] = [
-  { header: "Line", cell: ({ line }) => line },
+  { header: "Line", cell: placeOf },
   {
     header: "Reason",
     cell: ({ reason }) => (
@@ -159,10 +178,18 @@ const REJECT_COLUMNS: Column<Reject>[] = [
       </p>
     ),
   },
-  { header: "Row", cell: ({ text }) => <span class="mono muted">{text}</span> },
 ];
 
-export function RejectList({ rejects, description }: { rejects: Reject[]; description: string }) {
+/** `rejects` can be only the first of `count`. */
+export function RejectList({
+  rejects,
+  count,
+  description,
+}: {
+  rejects: Reject[];
+  count: number;
+  description: string;
+}) {
   if (rejects.length === 0) {
     return null;
   }
@@ -173,7 +200,7 @@ export function RejectList({ rejects, description }: { rejects: Reject[]; descri
       onClick={() =>
         download(
           "invalid-rows.txt",
-          rejects.map(({ line, reason }) => `line ${line}: ${reason}\n`),
+          rejects.map((reject) => `${placeOf(reject)}: ${reject.reason}\n`),
         )
       }
     >
@@ -183,7 +210,7 @@ export function RejectList({ rejects, description }: { rejects: Reject[]; descri
   return (
     <TableCard
       label="Invalid rows"
-      title={plural(rejects.length, "invalid row")}
+      title={plural(count, "invalid row")}
       description={description}
       actions={save}
       rows={rejects}
