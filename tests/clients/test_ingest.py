@@ -107,9 +107,8 @@ def book(pages):
         ("ä/b.md", "# Größe\n".encode("utf-16"), "Größe", "# Größe\n"),
         ("a/b.py", "# Größe\n".encode("latin-1"), "b.py", "# Größe\n"),
         ("a.xhtml", '<title/><script src="a"/><table><tr><td/><td>a</td><td/><td>10<sup>6</sup>', "a.xhtml", "| a | | 10^6"),
-        ("a.txt", "Größe".encode() + b"\xff", "a.txt", "Größe\ufffd"),
     ],
-    ids=["pdf", "html", "docx", "markdown", "code", "xhtml", "damaged byte"],
+    ids=["pdf", "html", "docx", "markdown", "code", "xhtml"],
 )
 def test_page_converts_each_format(url, name, content, title, text):
     response = http.post(f"{url}/documents/convert", params={"file": name}, content=content)
@@ -166,13 +165,10 @@ def test_scans_are_reported_until_tesseract_is_installed():
     mail.add_attachment(scan, maintype="image", subtype="png", filename="page.png")
     write({"docs/a.png": scan, "docs/b.eml": bytes(mail)})
     reason = "only an image, install Tesseract for OCR"
-    problems = {
-        "skipped": [{"file": "docs/a.png", "reason": reason}],
-        "incomplete": [{"file": "docs/b.eml", "reason": f"attachment page.png: {reason}"}],
-    }
-    assert ingest(PATH="/missing") == {"added": 1, **problems}
-    assert ingest(PATH="/missing") == {"unchanged": 1, **problems}
-    assert ingest() == {"added": 1, "updated": 1}
+    problems = {"incomplete": [{"file": "docs/b.eml", "reason": f"attachment page.png: {reason}"}]}
+    assert ingest(PATH="/missing") == {"added": 2, **problems}
+    assert ingest(PATH="/missing") == {"unchanged": 2, **problems}
+    assert ingest() == {"updated": 2}
     assert ["cells in the final office" in part["text"] for part in stored().values()] == [True, True]
 
 
@@ -244,6 +240,47 @@ def test_words_find_their_inflections_in_each_language():
         assert (hit["record"]["key"], hit["record"]["payload"]["language"]) == (f"docs/{file}.md", language)
 
 
+def test_stems_follow_the_language_of_each_document():
+    def found(word):
+        result = api("search/search", text={"query": word}, with_total=True)
+        assert int(result.get("total", 0)) == len(result["hits"])
+        return sorted(hit["record"]["key"] for hit in result["hits"])
+
+    write({"docs/en.md": "It is at the corner.", "docs/de.md": "Die Corner sind am Fluss.", "docs/short.md": "Corner shops"})
+    ingest()
+    assert (found("corn"), found("shop"), len(found("corner"))) == (["docs/de.md"], ["docs/short.md"], 3)
+
+
+def test_passages_are_cited_under_their_question_or_function():
+    faq = "".join(f"## Question {word}\n\nAnswer {word}.\n\n" for word in ("pay", "ship", "return"))
+    write({"docs/faq.md": faq, "docs/other.md": "An iterable class is a class that is iterable."})
+    ingest()
+    write({"docs/a.py": "# Copyright\ndef first():\n    pass\n\ndef values(self):\n    return self._iterable_class\n"})
+    ingest()
+    code = api("search/search", text={"query": "_iterable_class"})["hits"][0]
+    answer = api("search/search", near_text="Question ship")["hits"][0]
+    assert [hit["passages"][0]["heading"] for hit in (code, answer)] == ["def values(self)", "Question ship"]
+
+
+def test_summary_names_a_guessed_encoding_and_the_option_overrides_it():
+    write({"docs/a.txt": "Москва и Санкт-Петербург".encode("cp1251"), "docs/b.txt": "Größe"})
+    assert ingest() == {"added": 2, "guessed_encodings": {"docs/a.txt": "windows-1251"}}
+    assert ingest("docs", "--encoding=koi8-r") == {"updated": 1, "unchanged": 1}
+    assert [part["text"][:5] for part in stored().values()] == ["лНЯЙБ", "Größe"]
+    assert "got `other`" in error("docs", "--encoding=other")
+
+
+def test_unreadable_file_loses_its_text_and_keeps_the_fields_of_the_user():
+    write({"docs/a.pdf": MANUAL, "docs/b.pdf": MANUAL})
+    ingest()
+    patch("docs/a.pdf", set={"team": "sales"})
+    write({"docs/a.pdf": ENCRYPTED, "docs/b.pdf": ENCRYPTED})
+    assert [ingest().get("removed") for _ in range(2)] == [2, None]
+    assert [sorted(payload) for payload in stored().values()] == [["file", "ingest", "team"]]
+    write({"docs/a.pdf": MANUAL})
+    assert (ingest()["updated"], stored()["docs/a.pdf"]["team"]) == (1, "sales")
+
+
 def test_large_folder_is_searchable_by_words_before_the_model_has_finished(models):
     write({"docs/first.md": "first"})
     ingest()
@@ -285,30 +322,27 @@ def test_only_new_texts_are_embedded(models):
     assert (list(stored()), models.texts) == (["moved/b.md", "moved/c.md", "moved/z.md"], [("words64", "two")])
 
 
-def test_records_of_other_and_unreadable_sources_remain():
+def test_records_of_other_sources_and_of_a_missing_folder_remain():
     write({"docs/a.pdf": MANUAL, "other/docs/a.pdf": MANUAL, "third/docs/b.md": "b"})
     assert ingest() == ingest("other/docs") == {"added": 1}
     api("records/upsert", records=[{"key": "docs/own.md", "payload": {"text": "own"}}])
     before = stored()
-    write({"docs/a.pdf": "damaged", "docs/own.md": "file"})
-    assert len(ingest()["skipped"]) == 2
+    write({"docs/own.md": "file"})
+    assert len(ingest()["skipped"]) == 1
     shutil.rmtree("docs")
     assert "cannot read the folder docs" in error("docs")
     assert ingest("third/docs") == {"added": 1}
-    os.mkdir("docs")
-    assert "empty" in ingest()["skipped"][0]["reason"]
     assert list(stored()) == [*before, "third/docs/b.md"] and before.items() <= stored().items()
+    os.mkdir("docs")
+    assert (ingest(), "docs/a.pdf" in stored(), len(stored())) == ({"removed": 1}, False, 3)
 
 
-def test_long_file_continues_and_keeps_its_parts(models):
+def test_long_file_is_stored_whole_and_keeps_its_parts(models):
     write({"docs/a.md": book(range(1, 500)) + "unreadable"})
     assert "docs/a.md#part=" in ingest()["skipped"][0]["reason"]
-    written = "".join(part["text"] for part in stored().values())
-    assert written and "docs/a.md#part=" in ingest()["skipped"][0]["reason"]
-    models.texts.clear()
+    assert not stored()
     write({"docs/a.md": book(range(1, 500))})
-    assert ingest() == {"updated": 1}
-    assert not any(text in written for _, text in models.texts)
+    assert ingest() == {"added": 1}
 
     models.texts.clear()
     write({"docs/a.md": book([*range(1000, 1200), *range(1, 500)])})
@@ -320,6 +354,8 @@ def test_long_file_continues_and_keeps_its_parts(models):
     assert [hit["passages"][0][name] for name in ("heading", "page", "line")] == ["Page 450", 650, 1299]
     write({"docs/a.md": "short"})
     assert (ingest(), list(stored())) == ({"updated": 1}, ["docs/a.md"])
+    write({"docs/a.md": book(range(1, 500)) + "unreadable"})
+    assert (ingest()["removed"], stored()) == (1, {})
 
 
 def test_killed_parser_costs_one_file(models):

@@ -5,17 +5,23 @@
 //! ```text
 //! session   prepares the collection, and starts one pass, or with `--watch` one for each change
 //! pass      compares the files with the records, and writes the differences
-//! fields    combines the fields of the file, of the run and of the user
+//! model     selects the model of a new collection
+//! options   the fields and the encoding of a run
+//! report    the summary
 //! listing   the files of the folder
 //! stored    the files in the collection
 //! ```
 
 #[cfg(feature = "documents")]
-mod fields;
-#[cfg(feature = "documents")]
 mod listing;
 #[cfg(feature = "documents")]
+mod model;
+#[cfg(feature = "documents")]
+mod options;
+#[cfg(feature = "documents")]
 mod pass;
+#[cfg(feature = "documents")]
+mod report;
 #[cfg(feature = "documents")]
 mod session;
 #[cfg(feature = "documents")]
@@ -49,12 +55,12 @@ impl std::error::Error for UnreadFiles {}
 /// Arguments of `flotilla ingest`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla ingest ./docs --data ./data --model Xenova/all-MiniLM-L6-v2
+  flotilla ingest ./docs --data ./data
   flotilla ingest ./wiki --collection wiki --watch
   flotilla ingest ./offers --field team=sales
 
 Omits hidden files, symbolic links, and the files in .gitignore and .ignore. Later runs write only the changes, and remove the
-records of deleted files. A file that cannot be read is reported, and keeps its records; the exit code is then 3.")]
+records of deleted files. A file that cannot be read is reported, and loses its records; the exit code is then 3.")]
 #[cfg_attr(not(feature = "documents"), allow(dead_code))]
 #[command(mut_arg(NAME_ID, |name| name.help("Name of the collection [default: documents]")))]
 pub struct IngestArgs {
@@ -64,13 +70,18 @@ pub struct IngestArgs {
     target: Target,
     #[command(flatten)]
     collection: OptionalCollection,
-    /// Embedding model of a new collection [default: the only model of the server]
+    /// Embedding model of a new collection, or `none` for words alone [default: the only model of the server,
+    /// or else minishlab/potion-retrieval-32M]
     #[arg(long)]
     model: Option<String>,
     /// A field for all records, such as team=sales. Can be repeated. A value that is valid JSON is read as
     /// JSON
     #[arg(long = "field", value_name = "NAME=VALUE")]
     fields: Vec<String>,
+    /// Encoding of the texts that are not Unicode and declare no other one, such as windows-1251 [default: a
+    /// guess, which the summary names]
+    #[arg(long, value_name = "LABEL")]
+    encoding: Option<String>,
     /// Follow the changes of the folder until Ctrl-C
     #[arg(long)]
     watch: bool,
@@ -95,10 +106,10 @@ impl IngestArgs {
         }
         // A misspelled folder must not create a database.
         let listing = listing::FolderListing::read(&self.folder)?;
-        let fields = fields::parse(&self.fields)?;
+        let options = options::RunOptions::parse(&self.fields, self.encoding.as_deref())?;
         let client = self.target.client_with_models(self.model.as_slice()).await?;
         let collection = self.collection.given().unwrap_or("documents").to_owned();
-        let mut session = session::IngestSession::new(client, collection, fields, self.output);
+        let mut session = session::IngestSession::new(client, collection, options, self.output);
         session.prepare_collection(self.model).await?;
         let unread = session.update(&listing, !self.watch).await?;
         if self.watch {

@@ -79,12 +79,17 @@ consoleTest(
     assert((await documents.count()) > 1);
 
     await documents.upsert([{ key: "comment", payload: { file: "a & b.md" } }]);
+    await db.call("records/patch", {
+      collection: "documents",
+      patches: { patches: [{ key: "a & b.md", set: { team: "sales" } }] },
+    });
     await clickButton(page, "Import other files");
     await chooseFile(page, "a & b.md", "Short");
     await clickButton(page, "Import documents");
     await waitForText(page, "Imported 1 document.");
     assert.equal(await documents.count(), 2);
-    assert.match(String((await documents.get(["a & b.md"]))[0]!.payload.text), /^Short\s*$/);
+    const { text, team } = (await documents.get(["a & b.md"]))[0]!.payload;
+    assert.deepEqual([text, team], ["Short", "sales"]);
 
     await documents.upsert([{ key: "kept.md", payload: { text: "Old", ingest: { path: "kept.md" } } }]);
     await clickButton(page, "Import other files");
@@ -94,6 +99,31 @@ consoleTest(
     assert.equal((await documents.get(["kept.md"]))[0]!.payload.text, "Old");
   },
 );
+
+consoleTest("a hit shows its text as it is", async ({ page, open, db }) => {
+  const files = {
+    "a.html": "Delivery is <s>not</s> included",
+    "b.txt": "Delivery\n- 18 degrees *now*",
+    "c.py": "def _deliver_all(): pass",
+  };
+  await open("#/import");
+  await page
+    .getByLabel("Choose files")
+    .setInputFiles(
+      Object.entries(files).map(([name, text]) => ({
+        name,
+        mimeType: "text/plain",
+        buffer: Buffer.from(text),
+      })),
+    );
+  await clickButton(page, "Create collection and import");
+  await waitForText(page, "Imported 3 documents.");
+  const { collection } = await db.call("collections/get", { name: "documents" });
+  assert(collection!.spec!.analyzers.text!.code);
+  await open("#/collections/documents/search?meaning=delivery");
+  await waitForText(page, /- 18 degrees \*now\*/);
+  assert.deepEqual(await page.locator("del").allTextContents(), ["not"]);
+});
 
 consoleTest(
   "a record with passages is cited, edited, compared, mapped and exported",
@@ -111,7 +141,7 @@ consoleTest(
     await clickButton(page, "Edit");
     await page.getByLabel("Payload as JSON").fill(JSON.stringify({ text: MANUAL.replace("Zuzu", "Izzy") }));
     await clickButton(page, "Save");
-    await waitForText(page, "Buzz Izzy for a jazz quiz.");
+    await waitForText(page, "Buzz **Izzy** for a [jazz quiz](quiz.md).");
     await page.getByRole("link", { name: "Find similar" }).click();
     await waitForText(page, /^3 hits in/);
     await page.getByRole("link", { name: "Vector map" }).click();

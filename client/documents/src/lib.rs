@@ -14,9 +14,6 @@ mod parsers;
 #[cfg(feature = "parsers")]
 pub mod process;
 
-pub use flotilla_parts::{
-    Document, DocumentPart, FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER,
-    RESERVED_FIELDS, check_name, part_key, with_languages,
-};
+pub use flotilla_parts::*;
 #[cfg(feature = "parsers")]
-pub use parsers::{Format, OCR_REMEDY, PARSER_VERSION, has_ocr};
+pub use parsers::{Format, OCR_REMEDY, PARSER_VERSION, PixelShape, has_ocr};

@@ -1,6 +1,8 @@
 //! Selects and runs the parser of a file.
 
 mod archive;
+mod color;
+mod css;
 mod docx;
 mod epub;
 mod equation;
@@ -12,7 +14,9 @@ mod number_format;
 mod ocr;
 mod open_document;
 mod pdf;
+mod picture;
 mod pptx;
+mod reading_order;
 mod sheet;
 mod symbols;
 mod table;
@@ -20,20 +24,21 @@ mod table;
 mod tests;
 mod xls;
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, ensure};
-use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Encoding, UTF_8};
+use flotilla_formats::text::{self, Encoding};
 use serde::{Deserialize, Serialize};
 
-use self::html::StyleSheet;
 pub use self::ocr::{OCR_REMEDY, has_ocr};
+pub use self::picture::PixelShape;
 use crate::Document;
 
 /// Rises whenever a parser returns a better text, so that `flotilla ingest` reads the stored files again.
-pub const PARSER_VERSION: u32 = 1;
+pub const PARSER_VERSION: u32 = 2;
 
 /// Files with data or settings are not in this list, because they often contain secrets.
-const TEXT_EXTENSIONS: &str = "txt text rst adoc org tex \
+const CODE_EXTENSIONS: &str = "\
     bash c cc cjs clj cpp cs css cu cxx dart el erl ex exs go groovy h hpp hs java jl js jsx kt lua m mjs ml php \
     pl pm proto ps1 py r rb rs scala scss sh sql svelte swift ts tsx vue zig";
 
@@ -42,8 +47,10 @@ const TEXT_EXTENSIONS: &str = "txt text rst adoc org tex \
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "most variants are the usual extensions")]
 pub enum Format {
-    /// Plain text and source code. They remain unchanged, so positions refer to the file.
+    /// It remains unchanged, so positions refer to the file.
     Text,
+    /// Source code, which also remains unchanged.
+    Code,
     Markdown,
     /// Also XHTML.
     Html,
@@ -59,8 +66,10 @@ pub enum Format {
     Ipynb,
     Eml,
     Mbox,
-    /// PNG, JPEG and TIFF.
+    /// PNG, JPEG, WebP and TIFF.
     Image,
+    /// Not the type of a file: see [`pixels`](crate::process::pixels).
+    Pixels(PixelShape),
 }
 
 impl Format {
@@ -73,40 +82,47 @@ impl Format {
             "docm" => Some(Format::Docx),
             "xlsm" => Some(Format::Xlsx),
             "pptm" => Some(Format::Pptx),
-            "png" | "jpg" | "jpeg" | "tif" | "tiff" => Some(Format::Image),
-            other if TEXT_EXTENSIONS.split(' ').any(|known| known == other) => Some(Format::Text),
+            "png" | "jpg" | "jpeg" | "tif" | "tiff" | "webp" => Some(Format::Image),
+            "txt" | "text" | "rst" | "adoc" | "org" | "tex" => Some(Format::Text),
+            other if CODE_EXTENSIONS.split(' ').any(|known| known == other) => Some(Format::Code),
             // A program can have such a name without an extension.
-            _ if !path.contains('.') && extension != "mbox" => None,
+            _ if !path.contains('.') && extension != "mbox" || extension == "code" => None,
             _ => serde_json::from_value(extension.into()).ok(),
         }
     }
 
-    pub(crate) fn parse(self, bytes: Vec<u8>) -> anyhow::Result<Document> {
-        let mut document = self.parse_nested(bytes, 0)?;
+    /// `encoding` applies to the texts that are not Unicode and declare no other one.
+    pub(crate) fn parse(
+        self,
+        bytes: Vec<u8>,
+        encoding: Option<&'static Encoding>,
+    ) -> anyhow::Result<Document> {
+        let mut decoder = Decoder { encoding, ..Decoder::default() };
+        let mut document = self.parse_nested(bytes, &mut decoder, 0)?;
         document.set_field("type", serde_json::to_value(self)?);
-        Ok(document)
+        Ok(Document { guessed_encodings: decoder.guessed, ..document })
     }
 
     /// `depth` is the number of mails that contain the file.
-    fn parse_nested(self, bytes: Vec<u8>, depth: usize) -> anyhow::Result<Document> {
+    fn parse_nested(self, bytes: Vec<u8>, decoder: &mut Decoder, depth: usize) -> anyhow::Result<Document> {
         let plain = |text| Ok(Document { text, ..Document::default() });
         let document = match self {
-            Format::Text => return plain(decode(&bytes, None)?),
+            Format::Text | Format::Code => return plain(decoder.decode(&bytes, None)?),
+            Format::Pixels(shape) => return picture::pixels(&bytes, shape),
+            Format::Image if depth == 0 && picture::is_supported(&bytes) => return picture::parse(&bytes),
             Format::Image => return plain(ocr::read(&bytes)?),
             Format::Pdf => return pdf::parse(bytes),
-            Format::Markdown => Ok(markdown::parse(&decode(&bytes, None)?)),
-            Format::Html => {
-                Ok(html::parse(&decode(&bytes, html::declared_encoding(&bytes))?, StyleSheet::default()))
-            }
+            Format::Markdown => return markdown::parse(&decoder.decode(&bytes, None)?),
+            Format::Html => Ok(html::parse(&decoder.decode(&bytes, html::declared_encoding(&bytes))?)),
             Format::Docx => docx::parse(&bytes),
             Format::Pptx => pptx::parse(&bytes),
             Format::Xlsx => sheet::parse_xlsx(&bytes),
             Format::Xls => xls::parse(&bytes),
             Format::Odt | Format::Ods | Format::Odp => open_document::parse(&bytes),
             Format::Epub => epub::parse(&bytes),
-            Format::Ipynb => markdown::parse_notebook(&decode(&bytes, None)?),
-            Format::Eml => mail::parse(&bytes, depth),
-            Format::Mbox => mail::parse_mailbox(&bytes, depth),
+            Format::Ipynb => markdown::parse_notebook(&decoder.decode(&bytes, None)?),
+            Format::Eml => mail::parse(&bytes, decoder, depth),
+            Format::Mbox => mail::parse_mailbox(&bytes, decoder, depth),
         };
         document.with_context(|| {
             format!("the {} file is damaged or encrypted", format!("{self:?}").to_uppercase())
@@ -114,27 +130,21 @@ impl Format {
     }
 }
 
-/// A byte order mark overrides the other encodings.
-fn decode(bytes: &[u8], declared: Option<&'static Encoding>) -> anyhow::Result<String> {
-    let mut valid = 0;
-    let mut invalid = 0;
-    for chunk in bytes.utf8_chunks() {
-        valid += chunk.valid().len() - chunk.valid().chars().count();
-        invalid += chunk.invalid().len();
-    }
-    // A few damaged bytes must not change all other characters.
-    let encoding = if valid >= 2 * invalid && (invalid <= 2 || valid >= 10 * invalid) {
-        UTF_8
-    } else {
-        declared.unwrap_or_else(|| detect(bytes))
-    };
-    let (text, ..) = encoding.decode(bytes);
-    ensure!(!text.contains('\0'), "the file contains binary data");
-    Ok(text.into_owned())
+/// Decodes the texts of one file.
+#[derive(Default)]
+struct Decoder {
+    encoding: Option<&'static Encoding>,
+    guessed: BTreeSet<String>,
 }
 
-fn detect(bytes: &[u8]) -> &'static Encoding {
-    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
-    detector.feed(bytes, true);
-    detector.guess(None, Utf8Detection::Deny)
+impl Decoder {
+    fn decode(&mut self, bytes: &[u8], declared: Option<&'static Encoding>) -> anyhow::Result<String> {
+        let (text, guess) = match text::decode(bytes, declared.or(self.encoding)) {
+            (_, Some(_)) if declared.and(self.encoding).is_some() => text::decode(bytes, self.encoding),
+            decoded => decoded,
+        };
+        ensure!(!text.contains('\0'), "the file contains binary data; for UTF-16, use --encoding utf-16");
+        self.guessed.extend(guess.map(|encoding| encoding.name().to_owned()));
+        Ok(text)
+    }
 }

@@ -1,16 +1,18 @@
 //! Runs the parsers in a child process, so that a crash, a hang or a compression bomb costs one file.
 //!
-//! A request is a line of JSON with the format and the length, followed by the bytes of the file. The
+//! A request is a line of JSON with the format, the encoding and the length, followed by the bytes of the file. The
 //! response is a line of JSON. The child enforces its own limits, so they also apply if its parent is killed.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::Context as _;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use flotilla_formats::text::Encoding;
 
 use crate::Document;
 use crate::limits::LIMITS;
-use crate::parsers::Format;
+use crate::parsers::{Format, PixelShape};
 
 /// The argument for which the present program must call [`serve`].
 pub const COMMAND: &str = "parse-documents";
@@ -22,9 +24,15 @@ pub type Conversion = Result<Document, String>;
 #[derive(Debug, Default)]
 pub struct ParserProcess {
     child: Option<Child>,
+    encoding: Option<&'static Encoding>,
 }
 
 impl ParserProcess {
+    /// `encoding` replaces the guess for texts that are not Unicode.
+    pub fn new(encoding: Option<&'static Encoding>) -> ParserProcess {
+        ParserProcess { child: None, encoding }
+    }
+
     /// Blocks until the child has converted the file.
     ///
     /// # Errors
@@ -34,9 +42,10 @@ impl ParserProcess {
             Some(child) => child,
             None => self.child.insert(spawn().context("starting the parser")?),
         };
-        let conversion = exchange(child, format, bytes).unwrap_or_else(|_| Err("the parser crashed".into()));
+        let request = (format, self.encoding.map_or("", Encoding::name), bytes.len());
+        let conversion = exchange(child, request, bytes).unwrap_or_else(|_| Err("the parser crashed".into()));
         if conversion.is_err() {
-            *self = ParserProcess::default();
+            *self = ParserProcess::new(self.encoding);
         }
         Ok(conversion)
     }
@@ -51,6 +60,15 @@ impl Drop for ParserProcess {
     }
 }
 
+/// Returns the red, green and blue bytes of each pixel, or the reason why the file has none.
+///
+/// # Errors
+/// If the process cannot start.
+pub fn pixels(file: &[u8], shape: PixelShape) -> anyhow::Result<Result<Vec<u8>, String>> {
+    let conversion = ParserProcess::default().parse(Format::Pixels(shape), file)?;
+    Ok(conversion.map(|document| BASE64_STANDARD.decode(document.text).unwrap_or_default()))
+}
+
 fn spawn() -> io::Result<Child> {
     Command::new(flotilla_platform::process::own_program()?)
         .arg(COMMAND)
@@ -60,9 +78,9 @@ fn spawn() -> io::Result<Child> {
         .spawn()
 }
 
-fn exchange(child: &mut Child, format: Format, bytes: &[u8]) -> anyhow::Result<Conversion> {
+fn exchange(child: &mut Child, request: (Format, &str, usize), bytes: &[u8]) -> anyhow::Result<Conversion> {
     let (input, output) = child.stdin.as_mut().zip(child.stdout.as_mut()).context("a pipe is closed")?;
-    writeln!(input, "{}", serde_json::to_string(&(format, bytes.len()))?)?;
+    writeln!(input, "{}", serde_json::to_string(&request)?)?;
     input.write_all(bytes)?;
     let mut line = String::new();
     BufReader::new(output).read_line(&mut line)?;
@@ -76,10 +94,12 @@ pub fn serve() -> anyhow::Result<()> {
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let mut input = io::stdin().lock();
     while let Some(line) = input.by_ref().lines().next() {
-        let (format, len): (Format, usize) = serde_json::from_str(&line?)?;
+        let (format, label, len): (Format, String, usize) = serde_json::from_str(&line?)?;
+        let encoding = Encoding::for_label(label.as_bytes());
         let mut bytes = vec![0; len];
         input.read_exact(&mut bytes)?;
-        let conversion: Conversion = LIMITS.run(move || format.parse(bytes)).map_err(|e| format!("{e:#}"));
+        let conversion: Conversion =
+            LIMITS.run(move || format.parse(bytes, encoding)).map_err(|e| format!("{e:#}"));
         writeln!(io::stdout(), "{}", serde_json::to_string(&conversion)?)?;
         if conversion.is_err() {
             break;

@@ -1,4 +1,6 @@
 //! The page `POST /documents/convert?file=NAME`, which converts a file to records for the console.
+//!
+//! With `stored=N`, the body starts with N bytes of JSON: the stored records that the file replaces.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use flotilla_documents::process::{self, ParserProcess};
-use flotilla_documents::{Format, check_name};
+use flotilla_documents::{DocumentPart, Format, check_name, update_uploaded};
 use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_port::receive::{BodyReceiver, ReservedBuffer};
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Caller, Right};
@@ -21,6 +23,7 @@ use tonic::{Code, Status};
 /// The method in the audit log.
 const METHOD: &str = "POST /documents/convert";
 const FILE_BYTES_MAX: usize = 32 << 20;
+const STORED_BYTES_MAX: usize = 2 << 20;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory of a parser is outside the budget of the server, so only one runs at a time.
@@ -35,6 +38,11 @@ pub fn run_parser_if_requested() -> Option<ExitCode> {
     is_parser.then(|| process::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
 }
 
+/// Whether this program can start its parsers.
+pub(crate) fn has_parser_command() -> bool {
+    HAS_PARSER_COMMAND.load(Ordering::Relaxed)
+}
+
 pub(crate) async fn answer(
     authenticator: Option<Arc<dyn Authenticator>>,
     request: Request,
@@ -42,11 +50,14 @@ pub(crate) async fn answer(
     let (head, body) = request.into_parts();
     let caller = authenticator.as_ref().map(|authenticator| authorize(authenticator, &head)).transpose()?;
     RequestAccount::open(Owner::new(caller.as_deref(), authenticator.is_some()))?;
-    if !HAS_PARSER_COMMAND.load(Ordering::Relaxed) {
+    if !has_parser_command() {
         return Err(Status::unimplemented("only the program `flotilla` converts documents"));
     }
-    let mut parameters = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
-    let name = parameters.find(|(key, _)| key == "file").unwrap_or_default().1.into_owned();
+    let parameters = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+    let parameter =
+        |name| parameters.clone().find(|(key, _)| key == name).map(|(_, value)| value.into_owned());
+    let name = parameter("file").unwrap_or_default();
+    let stored_bytes = parameter("stored").map(|length| length.parse().unwrap_or(usize::MAX));
     check_name(&name).map_err(invalid_file)?;
     let format = Format::of(&name).ok_or_else(|| {
         invalid_file(format!("must have a supported type such as PDF, DOCX, XLSX or text, got `{name}`"))
@@ -58,7 +69,18 @@ pub(crate) async fn answer(
     let conversion = tokio::task::spawn_blocking(move || {
         // The parser continues if the caller disconnects.
         let _permit = permit;
-        convert(&name, format, content.as_ref())
+        let Some(length) = stored_bytes else { return convert(&name, format, content.as_ref(), None) };
+        let invalid = || {
+            Status::invalid_argument(format!(
+                "stored: must be the size of a list of records, at most {STORED_BYTES_MAX}"
+            ))
+        };
+        let (stored, file) = content
+            .as_ref()
+            .split_at_checked(length)
+            .filter(|_| length <= STORED_BYTES_MAX)
+            .ok_or_else(invalid)?;
+        convert(&name, format, file, Some(serde_json::from_slice(stored).map_err(|_| invalid())?))
     });
     let json = conversion.await.map_err(|error| Status::internal(error.to_string()))??;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
@@ -87,15 +109,21 @@ async fn receive(body: Body) -> Result<ReservedBuffer, Status> {
 }
 
 /// Each file has its own process, so that callers share no state.
-fn convert(name: &str, format: Format, content: &[u8]) -> Result<String, Status> {
+fn convert(
+    name: &str,
+    format: Format,
+    content: &[u8],
+    stored: Option<Vec<DocumentPart>>,
+) -> Result<String, Status> {
     let conversion = ParserProcess::default().parse(format, content);
     let conversion = conversion.map_err(|error| Status::unavailable(format!("{error:#}")))?;
     let document = conversion.map_err(invalid_file)?;
-    let parts = document.parts(name);
+    let mut parts = document.parts(name);
     if parts.is_empty() {
         return Err(invalid_file("contains no text"));
     }
-    let mut response = serde_json::json!({"records": parts});
+    stored.map(|stored| update_uploaded(&mut parts, stored)).transpose().map_err(invalid_file)?;
+    let mut response = serde_json::json!({"records": parts, "guessed_encodings": document.guessed_encodings});
     if !document.warnings.is_empty() {
         response["warnings"] = document.warnings.into();
     }

@@ -41,6 +41,9 @@ pub enum Language {
 }
 
 impl Language {
+    /// Instead of a list of names: all languages, each for the records that have it in their field `language`.
+    pub const BY_RECORD: &str = "auto";
+
     /// All languages, in the order of their stored indexes.
     pub const ALL: [Language; 17] = [
         Language::Arabic,
@@ -74,6 +77,9 @@ impl Language {
 
     /// Parses names with commas between them. Returns `None` if one is unknown.
     pub fn from_names(names: &str) -> Option<Vec<Language>> {
+        if names == Language::BY_RECORD {
+            return Some(Language::ALL.into());
+        }
         let named: Vec<_> =
             names.split(',').map(|name| Language::from_name(name.trim())).collect::<Option<_>>()?;
         Some(Language::ALL.into_iter().filter(|language| named.contains(language)).collect())

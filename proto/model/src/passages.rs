@@ -18,7 +18,9 @@ const PARAGRAPH_SEPARATOR: char = '\u{2029}';
 const WORD_BYTES_MAX: usize = 32;
 /// Mean number of words in a fragment of a long sentence.
 const FRAGMENT_WORDS: u64 = 8;
-/// A section that is shorter than the limit divided by this joins the next one.
+/// A text with more sections could exceed the number of passages of a vector.
+const SEPARATE_SECTIONS_MAX: usize = 256;
+/// In such a text, a section that is shorter than the limit divided by this joins the next one.
 const SHORT_SECTION_DIVISOR: usize = 8;
 /// The weight of a word by the number of its occurrences, as in BM25 with `k1` 1.2.
 const REPETITION_WEIGHTS: [f32; 5] = [0.0, 1.0, 1.38, 1.57, 1.69];
@@ -51,7 +53,7 @@ struct TextFragment {
 /// exceed `tokens_max`.
 pub fn split(text: &str, tokens_max: usize, count: &mut dyn FnMut(&str) -> usize) -> Vec<Range<usize>> {
     let mut fragments = fragments(text, tokens_max, count);
-    let fits_whole = fragments.iter().map(|fragment| fragment.tokens).sum::<usize>() <= tokens_max;
+    let sections = fragments.iter().filter(|fragment| fragment.boundary == PassageBoundary::Section).count();
     let mut boundaries = Vec::with_capacity(fragments.len());
     for (pair, right) in fragments.windows(2).zip(1_usize..) {
         meter::charge(30);
@@ -63,7 +65,8 @@ pub fn split(text: &str, tokens_max: usize, count: &mut dyn FnMut(&str) -> usize
         let first = fragments[right - 1].other_end;
         let last = fragments[right].other_end;
         let tokens = fragments[first].tokens + fragments[right].tokens;
-        let is_short = fits_whole || fragments[first].tokens < tokens_max / SHORT_SECTION_DIVISOR;
+        let is_short =
+            sections > SEPARATE_SECTIONS_MAX && fragments[first].tokens < tokens_max / SHORT_SECTION_DIVISOR;
         let strongest = if is_short { PassageBoundary::Section } else { PassageBoundary::Paragraph };
         if boundary <= strongest && tokens <= tokens_max {
             fragments[first].tokens = tokens;
@@ -196,13 +199,60 @@ pub fn locate<'a>(
         for (number, end) in [(&mut position.line, b'\n'), (&mut position.page, PAGE_BREAK as u8)] {
             *number = number.saturating_add(memchr::memchr_iter(end, between.as_bytes()).count() as u32);
         }
-        // A passage can start with several headings, or with a short section.
-        while let Some((_, title)) = headings.next_if(|(line, _)| line.start <= bytes.start + bytes.len() / 4)
-        {
+        // A passage can start with several headings.
+        let mut text_start = bytes.start;
+        while let Some((line, title)) = headings.next_if(|(line, _)| {
+            line.start < bytes.end
+                && text.get(text_start..line.start).is_none_or(|gap| gap.trim_start().is_empty())
+        }) {
+            text_start = text_start.max(line.end);
             position.heading = title;
         }
         position
     })
+}
+
+/// Returns the first line of the function or class that contains an offset of source code, or that follows a
+/// comment there. It follows the indentation, so it needs no grammar.
+pub fn definition_at(code: &str, offset: usize) -> Option<&str> {
+    meter::charge(code.len());
+    let is_statement =
+        |line: &&str| line.trim_start().starts_with(|sign: char| sign.is_alphabetic() || sign == '_');
+    let (before, after) = code.split_at(code[..offset].rfind('\n').map_or(0, |end| end + 1));
+    let own = after.lines().find(|line| line.trim_start().starts_with(|sign| !"#/*@-".contains(sign)));
+    let mut indent_max = usize::MAX;
+    for line in own.into_iter().chain(before.lines().rev().filter(is_statement)) {
+        let indent = line.len() - line.trim_start().len();
+        // These lines continue a signature, or are labels.
+        let continues = !is_statement(&line) && indent == 0 || !line.trim().contains([' ', '(']);
+        if indent < indent_max && !continues {
+            if is_definition(line.trim()) {
+                return Some(line.trim().trim_end_matches(['{', ':', '(', ' ']));
+            }
+            indent_max = indent;
+        }
+    }
+    None
+}
+
+fn is_definition(line: &str) -> bool {
+    const KEYWORDS: &str = "class def defmodule defp enum fn fun func function impl interface message mod module \
+        object service struct sub trait";
+    const STATEMENTS: &str = "assert await case catch do elif else except for foreach from if import let match new \
+        raise return switch throw try unless until using when while with yield";
+    let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
+    let head = line.split(['(', '=', '"', '\'', '.', '#', '/']).next().unwrap_or_default();
+    let words = Vec::from_iter(head.split([' ', '<']).filter(|word| !word.is_empty()));
+    let is_declared =
+        line.strip_prefix("pub(").is_some() || words.iter().take(4).any(|word| is_in(KEYWORDS, word));
+    let has_body = line.ends_with('{') || words.len() > 1 && line.ends_with([')', '(', ',']);
+    let is_function =
+        line[head.len()..].starts_with('(') && has_body && !line.contains("=>") && !line.contains("({");
+    let is_assigned =
+        line[head.len()..].starts_with('=') && (line.ends_with("=> {") || line.contains("= function"));
+    words.first().is_some_and(|first| !is_in(STATEMENTS, first))
+        && !line.ends_with([';', '.'])
+        && (is_declared || is_function || is_assigned)
 }
 
 /// The occurrences of the words of a query in the passages of one text.
@@ -281,7 +331,30 @@ mod tests {
         let positions = locate(&text, TextPosition::default(), split(&text, 9, &mut |_| 1).into_iter());
         let positions: Vec<_> = positions.map(|at| (at.line, at.page, at.heading)).collect();
         assert_eq!(positions, [(1, 1, "One"), (6, 1, "One"), (7, 1, "Two"), (13, 2, "Two")]);
-        assert_eq!(by_words(" # a\nb\n# c\nd\n", 9), ["# a\nb\n# c\nd"]);
+    }
+
+    #[test]
+    fn each_section_is_a_passage_under_its_own_heading() {
+        let text = "# FAQ\n\n## Pay?\nYes.\n## Ship?\n\nNo.\n";
+        let positions = locate(text, TextPosition::default(), split(text, 256, &mut |_| 1).into_iter());
+        assert_eq!(Vec::from_iter(positions.map(|at| (at.line, at.heading))), [(1, "Pay?"), (5, "Ship?")]);
+        assert!(by_words(&"# a\nb\n".repeat(3_000), 256).len() < 300);
+    }
+
+    #[test]
+    fn code_is_cited_under_its_definition() {
+        for (code, expected) in [
+            ("class A:\n    def f(self):\n# note\n        if a:\n            X(a)\n", Some("def f(self)")),
+            ("class A(B):\n    def f(self):\n        pass\n\n    a = X\n", Some("class A(B)")),
+            ("def f():\n    pass\n# X\n@cache\ndef g(\n    a,\n):\n", Some("def g")),
+            ("def f():\n    pass\nprint(X)\n", None),
+            ("impl A {\n    pub fn f(\n        a: u8,\n    ) -> u8 {\n        X\n", Some("pub fn f")),
+            ("static int f(int a)\n{\n    while (a) {\n        X(a);\n", Some("static int f(int a)")),
+            ("const f = (a) => {\n  a.map((b) => {\n    X;\n", Some("const f = (a) =>")),
+            ("func (s *S) F() {\n\treturn X\n", Some("func (s *S) F()")),
+        ] {
+            assert_eq!(definition_at(code, code.find('X').unwrap()), expected, "{code}");
+        }
     }
 
     #[test]

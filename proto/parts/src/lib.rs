@@ -1,5 +1,7 @@
-//! Cuts a document into parts, and returns one record for each. `flotilla ingest` and the tools of MCP write
-//! to the same collections, so they must agree on the keys and the fields.
+//! Cuts a document into parts, and returns one record for each. `flotilla ingest`, the console and the tools
+//! of MCP write to the same collections, so they must agree on the keys and the fields.
+
+mod state;
 
 use std::collections::BTreeSet;
 
@@ -9,19 +11,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::state::{Fields, FormerParts, PartState, STATE_FIELD, content_hash, update_uploaded};
+
 /// The annotation of a collection that contains [`PART_DELIMITER`].
 pub const PART_ANNOTATION: &str = "part_delimiter";
 /// Separates the name of a document from the number of a part. A search returns all parts as one hit.
 pub const PART_DELIMITER: &str = "#part=";
 /// The annotation with the languages in which a search finds the inflections of its words.
 pub const LANGUAGES_ANNOTATION: &str = "field:languages:text";
-/// Its first value. These stemmers have different scripts, so they do not disturb each other.
-pub const FIRST_LANGUAGES: &str = "arabic,english,greek,russian";
+/// Its value: each record has its own language.
+pub const LANGUAGES_BY_RECORD: &str = Language::BY_RECORD;
 /// The declared fields of a collection of documents, and the names of their types.
-pub const FIELDS: [(&str, &str); 3] = [("text", "text"), ("title", "text"), ("file", "keyword")];
+pub const FIELDS: [(&str, &str); 4] =
+    [("text", "text"), ("title", "text"), ("file", "keyword"), ("language", "keyword")];
 
 /// No content of a file and no option sets these fields.
-pub const RESERVED_FIELDS: [&str; 5] = ["file", "title", "text", "origin", "ingest"];
+pub const RESERVED_FIELDS: [&str; 6] = ["file", "title", "text", "origin", "ingest", PREVIEW_FIELD];
+/// The field with a picture as a data URL.
+pub const PREVIEW_FIELD: &str = "preview";
 
 /// A write embeds a whole part, for which a local model needs about 10 s. The last part can be shorter.
 const PART_BYTES_MIN: usize = 50_000;
@@ -45,16 +52,25 @@ pub struct Document {
     pub fields: Map<String, Value>,
     /// The parts of the file that the text lacks, with the reasons.
     pub warnings: Vec<String>,
+    /// The names of the encodings that no part of the file declares.
+    pub guessed_encodings: BTreeSet<String>,
 }
 
 /// A record in the JSON form of `records/upsert`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct DocumentPart {
     /// See [`part_key`].
     pub key: String,
     /// `file`, `title`, `text`, `language` and [`Document::fields`]. With several parts, `origin` is the
     /// position of the text.
     pub payload: Map<String, Value>,
+}
+
+impl DocumentPart {
+    /// Returns the field `text`.
+    pub fn text(&self) -> &str {
+        self.payload.get("text").and_then(Value::as_str).unwrap_or_default()
+    }
 }
 
 /// Returns the key of a part. Numbers start at 1.
@@ -70,15 +86,6 @@ pub fn check_name(file: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a new value for [`LANGUAGES_ANNOTATION`] if the `present` one lacks the language of a part.
-pub fn with_languages(present: Option<&str>, parts: &[DocumentPart]) -> Option<String> {
-    let mut names: BTreeSet<&str> = present.unwrap_or(FIRST_LANGUAGES).split(',').map(str::trim).collect();
-    let known = names.len();
-    let found = parts.iter().filter_map(|part| part.payload.get("language")?.as_str());
-    names.extend(found.filter(|name| Language::from_name(name).is_some()));
-    (present.is_none() || names.len() > known).then(|| Vec::from_iter(names).join(","))
-}
-
 impl Document {
     /// Uses the first heading if the title is blank.
     pub fn from_markdown(title: &str, text: String) -> Document {
@@ -87,20 +94,20 @@ impl Document {
         Document { title: shorten(title), text, ..Document::default() }
     }
 
-    /// Adds a field, unless it is reserved, empty or too large.
+    /// Adds a field, unless it is reserved or empty. Adds a warning if it cannot be stored.
     pub fn set_field(&mut self, name: &str, value: Value) {
-        let is_name =
-            name.chars().all(|character| character.is_alphanumeric() || matches!(character, '_' | '-'));
+        let is_name = !name.is_empty() && !name.contains(|sign: char| sign == '.' || sign.is_control());
         let has_room = self.fields.len() < CONTENT_FIELDS_MAX || name == "type";
         let is_small = name.len() + value.to_string().len() <= CONTENT_FIELD_BYTES_MAX;
-        if is_name
-            && has_room
-            && is_small
-            && !name.is_empty()
-            && !RESERVED_FIELDS.contains(&name)
-            && value != ""
-        {
+        if RESERVED_FIELDS.contains(&name) || value == "" {
+            return;
+        }
+        if is_name && has_room && is_small {
             self.fields.insert(name.to_owned(), value);
+        } else {
+            let limits = format!("{CONTENT_FIELDS_MAX} fields of {CONTENT_FIELD_BYTES_MAX} bytes");
+            let rule = format!("a file can have {limits}, without dots in their names");
+            self.warnings.push(format!("the field `{name:.100}` is not stored: {rule}"));
         }
     }
 
@@ -113,7 +120,15 @@ impl Document {
 
     /// Returns the records in the order of the text, and none for a blank text.
     pub fn parts(&self, file: &str) -> Vec<DocumentPart> {
-        let text = self.text.as_str();
+        // A picture is found by its name.
+        let path = file.rsplit_once('.').map_or(file, |(stem, _)| stem);
+        let words = self
+            .fields
+            .contains_key(PREVIEW_FIELD)
+            .then(|| path.replace(|sign: char| !sign.is_alphanumeric(), " "));
+        let named = words
+            .map(|words| format!("{}\n\n{}", if words.trim().is_empty() { file } else { &words }, self.text));
+        let text = named.as_deref().map_or(self.text.as_str(), str::trim);
         let title = if self.title.is_empty() { file.rsplit('/').next().unwrap_or(file) } else { &self.title };
         let mut origin = Origin { line: 1, page: text.contains(PAGE_END).into(), ..Origin::default() };
         let mut remaining_lines = lines(text).peekable();
@@ -125,8 +140,10 @@ impl Document {
             let part = &text[start..end];
             let fields = [("file", file), ("title", title), ("text", part)];
             let mut payload = self.fields.clone();
+            payload.retain(|name, _| name != PREVIEW_FIELD || parts.is_empty());
             payload.extend(fields.map(|(name, value)| (name.to_owned(), value.into())));
-            payload.extend(Language::of_text(part).map(|found| ("language".to_owned(), found.name().into())));
+            let language = Language::of_text(part).filter(|_| !self.text.is_empty());
+            payload.extend(language.map(|found| ("language".to_owned(), found.name().into())));
             if part.len() < text.len() {
                 payload.insert("origin".to_owned(), json!(origin));
                 origin.start += part.chars().count();
@@ -232,17 +249,16 @@ mod tests {
     }
 
     #[test]
-    fn languages_of_the_parts_are_added_once() {
-        for (text, added) in [
-            ("Die Häuser der Firma sind am Fluss.", Some("english,german")),
-            ("Les chevaux sont dans le pré.", Some("english,french")),
-            ("Los empleados tienen una semana de vacaciones.", Some("english,spanish")),
-            ("The office is in the old town.", None),
+    fn each_part_has_its_language() {
+        for (text, language) in [
+            ("Die Häuser der Firma sind am Fluss.", Some("german")),
+            ("Les chevaux sont dans le pré.", Some("french")),
+            ("Los empleados tienen una semana de vacaciones.", Some("spanish")),
+            ("The office is in the old town.", Some("english")),
             ("| Berlin | 20 |", None),
         ] {
             let parts = Document::from_markdown("", text.to_owned()).parts("a.md");
-            assert_eq!(with_languages(Some("english"), &parts).as_deref(), added, "{text}");
-            assert_eq!(with_languages(added.or(Some("english")), &parts), None);
+            assert_eq!(parts[0].payload.get("language").and_then(Value::as_str), language, "{text}");
         }
     }
 

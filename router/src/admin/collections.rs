@@ -193,8 +193,6 @@ pub(crate) async fn update(
     let mut recorded = CollectionChange { replication_factor: None, ..change.clone() };
     recorded.annotations.remove(HISTORY_ANNOTATION);
     let is_recorded = recorded != CollectionChange::default() && !is_template(&name);
-    // An ingest adds the languages of its documents between the writes of its own step.
-    recorded.annotations.retain(|key, _| !key.starts_with("field:languages:"));
     let author =
         if recorded == CollectionChange::default() { SchemaAuthor::Server } else { SchemaAuthor::User };
     let is_destructive = !change.drop_vectors.is_empty()

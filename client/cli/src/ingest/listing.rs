@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
-use flotilla_documents::Format;
+use flotilla_documents::{Format, PartState};
 use flotilla_platform::names::with_slashes;
 use ignore::{DirEntry, WalkBuilder};
 
@@ -22,6 +22,13 @@ pub struct ListedFile {
     pub size: u64,
     /// `None` if the last change is so recent that the next one can get the same timestamp.
     pub modified_us: Option<u64>,
+}
+
+impl ListedFile {
+    /// Whether the size and the time show that the file is unchanged.
+    pub fn has_timestamp_of(&self, state: &PartState) -> bool {
+        self.modified_us.is_some() && (self.size, self.modified_us) == (state.size, state.modified_us)
+    }
 }
 
 /// All paths except `root` are relative to the folder.
@@ -48,6 +55,8 @@ impl FolderListing {
         let root = source.parent().filter(|_| source.is_file()).unwrap_or(&source).to_owned();
         let name = root.to_str().context("its path is not UTF-8")?.to_owned();
         let mut listing = FolderListing { root: name, source: source.clone(), ..FolderListing::default() };
+        // An unreadable folder must not look empty.
+        fs::read_dir(&root)?;
         // Outside a repository, only the rules within the folder apply.
         let is_in_git = root.ancestors().any(|parent| parent.join(".git").exists());
         for entry in
@@ -60,10 +69,6 @@ impl FolderListing {
                 Err(ignore::Error::WithPath { path, err }) => listing.add_error(&path, err),
                 Err(error) => listing.add_error(&root, error),
             }
-        }
-        // The mount point of a missing disk is an empty folder.
-        if fs::read_dir(&root)?.next().is_none() {
-            listing.add_error(&root, "the folder is empty, so no records are removed");
         }
         Ok(listing)
     }
@@ -78,7 +83,8 @@ impl FolderListing {
             return Ok(());
         };
         let path = path.to_str().context("the name is not UTF-8")?;
-        let metadata = entry.metadata()?;
+        // A change of the permissions keeps the size and the time.
+        let metadata = File::open(entry.path())?.metadata()?;
         let modified_us = Some(micros(metadata.modified()?))
             .filter(|modified_us| micros(SystemTime::now()).abs_diff(*modified_us) > TIMESTAMP_STEP_US);
         self.files.insert(with_slashes(path), ListedFile { format, size: metadata.len(), modified_us });
@@ -100,11 +106,9 @@ impl FolderListing {
         root.clone_into(&mut self.root);
     }
 
-    /// Returns whether a file is certainly deleted or ignored.
+    /// Returns whether a file of the run is deleted or ignored, or cannot be listed.
     pub fn lacks(&self, path: &str) -> bool {
-        Path::new(&self.root).join(path).starts_with(&self.source)
-            && !self.files.contains_key(path)
-            && !self.errors.keys().any(|failed| Path::new(path).starts_with(failed))
+        Path::new(&self.root).join(path).starts_with(&self.source) && !self.files.contains_key(path)
     }
 
     pub fn content(&self, path: &str) -> anyhow::Result<Vec<u8>> {

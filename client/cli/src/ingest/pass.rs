@@ -1,31 +1,39 @@
 //! One comparison of a folder with its records.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::mem::take;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_client::{Client, CollectionChange, CollectionSpec, Get, Patch, Record, RecordParts, WriteMode};
+use flotilla_client::{
+    Client, CollectionChange, CollectionSpec, FieldType, Get, Patch, Record, RecordParts, WriteMode,
+};
 use flotilla_documents::process::ParserProcess;
 use flotilla_documents::{
-    DocumentPart, LANGUAGES_ANNOTATION, PARSER_VERSION, PART_DELIMITER, check_name, part_key, with_languages,
+    Document, DocumentPart, Fields, Format, FormerParts, LANGUAGES_ANNOTATION, LANGUAGES_BY_RECORD,
+    OCR_REMEDY, PARSER_VERSION, PREVIEW_FIELD, PartState, STATE_FIELD, check_name, content_hash, has_ocr,
 };
 use itertools::Itertools as _;
-use serde::Serialize;
 use serde_json::json;
 
-use super::fields::{self, Fields};
 use super::listing::{FolderListing, ListedFile};
-use super::stored::{PartState, STATE_FIELD, StoredFile, StoredFiles, content_hash};
+use super::options::RunOptions;
+use super::report::{IngestReport, SkippedFile};
+use super::stored::{StoredFile, StoredFiles};
 use crate::json;
 use crate::progress::Progress;
 
-/// An interruption loses at most one batch. A larger part is a batch of its own.
+/// An interruption loses at most one batch. A larger file is a batch of its own.
 const BATCH_TEXT_BYTES: usize = 100_000;
+/// The same if no write waits for a slow model.
+const FAST_BATCH_TEXT_BYTES: usize = 1 << 20;
 const BATCH_RECORDS: usize = 100;
-/// From this number or size of new files, a run stores their words first, and the server embeds them later.
+/// A file with more parts needs several writes.
+const WRITE_PARTS_MAX: usize = 32;
+/// From this number of new files or size of new texts, a run stores the words first, and the server embeds
+/// them later.
 const DEFERRED_FILES_MIN: usize = 10;
 const DEFERRED_BYTES_MIN: u64 = 1 << 20;
 /// Each part of a file repeats them.
@@ -34,53 +42,36 @@ const STORED_WARNINGS_MAX: usize = 20;
 /// The reason to skip a file without a loss.
 pub const NO_TEXT: &str = "the file contains no text";
 
-/// The numbers of files. A renamed file counts as added and as removed.
-#[derive(Default, Serialize)]
-pub struct IngestReport {
-    pub added: u64,
-    pub updated: u64,
-    pub removed: u64,
-    pub unchanged: u64,
-    pub unsupported: u64,
-    pub unsupported_files: Vec<String>,
-    pub skipped: Vec<SkippedFile>,
-    /// The stored files with a part that could not be read.
-    pub incomplete: Vec<SkippedFile>,
-}
-
-#[derive(Serialize)]
-pub struct SkippedFile {
-    pub file: String,
-    pub reason: String,
-}
-
 /// The errors of the parser by path, so that `--watch` retries a file only after a change.
 pub type ParserFailures = HashMap<String, (ListedFile, String)>;
 
 #[derive(Default)]
 struct PendingWrites {
-    records: Vec<Record>,
+    /// Each with all its parts, because the server embeds all records of a write before it stores one.
+    files: Vec<PendingFile>,
     text_bytes: usize,
     patches: Vec<Patch>,
-    /// They are deleted last, because new records can copy their vectors.
-    obsolete_keys: Vec<String>,
+}
+
+struct PendingFile {
+    state: PartState,
+    records: Vec<Record>,
+    stored: StoredFile,
 }
 
 pub struct IngestPass<'a> {
     client: &'a Client,
     collection: &'a str,
     spec: CollectionSpec,
-    fields: &'a Fields,
+    options: &'a RunOptions,
     listing: Arc<FolderListing>,
     stored: StoredFiles,
     prefix: String,
     parser: ParserProcess,
     pending: PendingWrites,
     defers_embedding: bool,
-    /// Whether each written file is new, by its name.
-    written: HashMap<String, bool>,
     /// The fields of the records that this run has read or replaced, by key.
-    replaced: HashMap<String, (Fields, PartState)>,
+    replaced: FormerParts,
     progress: Progress,
     report: IngestReport,
 }
@@ -89,7 +80,7 @@ impl<'a> IngestPass<'a> {
     pub async fn new(
         client: &'a Client,
         collection: &'a str,
-        fields: &'a Fields,
+        options: &'a RunOptions,
         mut listing: FolderListing,
     ) -> anyhow::Result<Self> {
         let stored = StoredFiles::read(client, collection, &mut listing).await?;
@@ -103,48 +94,43 @@ impl<'a> IngestPass<'a> {
             spec: client.get_collection(collection).await?.0.spec,
             progress: Progress::new("ingest", listing.files.len() as u64).with_noun("files"),
             listing: Arc::new(listing),
-            fields,
+            options,
             prefix,
             stored,
-            parser: ParserProcess::default(),
+            parser: ParserProcess::new(options.encoding),
             pending: PendingWrites::default(),
             defers_embedding: false,
-            written: HashMap::new(),
-            replaced: HashMap::new(),
+            replaced: FormerParts::new(),
             report: IngestReport { unsupported, unsupported_files, ..IngestReport::default() },
         })
     }
 
     pub async fn run(mut self, failures: &mut ParserFailures) -> anyhow::Result<IngestReport> {
         let listing = self.listing.clone();
+        self.prepare_search().await;
         listing.errors.iter().for_each(|(path, reason)| self.skip(path, reason));
         failures.retain(|path, (file, _)| listing.files.get(path) == Some(file));
         // A renamed file must copy its vectors before another file overwrites its former records.
         let (known, new): (Vec<_>, Vec<_>) =
             listing.files.iter().partition(|(path, _)| self.stored.own.contains_key(&self.name(path)));
         let new_bytes: u64 = new.iter().map(|(_, file)| file.size).sum();
+        let sizes = new.iter().map(|(_, file)| (file.format, file.size)).collect();
+        super::model::announce(self.client, &self.spec, &self.progress, sizes).await;
         let is_large = new.len() >= DEFERRED_FILES_MIN || new_bytes >= DEFERRED_BYTES_MIN;
         // An edit waits for the model, because only that reuses the vectors of its unchanged passages.
         for (files, defers_embedding) in [(new, is_large), (known, false)] {
             self.defers_embedding = defers_embedding;
             for (path, file) in files {
-                if let Some(reason) = self.update_file(path, file, failures).await? {
-                    self.skip(path, &reason);
-                }
+                self.update_file(path, file, failures).await?;
                 self.progress.advance(1);
             }
-            self.flush().await?;
+            self.flush(false).await?;
         }
-        self.remove_remaining_files();
+        self.remove_remaining_files().await?;
         for patches in self.pending.patches.chunks(BATCH_RECORDS) {
             self.client.patch(self.collection, patches.to_vec()).await?;
         }
-        for keys in self.pending.obsolete_keys.chunks(BATCH_RECORDS) {
-            self.client.delete_keys(self.collection, keys.to_vec()).await?;
-        }
         self.progress.clear();
-        self.report.added = self.written.values().filter(|is_new| **is_new).count() as u64;
-        self.report.updated = self.written.len() as u64 - self.report.added;
         Ok(self.report)
     }
 
@@ -158,95 +144,149 @@ impl<'a> IngestPass<'a> {
         self.report.skipped.push(SkippedFile { file, reason: reason.to_owned() });
     }
 
-    fn warn(&mut self, name: &str, warnings: &[String]) {
-        for reason in warnings {
+    fn report_state(&mut self, state: &PartState) {
+        let name = self.name(&state.path);
+        for reason in &state.warnings {
             self.progress.print(&format!("incomplete {}: {}", name.escape_debug(), reason.escape_debug()));
         }
-        let file = SkippedFile { file: name.to_owned(), reason: warnings.join("; ") };
-        self.report.incomplete.extend((!warnings.is_empty()).then_some(file));
+        let file = SkippedFile { file: name, reason: state.warnings.join("; ") };
+        self.report.incomplete.extend((!state.warnings.is_empty()).then_some(file));
     }
 
-    /// Returns the reason if it skips the file.
+    /// Lets searches find inflections, and identifiers if there is source code. It precedes the first write,
+    /// so that the run remains one step of an undo. A key that may only write must still store the files.
+    async fn prepare_search(&self) {
+        let mut change = CollectionChange::default();
+        let has_code = self.listing.files.values().any(|file| file.format == Format::Code);
+        if has_code && self.spec.fields.get("text") == Some(&FieldType::TEXT) {
+            change.drop_fields.push("text".to_owned());
+            change.add_fields.extend(FieldType::from_name("text/code").map(|kind| ("text".to_owned(), kind)));
+        } else if self
+            .spec
+            .annotations
+            .get(LANGUAGES_ANNOTATION)
+            .is_some_and(|own| own == LANGUAGES_BY_RECORD)
+        {
+            return;
+        }
+        if !self.spec.fields.contains_key("language") {
+            change.add_fields.insert("language".to_owned(), FieldType::Keyword);
+        }
+        change.annotations.insert(LANGUAGES_ANNOTATION.to_owned(), LANGUAGES_BY_RECORD.to_owned());
+        if let Err(error) = self.client.update_collection(self.collection, &change).await {
+            self.progress.print(&format!("searches can miss inflected words and identifiers: {error}"));
+        }
+    }
+
+    /// Whether the same file would now have other records.
+    fn is_outdated(&self, state: &PartState) -> bool {
+        state.parser < PARSER_VERSION
+            || state.folder != self.listing.root
+            || state.lacks_fields(&self.options.fields)
+            || self.options.encoding.is_some_and(|own| !["", own.name()].contains(&state.encoding.as_str()))
+            || (state.lacks_ocr || state.warnings.iter().any(|text| text.ends_with(OCR_REMEDY))) && has_ocr()
+    }
+
     async fn update_file(
         &mut self,
         path: &str,
         file: &ListedFile,
         failures: &mut ParserFailures,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<()> {
         let name = self.name(path);
-        let stored = self.stored.own.remove(&name).unwrap_or_default();
-        let former = stored.complete_state().filter(|state| state.folder == self.listing.root);
-        let former = former.filter(|state| !state.is_outdated() && !fields::are_new(self.fields, state));
-        if let Some(state) = former
-            && state.has_timestamp_of(file)
-        {
-            self.warn(&name, &state.warnings);
-            self.report.unchanged += 1;
-            return Ok(None);
-        }
-        if let Some((_, reason)) = failures.get(path) {
-            return Ok(Some(reason.clone()));
-        }
         if self.stored.foreign.contains_key(&name) {
-            return Ok(Some("a record from another source has this key".to_owned()));
+            self.skip(path, "a record from another source has this key");
+            return Ok(());
+        }
+        let stored = self.stored.own.remove(&name).unwrap_or_default();
+        let former = stored.complete_state().filter(|state| !self.is_outdated(state));
+        if let Some(state) = former.filter(|state| file.has_timestamp_of(state)) {
+            self.report_state(state);
+            self.report.unchanged += 1;
+            return Ok(());
+        }
+        let mut state =
+            PartState { folder: self.listing.root.clone(), path: path.to_owned(), ..PartState::default() };
+        if let Some((_, reason)) = failures.get(path) {
+            return self.withdraw(state, stored, reason).await;
         }
         let content = match check_name(&name).and_then(|()| self.listing.content(path)) {
             Ok(content) => content,
-            Err(error) => return Ok(Some(error.to_string())),
+            Err(error) => return self.withdraw(state, stored, &error.to_string()).await,
         };
-        let file_hash = content_hash(&content);
-        if let Some(state) = former.filter(|state| state.file_hash == file_hash) {
-            self.warn(&name, &state.warnings);
+        state.file_hash = content_hash(&content);
+        if let Some(former) = former.filter(|former| former.file_hash == state.file_hash) {
+            self.report_state(former);
             self.update_timestamp(stored, file);
-            return Ok(None);
+            return Ok(());
         }
         let mut document = match self.parser.parse(file.format, &content)? {
             Ok(document) => document,
             Err(reason) => {
                 failures.insert(path.to_owned(), (*file, reason.clone()));
-                return Ok(Some(reason));
+                return self.withdraw(state, stored, &reason).await;
             }
         };
-        // A file must not stop the run with a value that the collection rejects.
-        document.fields.retain(|field, value| {
-            let payload = json::payload_from(Fields::from_iter([(field.clone(), value.clone())]));
-            let result = self.spec.check_payload("", &payload);
-            result
-                .map_err(|error| {
-                    document.warnings.push(format!("a field of the file is not stored: {error}"))
-                })
-                .is_ok()
-        });
-        self.warn(&name, &document.warnings);
+        self.remove_rejected_fields(&mut document);
         let parts = document.parts(&name);
-        if parts.is_empty() && !content.trim_ascii().is_empty() {
-            self.skip(path, NO_TEXT);
+        if parts.is_empty() {
+            return self
+                .withdraw(state, stored, if content.trim_ascii().is_empty() { "" } else { NO_TEXT })
+                .await;
         }
-        self.add_languages(&parts).await;
+        let guessed = document.guessed_encodings.iter().join(", ");
+        self.report.guessed_encodings.extend((!guessed.is_empty()).then(|| (name, guessed.clone())));
         let state = PartState {
-            folder: self.listing.root.clone(),
-            path: path.to_owned(),
             size: content.len() as u64,
             modified_us: file.modified_us,
-            file_hash,
-            parts: parts.len(),
             parser: PARSER_VERSION,
+            lacks_ocr: file.format == Format::Image && !has_ocr(),
             warnings: document.warnings.into_iter().take(STORED_WARNINGS_MAX).collect(),
-            ..PartState::default()
+            encoding: self
+                .options
+                .encoding
+                .filter(|_| guessed.is_empty())
+                .map_or(guessed, |own| own.name().to_owned()),
+            ..state
         };
-        self.write_file(parts, state, stored).await.map(|()| None)
+        self.write_file(parts, state, stored).await
     }
 
-    /// A key that may only write cannot change the collection, but must still store the files.
-    async fn add_languages(&mut self, parts: &[DocumentPart]) {
-        let present = self.spec.annotations.get(LANGUAGES_ANNOTATION).map(String::as_str);
-        let Some(languages) = with_languages(present, parts) else { return };
-        let annotations = [(LANGUAGES_ANNOTATION.to_owned(), languages)].into();
-        let change = CollectionChange { annotations, ..CollectionChange::default() };
-        if let Err(error) = self.client.update_collection(self.collection, &change).await {
-            self.progress.print(&format!("searches miss inflected words: {LANGUAGES_ANNOTATION}: {error}"));
+    /// A file must not stop the run with a value that the collection rejects.
+    fn remove_rejected_fields(&self, Document { fields, warnings, .. }: &mut Document) {
+        fields.retain(|field, value| {
+            let payload = json::payload_from(Fields::from_iter([(field.clone(), value.clone())]));
+            let error = self.spec.check_payload("", &payload).err();
+            warnings.extend(error.iter().map(|error| format!("a field of the file is not stored: {error}")));
+            error.is_none()
+        });
+    }
+
+    /// Removes the text of a file that has none or cannot be stored, and reports a reason that is not empty.
+    /// One record remains if the next text needs its fields.
+    async fn withdraw(
+        &mut self,
+        state: PartState,
+        mut stored: StoredFile,
+        reason: &str,
+    ) -> anyhow::Result<()> {
+        if !reason.is_empty() {
+            self.skip(&state.path, reason);
         }
-        self.spec.annotations.extend(change.annotations);
+        let key = self.name(&state.path);
+        let former = self.former_fields(&state, &stored).await?;
+        let had_text = stored.0.values().any(|part| part.text_hash != content_hash(b""));
+        self.report.removed += u64::from(had_text);
+        if former.values().any(|(payload, state)| state.own_fields(payload).next().is_some()) {
+            let mut parts = [DocumentPart { payload: Fields::from_iter([("file".into(), json!(key))]), key }];
+            // Without the version of the parser, the next run reads the file again.
+            let state = PartState { folder: state.folder, path: state.path, ..PartState::default() };
+            state.update(&mut parts, &stored.0, &former, &self.options.fields);
+            if stored.0.remove(&parts[0].key).is_none() || had_text {
+                self.upsert(&parts.map(to_record), false).await?;
+            }
+        }
+        self.delete(stored.0.into_keys().collect()).await
     }
 
     /// Saves the next run from reading the file.
@@ -262,52 +302,51 @@ impl<'a> IngestPass<'a> {
     async fn write_file(
         &mut self,
         mut parts: Vec<DocumentPart>,
-        mut state: PartState,
-        mut stored: StoredFile,
+        state: PartState,
+        stored: StoredFile,
     ) -> anyhow::Result<()> {
         let former = self.former_fields(&state, &stored).await?;
-        // An empty file keeps one record for the fields that its next text needs.
-        if parts.is_empty() && former.values().any(|former| fields::own(former).next().is_some()) {
-            let key = self.name(&state.path);
-            parts.push(DocumentPart { payload: Fields::from_iter([("file".into(), json!(key))]), key });
-            state.parts = 1;
-        }
-        if parts.is_empty() {
-            self.report.removed += u64::from(!stored.0.is_empty());
-        } else {
-            self.written.insert(self.name(&state.path), stored.0.is_empty());
-        }
-        let hashes: Vec<String> = parts.iter().map(|part| content_hash(text_of(part).as_bytes())).collect();
-        let keys = assign_keys(&self.name(&state.path), &hashes, &stored);
-        for (mut part, key, text_hash) in itertools::izip!(parts, keys, hashes) {
-            let bytes = text_of(&part).len();
-            if self.pending.text_bytes + bytes > BATCH_TEXT_BYTES
-                || self.pending.records.len() >= self.client.batch_size(BATCH_RECORDS)
-            {
-                self.flush().await?;
-            }
-            let own = former.get(&key).or(former.values().next());
-            fields::combine(&mut part.payload, self.fields, own, &mut state);
-            let is_new = stored.0.remove(&key).is_none();
-            let mut record = Record { payload: json::payload_from(part.payload), ..Record::new(key) };
+        state.clone().update(&mut parts, &stored.0, &former, &self.options.fields);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut new_bytes = 0;
+        for part in parts {
+            let text_hash = content_hash(part.text().as_bytes());
+            let size = part.text().len()
+                + part.payload.get(PREVIEW_FIELD).and_then(|url| url.as_str()).map_or(0, str::len);
+            let is_new = !stored.0.contains_key(&part.key);
+            bytes += size;
+            new_bytes += if self.stored.keys_by_text_hash.contains_key(&text_hash) { 0 } else { size };
+            let record = records.push_mut(to_record(part));
             if is_new {
-                self.copy_vectors(&mut record, &text_hash).await?;
+                self.copy_vectors(record, &text_hash).await?;
             }
-            state.text_hash = text_hash;
-            self.pending.records.push(record.field(STATE_FIELD, json::value_from(json!(state))));
-            self.pending.text_bytes += bytes;
         }
-        self.pending.obsolete_keys.extend(stored.0.into_keys());
-        Ok(())
+        let is_large = new_bytes as u64 >= DEFERRED_BYTES_MIN;
+        let bytes_max = if self.has_slow_model() && !self.defers_embedding {
+            BATCH_TEXT_BYTES
+        } else {
+            FAST_BATCH_TEXT_BYTES
+        };
+        let count: usize = self.pending.files.iter().map(|file| file.records.len()).sum();
+        if self.pending.text_bytes + bytes > bytes_max
+            || count + records.len() > self.client.batch_size(BATCH_RECORDS)
+        {
+            self.flush(false).await?;
+        }
+        self.pending.files.push(PendingFile { state, records, stored });
+        self.pending.text_bytes += bytes;
+        if is_large { self.flush(true).await } else { Ok(()) }
+    }
+
+    /// A static model costs less than a second write.
+    fn has_slow_model(&self) -> bool {
+        self.spec.embeddings.values().any(|embedding| embedding.pooling != "static")
     }
 
     /// Returns the former payloads of a file without their texts, by key. They follow its content to a new
     /// name.
-    async fn former_fields(
-        &mut self,
-        state: &PartState,
-        stored: &StoredFile,
-    ) -> anyhow::Result<BTreeMap<String, (Fields, PartState)>> {
+    async fn former_fields(&mut self, state: &PartState, stored: &StoredFile) -> anyhow::Result<FormerParts> {
         let is_edit = stored.state().is_none_or(|former| former.file_hash != state.file_hash);
         let moved = self.stored.moved_by_path.get(&state.path).and_then(|name| self.stored.own.get(name));
         let renamed = if is_edit { self.renamed_file(state) } else { None };
@@ -333,7 +372,8 @@ impl<'a> IngestPass<'a> {
     /// Returns the file that had this content and no longer has it. Of several, that with the most similar
     /// path.
     fn renamed_file(&self, new: &PartState) -> Option<&StoredFile> {
-        let files = self.stored.by_file_hash.get(&new.file_hash)?.iter();
+        let files =
+            self.stored.by_file_hash.get(&new.file_hash).filter(|_| !new.file_hash.is_empty())?.iter();
         let files = files.filter_map(|file| Some((file.state()?, file)));
         let sources = files.filter(|(former, _)| self.has_lost_content(former));
         sources.max_by_key(|(former, _)| common_bytes(&former.path, &new.path)).map(|(_, file)| file)
@@ -342,7 +382,7 @@ impl<'a> IngestPass<'a> {
     fn has_lost_content(&self, former: &PartState) -> bool {
         let path = &former.path;
         match self.listing.files.get(path) {
-            Some(file) if former.has_timestamp_of(file) => false,
+            Some(file) if file.has_timestamp_of(former) => false,
             Some(_) => {
                 self.listing.content(path).is_ok_and(|content| content_hash(&content) != former.file_hash)
             }
@@ -365,71 +405,90 @@ impl<'a> IngestPass<'a> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> anyhow::Result<()> {
-        let mut records = take(&mut self.pending.records);
+    /// `is_large`: whether the model would need too long for the write.
+    async fn flush(&mut self, is_large: bool) -> anyhow::Result<()> {
+        let mut files = take(&mut self.pending.files);
         self.pending.text_bytes = 0;
+        let defers = (self.defers_embedding || is_large) && self.has_slow_model();
+        let mut records = Vec::from_iter(files.iter().flat_map(|file| file.records.iter().cloned()));
         // A rejected text, or the name of a hidden record, must not block the other files on every run.
-        while let Err(error) = self.upsert(&records).await {
+        while let Err(error) = self.upsert(&records, defers).await {
             let reason = error.root_cause().to_string();
-            let rejected = records.iter().position(|record| {
+            let rejected = files.iter().position(|file| {
                 let causes = ["model", "the key belongs to a record outside the row filter"];
-                causes.iter().any(|cause| reason.contains(&format!("record `{}`: {cause}", record.key)))
+                let mut pairs = file.records.iter().cartesian_product(causes);
+                pairs.any(|(record, cause)| reason.contains(&format!("record `{}`: {cause}", record.key)))
             });
-            let key = records.remove(rejected.ok_or(error)?).key.to_string();
-            let name = key.split(PART_DELIMITER).next().unwrap_or_default();
-            if self.written.remove(name).is_some() {
-                self.skip(&name[self.prefix.len()..], &reason);
-            }
+            let PendingFile { state, records: own, stored } = files.remove(rejected.ok_or(error)?);
+            records.retain(|record| own.iter().all(|other| other.key != record.key));
+            self.withdraw(state, stored, &reason).await?;
+        }
+        for PendingFile { state, records, mut stored } in files {
+            self.report_state(&state);
+            *if stored.0.is_empty() { &mut self.report.added } else { &mut self.report.updated } += 1;
+            stored.0.retain(|key, _| records.iter().all(|record| record.key.to_string() != *key));
+            self.delete(stored.0.into_keys().collect()).await?;
         }
         Ok(())
     }
 
-    async fn upsert(&mut self, records: &[Record]) -> anyhow::Result<()> {
-        let Some((first, last)) = records.first().zip(records.last()) else { return Ok(()) };
+    async fn upsert(&self, records: &[Record], defers_embedding: bool) -> anyhow::Result<()> {
         let client = self.client.clone();
-        let client = if self.defers_embedding { client.with_deferred_embedding() } else { client };
-        client
-            .upsert_despite_overload(self.collection, records, WriteMode::Upsert, Duration::ZERO, |error| {
-                self.progress.print(&format!("waiting for the server: {error}"));
-                true
-            })
-            .await
-            .with_context(|| format!("writing the records from {} to {}", first.key, last.key))?;
-        self.progress.advance(0);
+        let client = if defers_embedding { client.with_deferred_embedding() } else { client };
+        let has_parts =
+            records.iter().filter(|record| record.payload.get("origin").is_some()).count() > WRITE_PARTS_MAX;
+        for records in records.chunks(if has_parts { WRITE_PARTS_MAX } else { usize::MAX }) {
+            client
+                .upsert_despite_overload(
+                    self.collection,
+                    records,
+                    WriteMode::Upsert,
+                    Duration::ZERO,
+                    |error| {
+                        self.progress.print(&format!("waiting for the server: {error}"));
+                        true
+                    },
+                )
+                .await
+                .with_context(|| format!("writing the records from {} on", records[0].key))?;
+            self.progress.advance(0);
+        }
         Ok(())
     }
 
-    /// Removes the files that are deleted, or that now have another prefix because their folder has moved.
-    fn remove_remaining_files(&mut self) {
-        let skipped: BTreeSet<&String> = self.report.skipped.iter().map(|skipped| &skipped.file).collect();
+    async fn delete(&self, keys: Vec<String>) -> anyhow::Result<()> {
+        for keys in keys.chunks(BATCH_RECORDS) {
+            self.client.delete_keys(self.collection, keys.to_vec()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the files that are deleted or cannot be listed, or that now have another prefix because their
+    /// folder has moved. They are last, because new records can copy their vectors.
+    async fn remove_remaining_files(&mut self) -> anyhow::Result<()> {
+        let mut keys = Vec::new();
         for file in take(&mut self.stored.own).into_values() {
-            let Some(PartState { path, .. }) = file.state() else { continue };
-            let is_replaced = self.listing.files.contains_key(path) && !skipped.contains(&self.name(path));
-            if is_replaced || self.listing.lacks(path) {
+            let Some(state) = file.state().cloned() else { continue };
+            let is_missing = self.listing.lacks(&state.path);
+            if is_missing
+                && self.listing.errors.keys().any(|failed| Path::new(&state.path).starts_with(failed))
+            {
+                self.withdraw(state, file, "").await?;
+            } else if is_missing || self.listing.files.contains_key(&state.path) {
                 self.report.removed += 1;
-                self.pending.obsolete_keys.extend(file.0.into_keys());
+                keys.extend(file.0.into_keys());
             }
         }
+        self.delete(keys).await
     }
+}
+
+fn to_record(DocumentPart { key, payload }: DocumentPart) -> Record {
+    Record { payload: json::payload_from(payload), ..Record::new(key) }
 }
 
 /// Counts the equal bytes at the start and at the end of two paths.
 fn common_bytes(a: &str, b: &str) -> usize {
     let start = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
     start + a.bytes().rev().zip(b.bytes().rev()).take_while(|(a, b)| a == b).count()
-}
-
-fn text_of(part: &DocumentPart) -> &str {
-    part.payload.get("text").and_then(|text| text.as_str()).unwrap_or_default()
-}
-
-/// An unchanged part keeps its key, and so its vectors, even if the number of earlier parts changes. The key
-/// of the first part is always the name of the file.
-fn assign_keys(name: &str, text_hashes: &[String], stored: &StoredFile) -> Vec<String> {
-    let later_parts = stored.0.iter().filter(|(key, _)| *key != name);
-    let mut keys_by_hash: HashMap<_, _> = later_parts.map(|(key, part)| (&part.text_hash, key)).collect();
-    let kept: Vec<Option<&String>> =
-        (0..).zip(text_hashes).map(|(index, hash)| keys_by_hash.remove(hash).filter(|_| index > 0)).collect();
-    let mut free = (1..).map(|number| part_key(name, number)).filter(|key| !kept.contains(&Some(key)));
-    kept.iter().filter_map(|key| key.cloned().or_else(|| free.next())).collect()
 }

@@ -3,18 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_client::{
-    Client, CollectionChange, CollectionSpec, Distance, Embedding, ErrorKind, FieldType, IndexKind, Strategy,
-    VectorSpec,
+use flotilla_client::{Client, CollectionChange, CollectionSpec, ErrorKind, FieldType, Strategy};
+use flotilla_documents::{
+    FIELDS, LANGUAGES_ANNOTATION, LANGUAGES_BY_RECORD, PART_ANNOTATION, PART_DELIMITER,
 };
-use flotilla_documents::{FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER};
-use flotilla_model::schema::{AnnotationSubject, Annotations, Datatype, VectorForm};
+use flotilla_model::schema::Annotations;
 use itertools::Itertools as _;
 use serde_json::json;
 
-use super::fields::Fields;
 use super::listing::FolderListing;
-use super::pass::{IngestPass, IngestReport, NO_TEXT, ParserFailures, SkippedFile};
+use super::options::RunOptions;
+use super::pass::{IngestPass, NO_TEXT, ParserFailures};
+use super::report::{IngestReport, SkippedFile};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
 use crate::output::{self, OutputFormat};
 use crate::progress::Progress;
@@ -27,20 +27,24 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const WATCH_PAUSE_FACTOR: u32 = 50;
 /// While an editor saves a file, it can be missing. A removal would lose the fields of the user.
 const SAVE_TIME_MAX: Duration = Duration::from_secs(2);
-const NAMED_FILES_MAX: usize = 20;
 
 pub struct IngestSession {
     client: Client,
     collection: String,
-    fields: Fields,
+    options: RunOptions,
     output: OutputFormat,
     failures: ParserFailures,
 }
 
 impl IngestSession {
-    pub fn new(client: Client, collection: String, fields: Fields, output: OutputFormat) -> IngestSession {
+    pub fn new(
+        client: Client,
+        collection: String,
+        options: RunOptions,
+        output: OutputFormat,
+    ) -> IngestSession {
         let client = client.with_long_timeout(TIMEOUT).session().bulk(1);
-        IngestSession { client, collection, fields, output, failures: ParserFailures::new() }
+        IngestSession { client, collection, options, output, failures: ParserFailures::new() }
     }
 
     /// Creates the collection, or checks an existing one.
@@ -48,14 +52,12 @@ impl IngestSession {
         let name = &self.collection;
         let spec = match self.client.get_or_create_collection(name).await {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
-                let spec = new_spec(name, self.select_model(model).await?);
-                self.client.create_collection(&spec).await?;
-                return Ok(());
+                return super::model::create(&self.client, new_spec(name), model).await;
             }
             result => result?.0.spec,
         };
         if let Some(model) = model {
-            check_model(&spec, &model)?;
+            super::model::require(&self.client, &spec, &model).await?;
         }
         if let Some(delimiter) = spec.annotations.get(PART_ANNOTATION) {
             ensure!(
@@ -68,17 +70,6 @@ impl IngestSession {
             update.with_context(|| format!("setting the annotation `{PART_ANNOTATION}`"))?;
         }
         Ok(())
-    }
-
-    async fn select_model(&self, requested: Option<String>) -> anyhow::Result<String> {
-        let models: Vec<String> =
-            self.client.list_models().await?.into_iter().map(|model| model.name).collect();
-        match (requested, &models[..]) {
-            (Some(model), _) => Ok(model),
-            (None, [only]) => Ok(only.clone()),
-            (None, []) => bail!("--model: a new collection needs a model, such as Xenova/all-MiniLM-L6-v2"),
-            (None, _) => bail!("--model: a new collection needs one of {}", models.join(", ")),
-        }
     }
 
     /// Returns the number of files with a text that is not completely stored.
@@ -101,7 +92,9 @@ impl IngestSession {
         loop {
             let (collection, status) = self.client.get_collection(&self.collection).await?;
             let waiting = status.embeddings.into_iter().find(|(name, fill)| {
-                fill.pending > 0 && collection.spec.embeddings.get(name).is_some_and(|new| !new.is_filling)
+                let embeddings = &collection.spec.embeddings;
+                fill.pending > 0
+                    && embeddings.get(name).is_some_and(|new| !new.is_filling || embeddings.len() == 1)
             });
             let Some((_, fill)) = waiting else {
                 progress.clear();
@@ -172,39 +165,14 @@ impl IngestSession {
 
     async fn run_pass(&mut self, listing: &FolderListing) -> anyhow::Result<IngestReport> {
         let client = self.client.clone().with_undo_step();
-        IngestPass::new(&client, &self.collection, &self.fields, listing.clone())
+        IngestPass::new(&client, &self.collection, &self.options, listing.clone())
             .await?
             .run(&mut self.failures)
             .await
     }
 
     fn print(&self, report: &IngestReport) -> anyhow::Result<()> {
-        let IngestReport {
-            added,
-            updated,
-            removed,
-            unchanged,
-            unsupported,
-            unsupported_files,
-            skipped,
-            incomplete,
-        } = report;
-        let mut text = format!(
-            "{} added, {updated} updated, {removed} removed, {unchanged} unchanged, {} skipped, {unsupported} unsupported",
-            output::counted(*added, "file"),
-            skipped.len()
-        );
-        if !incomplete.is_empty() {
-            text += &format!(", {} incomplete", incomplete.len());
-        }
-        if *unsupported > 0 {
-            let names =
-                unsupported_files.iter().take(NAMED_FILES_MAX).map(|name| name.escape_debug()).join(", ");
-            let rest =
-                if unsupported_files.len() > NAMED_FILES_MAX { "; --output json lists all" } else { "" };
-            text += &format!("\nunsupported: {names}{rest}");
-        }
-        output::print(self.output, &text, &json!(report))
+        output::print(self.output, &report.to_string(), &json!(report))
     }
 }
 
@@ -212,35 +180,17 @@ fn part_annotation() -> Annotations {
     [(PART_ANNOTATION.to_owned(), PART_DELIMITER.to_owned())].into()
 }
 
-fn new_spec(name: &str, model: String) -> CollectionSpec {
-    let mut vector = VectorSpec::new(0, Distance::Cosine, IndexKind::SERVER_DEFAULT);
-    vector.form = VectorForm::Passages(Datatype::default());
-    let embedding = Embedding { model, fields: vec!["text".to_owned()], ..Embedding::default() };
+fn new_spec(name: &str) -> CollectionSpec {
     let fields =
         FIELDS.into_iter().filter_map(|(path, kind)| Some((path.to_owned(), FieldType::from_name(kind)?)));
     let mut annotations = part_annotation();
-    annotations.insert(LANGUAGES_ANNOTATION.to_owned(), FIRST_LANGUAGES.to_owned());
+    annotations.insert(LANGUAGES_ANNOTATION.to_owned(), LANGUAGES_BY_RECORD.to_owned());
     CollectionSpec {
         name: name.to_owned(),
-        vectors: [("default".to_owned(), vector)].into(),
-        embeddings: [("default".to_owned(), embedding)].into(),
         fields: fields.collect(),
         annotations,
         partitions: SERVER_DEFAULT_PARTITIONS,
         strategy: Strategy::SERVER_DEFAULT,
         ..CollectionSpec::default()
     }
-}
-
-/// Also accepts the former model, so that a script still works after a change of the model.
-fn check_model(spec: &CollectionSpec, model: &str) -> anyhow::Result<()> {
-    let mut models = spec.embeddings.values().map(|embedding| &embedding.model);
-    let former = spec.annotations.get(&AnnotationSubject::Vector("default").key("former_model"));
-    ensure!(
-        models.clone().chain(former).any(|known| known == model),
-        "--model: the collection `{}` has the models [{}], got `{model}`; omit the option, or change the model first",
-        spec.name,
-        models.join(", ")
-    );
-    Ok(())
 }

@@ -4,60 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use flotilla_client::{Client, Scan};
-use flotilla_documents::{OCR_REMEDY, PARSER_VERSION, PART_DELIMITER, has_ocr};
+use flotilla_documents::{PART_DELIMITER, PartState, STATE_FIELD, content_hash};
 use flotilla_platform::names::with_slashes;
 use futures::TryStreamExt as _;
 use itertools::Itertools as _;
-use serde::{Deserialize, Serialize};
 
-use super::listing::{FolderListing, ListedFile};
+use super::listing::FolderListing;
 use crate::json;
-
-/// The field of a payload that contains a [`PartState`].
-pub const STATE_FIELD: &str = "ingest";
-
-/// The source of a record. Records of other writers have the default.
-#[derive(Clone, Default, Deserialize, Serialize)]
-pub struct PartState {
-    pub folder: String,
-    /// Relative to the folder.
-    pub path: String,
-    pub size: u64,
-    pub modified_us: Option<u64>,
-    pub file_hash: String,
-    /// The number of records of the file.
-    pub parts: usize,
-    pub text_hash: String,
-    /// See [`PARSER_VERSION`].
-    #[serde(default)]
-    pub parser: u32,
-    /// The parts of the file that the text lacks.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-    /// The hashes of the values that the file has set, by field. Another value is from the user.
-    #[serde(default)]
-    pub file_fields: BTreeMap<String, String>,
-    /// The same for the last values of `--field`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub run_fields: BTreeMap<String, String>,
-}
-
-impl PartState {
-    /// Whether the size and the time show that the file is unchanged.
-    pub fn has_timestamp_of(&self, file: &ListedFile) -> bool {
-        file.modified_us.is_some() && (self.size, self.modified_us) == (file.size, file.modified_us)
-    }
-
-    /// Whether the same file would now have a better text.
-    pub fn is_outdated(&self) -> bool {
-        self.parser < PARSER_VERSION
-            || self.warnings.iter().any(|text| text.ends_with(OCR_REMEDY)) && has_ocr()
-    }
-}
-
-pub fn content_hash(bytes: &[u8]) -> String {
-    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(bytes))
-}
 
 /// The records of one file, by key.
 #[derive(Clone, Default)]

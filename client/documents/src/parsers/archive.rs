@@ -39,7 +39,7 @@ impl<'a> Archive<'a> {
         let mut bytes = Vec::new();
         let position = self.position(name).with_context(|| format!("{name} is missing"))?;
         self.0.by_index(position)?.read_to_end(&mut bytes)?;
-        super::decode(&bytes, None)
+        Ok(flotilla_formats::text::decode(&bytes, super::html::declared_encoding(&bytes)).0)
     }
 
     /// Returns an empty element for a missing file.

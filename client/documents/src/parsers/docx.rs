@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use roxmltree::{Document as Xml, Node};
 
 use super::archive::{Archive, Element as _, is_on};
+use super::color::{self, BLACK, Rgb, WHITE, look_equal};
 use super::equation;
 use super::markdown_writer::{Gap, MarkdownWriter, Script, Style};
 use super::symbols::{in_font, item_number};
@@ -37,7 +38,13 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let files = names.map(|name| archive.optional(&name)).collect::<Result<Vec<_>, _>>()?;
     let files = files.iter().map(|xml| Xml::parse(xml)).collect::<Result<Vec<_>, _>>()?;
     let mut nodes = files[4..].iter().chain([&body]).flat_map(Xml::descendants);
-    let has_background = nodes.any(|node| matches!(node.name(), "anchor" | "pict" | "background"));
+    let has_background = nodes.any(|node| match node.name() {
+        "background" => node.has_children() || !matches!(node.get("color"), Some("FFFFFF" | "auto")),
+        name => {
+            name == "pict" && node.ancestors().all(|outer| outer.name() != "Fallback")
+                || is_on(node.get("behindDoc"))
+        }
+    });
     let mut word = WordDocument { has_background, ..WordDocument::default() };
     for node in files[..4].iter().flat_map(|file| file.root_element().children()) {
         let id = ["styleId", "numId", "abstractNumId", "id"].iter().find_map(|name| node.get(name));
@@ -185,15 +192,12 @@ impl<'a> WordDocument<'a> {
         let styles = ids.into_iter().flat_map(|id| self.styles(id)).filter_map(|style| style.child("rPr"));
         let properties: Vec<Node> = own.into_iter().chain(styles).collect();
         let value = |name| properties.iter().find_map(|properties| properties.value(name));
-        let is_on_paper = || {
-            let styles = ids.into_iter().flat_map(|id| self.styles(id));
-            let mut formats =
-                paragraph.into_iter().chain(own).chain(styles).flat_map(|own| own.descendants());
-            !self.has_background
-                && run.ancestors().all(|node| node.name() != "tc")
-                && !formats.any(|node| matches!(node.name(), "shd" | "highlight"))
-        };
-        if is_on(value("vanish")) || value("color") == Some("FFFFFF") && is_on_paper() {
+        // Word adapts the automatic color to a shading, but not to a highlight.
+        let highlight = value("highlight").filter(|name| *name != "none");
+        let color =
+            value("color").filter(|own| *own != "auto").map_or(highlight.and(Some(BLACK)), color::parse);
+        let background = || highlight.map_or_else(|| self.background(run, &properties), color::parse);
+        if is_on(value("vanish")) || color.is_some() && look_equal(color, background()) {
             return;
         }
         // In half points. Smaller shifts only align the text.
@@ -225,6 +229,37 @@ impl<'a> WordDocument<'a> {
                 _ => self.read(node),
             }
         }
+    }
+
+    /// Returns the shading of a run with these properties, or that of the elements around it.
+    fn background(&self, run: Node<'a, 'a>, properties: &[Node<'a, 'a>]) -> Option<Rgb> {
+        let fill = |properties: Node| {
+            let shading = properties.child("shd")?;
+            match (shading.get("val"), shading.get("fill")) {
+                (Some("nil"), _) | (Some("clear") | None, Some("auto") | None) => None,
+                (Some("clear") | None, Some(fill)) => Some(color::parse(fill)),
+                (pattern, _) => {
+                    Some(shading.get("color").filter(|_| pattern == Some("solid")).and_then(color::parse))
+                }
+            }
+        };
+        let around = |node: Node<'a, 'a>| match node.name() {
+            "p" => node.child("pPr").and_then(|own| {
+                fill(own)
+                    .or_else(|| self.styles(own.value("pStyle")).find_map(|style| fill(style.child("pPr")?)))
+            }),
+            "tc" => fill(node.child("tcPr")?),
+            // The style of a table can shade any of its parts.
+            "tbl" => node.child("tblPr").and_then(|own| {
+                fill(own).or_else(|| {
+                    self.styles(own.value("tblStyle")).find_map(|style| style.find("shd")).map(|_| None)
+                })
+            }),
+            "txbxContent" => Some(None),
+            _ => None,
+        };
+        let shading = properties.iter().copied().find_map(fill).or_else(|| run.ancestors().find_map(around));
+        shading.unwrap_or((!self.has_background).then_some(WHITE))
     }
 
     fn read_table(&mut self, table: Node<'a, 'a>) {

@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 use roxmltree::Document as Xml;
 
 use super::archive::{Archive, Element as _, resolve};
-use super::html::{self, StyleSheet};
+use super::html;
 use crate::Document;
 
 pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
@@ -21,13 +21,8 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let package = Xml::parse(&package)?;
     let encrypted = archive.optional("META-INF/encryption.xml")?;
     let items = package.descendants().filter(|node| node.name() == "item");
-    let name_of = |item: roxmltree::Node| {
-        resolve(path, &percent_decode_str(item.get("href").unwrap_or_default()).decode_utf8_lossy())
-    };
-    let mut styles = StyleSheet::default();
-    for item in items.clone().filter(|item| item.get("media-type") == Some("text/css")) {
-        styles.read(&archive.text(&name_of(item)).unwrap_or_default());
-    }
+    let name_of =
+        |from: &str, reference: &str| resolve(from, &percent_decode_str(reference).decode_utf8_lossy());
     let mut chapters = Vec::new();
     let mut warnings = Vec::new();
     for reference in package.descendants().filter(|node| node.name() == "itemref") {
@@ -35,11 +30,14 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
             .clone()
             .find(|item| item.get("id") == reference.get("idref"))
             .context("a chapter is missing")?;
-        let name = name_of(item);
+        let name = name_of(path, item.get("href").unwrap_or_default());
         ensure!(!encrypted.contains(&name), "it has a copy protection");
         if !item.get("properties").is_some_and(|properties| properties.split(' ').any(|name| name == "nav")) {
-            match archive.text(&name) {
-                Ok(page) => chapters.push(html::parse(&page, styles.clone()).text),
+            match archive.text(&name).map(|page| html::without_cdata(&page)) {
+                Ok(page) => {
+                    let mut sheet = |reference: &str| archive.text(&name_of(&name, reference)).ok();
+                    chapters.push(html::parse_with_sheets(&page, &mut sheet).text);
+                }
                 Err(error) => warnings.push(format!("a chapter cannot be read: {error}")),
             }
         }

@@ -1,10 +1,13 @@
 //! Converts HTML in one pass over its tokens. It builds no tree, so the depth of nesting costs little.
 
-use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
 use encoding_rs::Encoding;
-use html5gum::{DefaultEmitter, StartTag, State, Token, Tokenizer};
+use html5gum::{DefaultEmitter, State, Tokenizer};
+use simplecss::{AttributeOperator, PseudoClass};
 
+use super::color::{self, BLACK, Rgb, WHITE, look_equal};
+use super::css::{Declaration, StyleSheet, is_for_screen};
 use super::equation;
 use super::markdown_writer::{Gap, MarkdownWriter, Script, Style};
 use super::symbols::{in_font, item_number};
@@ -16,115 +19,154 @@ const VOID_ELEMENTS: [&str; 13] =
 /// An end tag closes at most this many elements.
 const UNCLOSED_MAX: usize = 256;
 
+type Token = html5gum::Token<usize>;
+type StartTag = html5gum::StartTag<usize>;
+
 /// Returns the encoding that the first 1,024 bytes name.
 pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
     let head = String::from_utf8_lossy(&bytes[..bytes.len().min(1_024)]).to_ascii_lowercase();
-    let (_, rest) = head.split_once("charset=")?;
+    let (_, rest) = head.split_once("charset=").or_else(|| head.split_once(" encoding="))?;
     let label = rest.split(['"', '\'', ' ', ';', '/', '>']).find(|label| !label.is_empty())?;
-    Encoding::for_label(label.as_bytes())
+    // A text in UTF-16 would not contain its label in ASCII.
+    Encoding::for_label(label.as_bytes()).map(Encoding::output_encoding)
 }
 
-pub fn parse(html: &str, styles: StyleSheet) -> Document {
-    let mut emitter = DefaultEmitter::default();
-    emitter.naively_switch_states(true);
-    let mut page = HtmlPage { styles, ..HtmlPage::default() };
-    let mut tokens = Tokenizer::new_with_emitter(html, emitter);
-    while let Some(Ok(token)) = tokens.next() {
-        // In XHTML, no raw text follows `<script/>`.
-        if matches!(&token, Token::StartTag(tag) if tag.self_closing) {
-            tokens.set_state(State::Data);
-        }
-        page.read(token);
-    }
+pub fn parse(html: &str) -> Document {
+    let is_xml = html.starts_with("<?xml") || html.contains("xmlns=\"http://www.w3.org/1999/xhtml");
+    parse_with_sheets(&if is_xml { without_cdata(html) } else { html.to_owned() }, &mut |_| None)
+}
+
+/// `sheet` returns the style sheet for a reference, if it is available.
+pub fn parse_with_sheets(html: &str, sheet: &mut dyn FnMut(&str) -> Option<String>) -> Document {
+    let (css, is_on_paper) = styles(html, sheet);
+    let mut page = HtmlPage::new(&css, is_on_paper);
+    tokens(html).for_each(|token| page.read(token));
     page.close_from(0);
     let mut document = Document::from_markdown(&page.title.into_text(), page.body.into_text());
     document.set_source(&page.author, &page.date);
     document
 }
 
-/// The CSS rules that select by names of elements, classes and ids, also of ancestors.
-#[derive(Clone, Default)]
-pub struct StyleSheet {
-    /// By the last name of the selector.
-    rules: HashMap<String, Vec<StyleRule>>,
-    /// Other rules can show elements with these names, as in tabs and menus.
-    switched: HashSet<String>,
-}
-
-#[derive(Clone)]
-struct StyleRule {
-    /// The names of each element, such as `td` and `.total`, from the outermost one.
-    selector: Vec<Vec<String>>,
-    declarations: String,
-}
-
-impl StyleSheet {
-    pub fn read(&mut self, css: &str) {
-        let mut depth = 0_usize;
-        for rule in css.split('}') {
-            depth += rule.matches('{').count();
-            let (selectors, declarations) = rule.rsplit_once('{').unwrap_or_default();
-            let shows = declarations.contains("display") && !declarations.contains("none");
-            for text in selectors.rsplit("*/").next().unwrap_or_default().split(',') {
-                let is_name = |character: char| character.is_alphanumeric() || "-_.#".contains(character);
-                let names = |element: &str| {
-                    element
-                        .replace('.', " .")
-                        .replace('#', " #")
-                        .split_whitespace()
-                        .map(String::from)
-                        .collect()
-                };
-                let elements =
-                    text.split(|character| !is_name(character)).filter(|element| !element.is_empty());
-                let selector: Vec<Vec<String>> = elements.map(names).collect();
-                let is_plain = depth == 1 && text.chars().all(|next| is_name(next) || next.is_whitespace());
-                let Some(own) = selector.last() else { continue };
-                if shows && (!is_plain || selector.concat().len() > 1) {
-                    self.switched.extend(own.iter().filter(|name| name.starts_with(['.', '#'])).cloned());
-                }
-                if let Some(last) = own.last().filter(|_| is_plain).cloned() {
-                    let rule = StyleRule { selector, declarations: declarations.to_owned() };
-                    self.rules.entry(last).or_default().push(rule);
-                }
+/// Returns the bytes of the comments and of the hidden elements. They can overlap.
+pub fn hidden_ranges(html: &str) -> Vec<Range<usize>> {
+    let (css, is_on_paper) = styles(html, &mut |_| None);
+    let mut page = HtmlPage::new(&css, is_on_paper);
+    let mut ranges = Vec::new();
+    let mut start = None;
+    for token in tokens(html) {
+        let (span, is_end) = match &token {
+            Token::StartTag(tag) => (tag.span, false),
+            Token::EndTag(tag) => (tag.span, true),
+            Token::Comment(comment) => {
+                ranges.push(comment.span.start..comment.span.end);
+                continue;
             }
-            depth = depth.saturating_sub(1);
+            _ => continue,
+        };
+        page.read(token);
+        if page.open.last().is_some_and(OpenElement::hides_text) {
+            start.get_or_insert(span.start);
+        } else if let Some(start) = start.take() {
+            ranges.push(start..if is_end { span.end } else { span.start });
         }
     }
-
-    /// Returns the declarations for an element. Longer selectors are later, so that they override the others.
-    fn declarations(&self, element: &OpenElement, ancestors: &[OpenElement]) -> String {
-        let rules = element.names.iter().filter_map(|name| self.rules.get(name)).flatten();
-        let mut rules = Vec::from_iter(rules.filter(|rule| {
-            let has = |element: &OpenElement, names: &[String]| {
-                names.iter().all(|name| element.names.contains(name))
-            };
-            let mut selector = rule.selector.iter().rev();
-            let mut ancestors = ancestors.iter().rev().take(UNCLOSED_MAX);
-            selector.next().is_some_and(|names| has(element, names))
-                && selector.all(|names| ancestors.any(|ancestor| has(ancestor, names)))
-        }));
-        rules.sort_by_key(|rule| rule.selector.iter().map(Vec::len).sum::<usize>());
-        rules.iter().flat_map(|rule| [&rule.declarations, ";"]).collect()
-    }
+    ranges.extend(start.map(|start| start..html.len()));
+    ranges
 }
 
-/// An open element. All but the names, the list and `is_transparent` are inherited.
+/// Converts the CDATA sections of XHTML, which are comments in HTML, to text.
+pub fn without_cdata(xhtml: &str) -> String {
+    let mut parts = xhtml.split("<![CDATA[");
+    let mut html = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (text, rest) = part.split_once("]]>").unwrap_or(("", part));
+        html.extend([&text.replace('&', "&amp;").replace('<', "&lt;"), rest]);
+    }
+    html
+}
+
+fn tokens(html: &str) -> impl Iterator<Item = Token> {
+    let mut emitter = DefaultEmitter::new_with_span();
+    emitter.naively_switch_states(true);
+    let mut tokens = Tokenizer::new_with_emitter(html, emitter);
+    std::iter::from_fn(move || {
+        let token = tokens.next()?.ok()?;
+        // In XHTML, no raw text follows `<script/>`.
+        if matches!(&token, Token::StartTag(tag) if tag.self_closing) {
+            tokens.set_state(State::Data);
+        }
+        Some(token)
+    })
+}
+
+/// Returns the CSS of a page, and whether nothing else can be behind its text.
+fn styles(html: &str, sheet: &mut dyn FnMut(&str) -> Option<String>) -> (String, bool) {
+    let mut css = String::new();
+    let mut is_on_paper = true;
+    let mut is_in_style = false;
+    for token in tokens(html) {
+        match token {
+            Token::StartTag(tag) if is_for_screen(attribute(&tag, "media").unwrap_or_default()) => {
+                is_in_style = tag.name.as_slice() == b"style" && !tag.self_closing;
+                is_on_paper &=
+                    !matches!(tag.name.as_slice(), b"canvas" | b"img" | b"script" | b"svg" | b"video");
+                if attribute(&tag, "rel") == Some("stylesheet") {
+                    let linked = sheet(attribute(&tag, "href").unwrap_or_default());
+                    is_on_paper &= linked.is_some();
+                    css.extend(linked);
+                }
+            }
+            Token::String(text) if is_in_style => css.push_str(&String::from_utf8_lossy(&text)),
+            Token::EndTag(_) => is_in_style = false,
+            _ => {}
+        }
+    }
+    (css, is_on_paper)
+}
+
+/// An open element. All but the name, the tag, the list and `is_transparent` are inherited.
 #[derive(Clone, Default)]
 struct OpenElement {
     name: String,
-    /// Its name, classes and id, as in a selector.
-    names: Vec<String>,
+    tag: StartTag,
     style: Style,
     font: String,
+    color: Option<Rgb>,
+    background: Option<Rgb>,
     /// Such a link makes a raised text the mark of a note.
     is_local_link: bool,
     is_omitted: bool,
     /// The element keeps its place, as in a table.
     is_invisible: bool,
-    /// Pages also use this for the layout and for animations, so it hides only the element's own text.
+    has_no_size: bool,
+    /// Pages also use this for animations, so it hides only the element's own text and its inline elements.
     is_transparent: bool,
     list: Option<OrderedList>,
+}
+
+/// An element and its ancestors, for selectors. Its siblings are not known.
+struct ElementPath<'a>(&'a OpenElement, &'a [OpenElement]);
+
+impl simplecss::Element for ElementPath<'_> {
+    fn parent_element(&self) -> Option<Self> {
+        self.1.split_last().map(|(parent, outer)| ElementPath(parent, outer))
+    }
+
+    fn prev_sibling_element(&self) -> Option<Self> {
+        None
+    }
+
+    fn has_local_name(&self, name: &str) -> bool {
+        self.0.name.eq_ignore_ascii_case(name)
+    }
+
+    fn attribute_matches(&self, name: &str, operator: AttributeOperator) -> bool {
+        attribute(&self.0.tag, name).is_some_and(|value| operator.matches(value))
+    }
+
+    fn pseudo_class_matches(&self, class: PseudoClass) -> bool {
+        class == PseudoClass::Link
+    }
 }
 
 #[derive(Clone)]
@@ -137,16 +179,36 @@ struct OrderedList {
 }
 
 impl OpenElement {
-    fn apply(&mut self, declarations: &str, can_hide: bool) {
-        let was_omitted = self.is_omitted;
+    fn hides_text(&self) -> bool {
+        let is_blank = self.is_invisible || self.is_transparent || self.has_no_size;
+        self.is_omitted || is_blank || look_equal(self.color, self.background)
+    }
+
+    fn apply(&mut self, declarations: &[Declaration]) {
+        let last = |name| declarations.iter().rfind(|own| own.name == name).map_or("", |own| &own.value[..]);
+        let amount =
+            |name| last(name).trim_end_matches(|sign: char| !sign.is_ascii_digit()).parse::<f32>().ok();
         // Scripts show such a page when it is complete.
-        let can_hide = can_hide && !matches!(self.name.as_str(), "html" | "body");
-        for (name, value) in declarations.split(';').filter_map(|declaration| declaration.split_once(':')) {
-            let value = value.split(['!', ',']).next().unwrap_or_default().trim();
-            match (name.trim().to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
-                ("display", shown) => self.is_omitted = was_omitted || can_hide && shown == "none",
-                ("visibility", shown) => self.is_invisible = can_hide && shown == "hidden",
-                ("opacity" | "font-size", "0" | "0px") => self.is_transparent = can_hide,
+        if !matches!(self.name.as_str(), "html" | "body") {
+            self.is_omitted |= last("display") == "none"
+                || last("overflow") == "hidden" && amount("max-height") == Some(0.0)
+                || ["left", "top", "text-indent"].into_iter().filter_map(amount).any(|at| at <= -999.0);
+            self.is_transparent |= amount("opacity") == Some(0.0) || last("color") == "transparent";
+            if !last("font-size").is_empty() {
+                self.has_no_size = amount("font-size") == Some(0.0);
+            }
+            if !last("visibility").is_empty() {
+                self.is_invisible = matches!(last("visibility"), "hidden" | "collapse");
+            }
+        }
+        for Declaration { name, value, .. } in declarations {
+            let value = value.split(',').next().unwrap_or_default();
+            match (name.as_str(), value) {
+                ("color", _) => self.color = color::parse(value),
+                ("background" | "background-color" | "background-image", "none" | "transparent") => {}
+                ("background" | "background-color" | "background-image", _) => {
+                    self.background = self.background.and(color::parse(value))
+                }
                 ("list-style-type" | "list-style", notation) if let Some(list) = &mut self.list => {
                     let example = if notation.contains("roman") { "i" } else { "a" };
                     list.example = match notation.split('-').next() {
@@ -168,29 +230,37 @@ impl OpenElement {
 }
 
 #[derive(Default)]
-struct HtmlPage {
+struct HtmlPage<'a> {
     title: MarkdownWriter,
     body: MarkdownWriter,
     author: String,
     date: String,
-    styles: StyleSheet,
+    styles: StyleSheet<'a>,
+    root: OpenElement,
     open: Vec<OpenElement>,
     /// The content of the open element `pre`, or that of `math` as XML, and the position of this element.
     captured: Option<(String, usize)>,
 }
 
-impl HtmlPage {
+impl<'a> HtmlPage<'a> {
+    fn new(css: &'a str, is_on_paper: bool) -> HtmlPage<'a> {
+        let root = OpenElement {
+            color: Some(BLACK),
+            background: is_on_paper.then_some(WHITE),
+            ..Default::default()
+        };
+        HtmlPage { styles: StyleSheet::parse(css), root, ..HtmlPage::default() }
+    }
+
     fn read(&mut self, token: Token) {
         match token {
             Token::StartTag(tag) => self.open(&tag),
             Token::EndTag(tag) => self.close(&String::from_utf8_lossy(&tag.name), &[]),
             Token::String(text) => {
                 let text = String::from_utf8_lossy(&text);
-                let outside = OpenElement::default();
-                let parent = self.open.last().unwrap_or(&outside);
+                let parent = self.open.last().unwrap_or(&self.root);
                 match &mut self.captured {
-                    _ if parent.name == "style" => self.styles.read(&text),
-                    _ if parent.is_omitted || parent.is_invisible || parent.is_transparent => {}
+                    _ if parent.hides_text() && (parent.name != "title" || parent.is_omitted) => {}
                     Some((code, start)) if self.open[*start].name == "pre" => code.push_str(&text),
                     Some((xml, _)) => xml.push_str(&text.replace('&', "&amp;").replace('<', "&lt;")),
                     None if parent.name == "title" => self.title.words(&text),
@@ -205,7 +275,7 @@ impl HtmlPage {
         }
     }
 
-    fn open(&mut self, tag: &StartTag<()>) {
+    fn open(&mut self, tag: &StartTag) {
         let name = String::from_utf8_lossy(&tag.name).into_owned();
         // These elements need no end tag.
         let (ended, parents): (&[&str], &[&str]) = match name.as_str() {
@@ -218,13 +288,17 @@ impl HtmlPage {
             _ => (&[], &[]),
         };
         ended.iter().for_each(|name| self.close(name, parents));
-        let classes =
-            attribute(tag, "class").unwrap_or_default().split_whitespace().map(|class| format!(".{class}"));
-        let names =
-            [name.clone()].into_iter().chain(classes).chain(attribute(tag, "id").map(|id| format!("#{id}")));
-        let parent = self.open.last().cloned().unwrap_or_default();
-        let mut element =
-            OpenElement { name, names: names.collect(), list: None, is_transparent: false, ..parent };
+        let parent = self.open.last().unwrap_or(&self.root).clone();
+        let is_transparent =
+            parent.is_transparent && matches!(&name[..], "a" | "b" | "em" | "i" | "span" | "strong");
+        let mut element = OpenElement { name, tag: tag.clone(), list: None, is_transparent, ..parent };
+        // Older pages have their colors in attributes, and links have a color of their own.
+        if let Some(background) = attribute(tag, "bgcolor").or(attribute(tag, "background")) {
+            element.background = element.background.and(color::parse(background));
+        }
+        if let Some(own) = attribute(tag, "color").or(attribute(tag, "text")).or(attribute(tag, "href")) {
+            element.color = color::parse(own).filter(|_| element.name != "a");
+        }
         // The title of a drawing is a tooltip.
         element.is_omitted |=
             is_omitted(tag) || element.name == "title" && self.open.iter().any(|outer| outer.name == "svg");
@@ -249,9 +323,10 @@ impl HtmlPage {
         {
             (element.is_local_link, element.style.script) = (true, Script::Raised);
         }
-        let can_hide = !element.names.iter().any(|name| self.styles.switched.contains(name));
-        element.apply(&self.styles.declarations(&element, &self.open), can_hide);
-        element.apply(attribute(tag, "style").unwrap_or_default(), true);
+        let names = ["class", "id"].into_iter().filter_map(|name| attribute(tag, name));
+        let path = ElementPath(&element, &self.open[self.open.len().saturating_sub(UNCLOSED_MAX)..]);
+        let style = attribute(tag, "style").unwrap_or_default();
+        element.apply(&self.styles.cascade(&path, names.flat_map(str::split_whitespace), style));
         if !element.is_omitted {
             self.start(&element.name, tag);
         }
@@ -285,7 +360,7 @@ impl HtmlPage {
         }
     }
 
-    fn start(&mut self, name: &str, tag: &StartTag<()>) {
+    fn start(&mut self, name: &str, tag: &StartTag) {
         if let Some((text, start)) = &mut self.captured {
             match (self.open[*start].name.as_str(), name) {
                 ("pre", "br") => text.push('\n'),
@@ -355,11 +430,11 @@ impl HtmlPage {
     }
 }
 
-fn attribute<'a>(tag: &'a StartTag<()>, name: &str) -> Option<&'a str> {
+fn attribute<'a>(tag: &'a StartTag, name: &str) -> Option<&'a str> {
     std::str::from_utf8(tag.attributes.get(name.as_bytes())?).ok()
 }
 
-fn number(tag: &StartTag<()>, name: &str) -> Option<usize> {
+fn number(tag: &StartTag, name: &str) -> Option<usize> {
     attribute(tag, name)?.trim().parse().ok()
 }
 
@@ -375,12 +450,12 @@ fn gap_around(name: &[u8]) -> Gap {
 }
 
 /// Detects scripts, navigation and hidden elements. The classes are those of DocBook and Sphinx.
-fn is_omitted(tag: &StartTag<()>) -> bool {
+fn is_omitted(tag: &StartTag) -> bool {
     let is_navigation = matches!(attribute(tag, "role"), Some("navigation" | "doc-toc" | "doc-index"))
         || matches!(attribute(tag, "class"), Some("navheader" | "navfooter" | "headerlink" | "toc"));
     match tag.name.as_slice() {
         b"iframe" | b"nav" | b"noscript" | b"script" | b"style" | b"desc" | b"metadata" | b"template"
-        | b"rt" | b"rp" => true,
+        | b"rt" | b"rp" | b"datalist" | b"noembed" => true,
         b"dialog" => attribute(tag, "open").is_none(),
         b"option" => attribute(tag, "selected").is_none(),
         _ => is_navigation || attribute(tag, "hidden").is_some_and(|value| value != "until-found"),

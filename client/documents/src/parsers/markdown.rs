@@ -1,37 +1,53 @@
 //! Prepares Markdown and notebooks. Each line of a Markdown file keeps its number.
 
-use anyhow::Context as _;
+use std::ops::Range;
+
+use anyhow::{Context as _, anyhow};
+use pulldown_cmark::{Event, Options, Parser, Tag};
 use serde_json::{Map, Value};
 
-use super::html::{self, StyleSheet};
+use super::html;
 use super::markdown_writer::MarkdownWriter;
 use super::table::repeat_headings;
 use crate::Document;
 
-pub fn parse(text: &str) -> Document {
-    let (fields, length) = front_matter(text).unwrap_or_default();
+/// Shorter data in a URL can be an example.
+const EMBEDDED_BYTES_MIN: usize = 200;
+
+pub fn parse(text: &str) -> anyhow::Result<Document> {
+    let (fields, length) = front_matter(text)?;
     let body = "\n".repeat(text[..length].matches('\n').count()) + &visible_text(&text[length..]);
     let mut document =
         Document::from_markdown(fields.get("title").and_then(Value::as_str).unwrap_or_default(), body);
-    fields.into_iter().for_each(|(name, value)| document.set_field(&name, value));
-    document
+    for (name, value) in fields {
+        document.set_field(&name, value);
+    }
+    Ok(document)
 }
 
-/// Returns the fields of YAML between two lines `---`, and the length of all these lines.
-fn front_matter(text: &str) -> Option<(Map<String, Value>, usize)> {
+/// Returns the fields of YAML between two lines `---`, and the length of all these lines. Fields can restrict
+/// the access to a file, so invalid ones are an error.
+fn front_matter(text: &str) -> anyhow::Result<(Map<String, Value>, usize)> {
     let mut lines = text.split_inclusive('\n');
-    let start = lines.next().filter(|line| line.trim_end() == "---")?.len();
-    let mut end = start;
-    let last = lines.find(|line| {
-        let is_last = matches!(line.trim_end(), "---" | "...");
-        end += if is_last { 0 } else { line.len() };
-        is_last
-    })?;
-    let yaml = &text[start..end];
+    let start = lines.next().filter(|line| line.trim_end() == "---").map_or(0, str::len);
+    let is_last = |line: &&str| matches!(line.trim_end(), "---" | "...");
+    let yaml = String::from_iter(lines.clone().take_while(|line| start > 0 && !is_last(line)));
+    // Two horizontal rules can also enclose prose.
+    let first = yaml.lines().find(|line| !line.starts_with('#')).and_then(|line| line.split_once(':'));
+    let has_fields = first.is_some_and(|(name, _)| !name.trim().contains([' ', '*']));
+    let Some(last) = lines.take_while(|_| start > 0).find(is_last) else { return Ok(Default::default()) };
     let options = serde_saphyr::options! { strict_booleans: true };
-    let mut fields: Map<String, Value> = serde_saphyr::from_str_with_options(yaml, options).ok()?;
-    fields.values_mut().for_each(|value| keep_digits(value, yaml));
-    Some((fields, end + last.len()))
+    let mut fields: Map<String, Value> = match serde_saphyr::from_str_with_options(&yaml, options) {
+        Ok(fields) => fields,
+        Err(_) if !has_fields => return Ok(Default::default()),
+        Err(error) => {
+            let line = error.location().map_or(1, |at| at.line() + 1);
+            let remedy = "put values with `: ` in quotes, indent with spaces, and name each field once";
+            return Err(anyhow!("line {line}: the front matter is not valid YAML; {remedy}"));
+        }
+    };
+    fields.values_mut().for_each(|value| keep_digits(value, &yaml));
+    Ok((fields, start + yaml.len() + last.len()))
 }
 
 /// Restores the codes that have become floating-point numbers, such as `01234`.
@@ -52,67 +68,68 @@ fn keep_digits(value: &mut Value, yaml: &str) {
     }
 }
 
-/// Converts underlined headings, divides long tables, and removes comments and embedded data outside of code.
+/// Converts underlined headings and divides long tables. Removes comments, hidden elements, the definitions
+/// of links, and embedded data.
 fn visible_text(text: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    let mut fence = None;
-    let mut is_in_comment = false;
-    let mut remaining = text;
+    // Each replaces a range, except for its line ends.
+    let mut edits: Vec<(Range<usize>, &str)> = Vec::new();
     let mut tables = Vec::new();
-    for line in text.split_inclusive('\n') {
-        let content = line.trim();
-        let ending = &line[line.trim_end_matches(['\r', '\n']).len()..];
-        let sign = ["```", "~~~"].into_iter().find(|sign| content.starts_with(sign));
-        is_in_comment |= fence.is_none() && content.starts_with("<!--") && remaining.contains("-->");
-        remaining = &remaining[line.len()..];
-        if is_in_comment {
-            let rest = line.split_once("-->").map(|(_, rest)| rest);
-            is_in_comment = rest.is_none();
-            lines.push(rest.unwrap_or(ending).to_owned());
-        } else if fence.is_some() || sign.is_some() {
-            fence = if fence == sign { None } else { fence.or(sign) };
-            lines.push(line.to_owned());
-        } else if let Some(marker) = underline(content)
-            && let [before @ .., title] = &mut lines[..]
-            && before.last().is_none_or(|line| line.trim().is_empty())
-            && title.starts_with(|first: char| !first.is_whitespace() && !"#-*+>|`~<".contains(first))
-        {
-            title.insert_str(0, marker);
-            lines.push(ending.to_owned());
-        } else {
-            let is_rule = content.contains('|')
-                && content.contains('-')
-                && content.chars().all(|sign| "|-: ".contains(sign));
-            tables.extend(lines.len().checked_sub(1).filter(|_| is_rule));
-            lines.push(without_data(line));
+    // The HTML at its positions in the text, with spaces between.
+    let mut page = String::new();
+    let mut block_end = 0;
+    let options = Options::ENABLE_TABLES | Options::ENABLE_FOOTNOTES;
+    let events = Parser::new_ext(text, options).into_offset_iter();
+    for (event, range) in events.chain([(Event::Rule, text.len()..text.len())]) {
+        // Only definitions, such as `[//]: # (a comment)`, have no event.
+        let skipped = text.get(block_end..range.start).filter(|skipped| !skipped.trim().is_empty());
+        edits.extend(skipped.map(|skipped| (block_end..block_end + skipped.trim_end().len(), "")));
+        block_end = block_end.max(range.end);
+        let source = &text[range.clone()];
+        match event {
+            Event::Start(Tag::Heading { level, .. }) if let Some(end) = source.trim_end().rfind('\n') => {
+                edits.push((range.start..range.start, &"## "[2 - (level as usize).min(2)..]));
+                edits.push((range.start + end..range.end, ""));
+            }
+            Event::Start(Tag::Table(_)) => tables.push(range),
+            // Prose can name an element such as `<script>` without opening it.
+            Event::InlineHtml(tag)
+                if !tag.contains([' ', '/', '!']) && !text.contains(&tag.replace('<', "</")) => {}
+            Event::Html(_) | Event::InlineHtml(_) if range.start >= page.len() => {
+                page.extend([&" ".repeat(range.start - page.len()), source]);
+            }
+            _ => {}
         }
     }
-    let mut end = 0;
-    for start in tables {
-        if start >= end {
-            end = start + lines[start..].iter().take_while(|line| line.contains('|')).count();
-            repeat_headings(&mut lines[start..end]);
-        }
+    if !page.is_empty() {
+        page.push_str(&" ".repeat(text.len() - page.len()));
+        edits.extend(html::hidden_ranges(&page).into_iter().map(|range| (range, "")));
+    }
+    for (start, sign) in text.match_indices(";base64,") {
+        let start = start + sign.len();
+        let data =
+            text[start..].bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(byte));
+        edits.extend(
+            Some((start..start + data.count(), "")).filter(|(data, _)| data.len() >= EMBEDDED_BYTES_MIN),
+        );
+    }
+    edits.sort_by_key(|(range, _)| range.start);
+    let mut visible = String::with_capacity(text.len());
+    let mut copied = 0;
+    for (range, replacement) in edits {
+        visible.extend(text.get(copied..range.start).into_iter().flat_map(|kept| [kept, replacement]));
+        visible
+            .extend(text.get(range.start.max(copied)..range.end).unwrap_or_default().matches(['\r', '\n']));
+        copied = copied.max(range.end);
+    }
+    visible.push_str(&text[copied..]);
+    let mut lines = Vec::from_iter(visible.split_inclusive('\n').map(str::to_owned));
+    let mut counted = 0;
+    let mut line = 0;
+    for table in tables {
+        line += text[std::mem::replace(&mut counted, table.start)..table.start].matches('\n').count();
+        lines.get_mut(line..line + text[table].lines().count()).into_iter().for_each(repeat_headings);
     }
     lines.concat()
-}
-
-fn underline(line: &str) -> Option<&'static str> {
-    let consists_of = |sign| !line.is_empty() && line.bytes().all(|byte| byte == sign);
-    consists_of(b'=').then_some("# ").or(consists_of(b'-').then_some("## "))
-}
-
-/// Shortens URLs such as `data:image/png;base64,iVBOR`.
-fn without_data(line: &str) -> String {
-    let mut parts = line.split(";base64,");
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        text.extend([
-            ";base64,",
-            part.trim_start_matches(|next: char| next.is_ascii_alphanumeric() || "+/=".contains(next)),
-        ]);
-    }
-    text
 }
 
 /// Converts the cells of a Jupyter notebook (nbformat 4), with the outputs that are text.
@@ -132,7 +149,7 @@ pub fn parse_notebook(text: &str) -> anyhow::Result<Document> {
                 ["markdown", "html", "plain"].map(|kind| joined(&output["data"][format!("text/{kind}")]));
             if !markdown.is_empty() || !page.is_empty() {
                 writer.block(&if markdown.is_empty() {
-                    html::parse(&page, StyleSheet::default()).text
+                    html::parse(&page).text
                 } else {
                     visible_text(&markdown)
                 });

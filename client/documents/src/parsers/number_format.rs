@@ -21,10 +21,18 @@ pub fn display_number(number: f64, id: usize, code: Option<&str>, starts_in_1904
     };
     let date_system = if starts_in_1904 { DateSystem::Date1904 } else { DateSystem::Date1900 };
     // Excel keeps 15 digits, so it rounds 2.675 up although the binary number is smaller.
-    let rounded = format!("{number:.14e}").parse().unwrap_or(number);
+    let rounded: f64 = format!("{number:.14e}").parse().unwrap_or(number);
     if code.eq_ignore_ascii_case("General") {
         return rounded.to_string();
     }
+    // The library rounds the time to the displayed digits, but does not carry midnight into the date.
+    let decimals = code
+        .split_once("s.")
+        .map_or(0, |(_, rest)| rest.chars().take(3).filter(|digit| *digit == '0').count());
+    let steps = 86_400.0 * 10_f64.powi(decimals as i32);
+    let is_midnight =
+        (rounded.fract() * steps).round() == steps && code.contains(['h', 'H']) && code.contains(':');
+    let rounded = if is_midnight { rounded.round() } else { rounded };
     // The library truncates an integer that a format such as `0,` divides, but rounds other numbers.
     let is_divided = code.split(',').skip(1).any(|rest| !rest.starts_with(['#', '0']));
     let is_exact = rounded.fract() == 0.0 && !is_divided || code.contains(".000000");

@@ -6,8 +6,10 @@ use anyhow::ensure;
 use roxmltree::{Document as Xml, Node};
 
 use super::archive::{Archive, Element as _, resolve};
+use super::color::{self, BLACK, Rgb, WHITE, look_equal};
 use super::equation;
 use super::markdown_writer::{Gap, MarkdownWriter, Script, Style};
+use super::reading_order::{self, Place};
 use super::sheet::Sheet;
 use super::symbols::{in_font, item_number};
 use super::table::Span;
@@ -26,12 +28,16 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let is_text = content.root_element().all("body").any(|body| body.child("text").is_some());
     let is_behind = |node: Node| {
         node.get("anchor-type").is_some_and(|anchor| anchor != "as-char")
-            || node.name() == "page-layout-properties"
+            || matches!(node.name(), "custom-shape" | "rect" | "path" | "polygon" | "image") && !is_text
+            || node.name() == "conditional-format"
+            || matches!(node.name(), "page-layout-properties" | "drawing-page-properties")
+                && node.get("fill-color").filter(|_| node.get("fill") == Some("solid")) != Some("#ffffff")
                 && (node.get("fill").or(node.get("background-color")))
-                    .is_some_and(|fill| !matches!(fill, "none" | "transparent"))
+                    .is_some_and(|fill| !matches!(fill, "none" | "transparent" | "#ffffff"))
     };
+    let paper = (!styles.descendants().chain(content.descendants()).any(is_behind)).then_some(WHITE);
+    let page = Context { background: paper, ..Context::default() };
     let mut reader = OpenDocument {
-        is_on_paper: is_text && !styles.descendants().chain(content.descendants()).any(is_behind),
         archive,
         body: MarkdownWriter::default(),
         styles: HashMap::new(),
@@ -47,16 +53,16 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let controls =
         content.descendants().filter(|node| node.name() == "form").flat_map(|form| form.children());
     reader.styles.extend(controls.filter_map(|control| Some((("control", control.get("id")?), control))));
-    content.root_element().all("body").for_each(|body| reader.read(body, Context::default()));
+    content.root_element().all("body").for_each(|body| reader.read(body, page));
     for note in std::mem::take(&mut reader.notes) {
         reader.body.start_item(&format!("{}:", note_mark(note)));
-        note.all("note-body").for_each(|body| reader.read(body, Context::default()));
+        note.all("note-body").for_each(|body| reader.read(body, page));
     }
     let mut blocks = vec![std::mem::take(&mut reader.body).into_text()];
     // The headers and footers of a text appear once, after it.
     let pages = styles.descendants().filter(|node| is_text && node.name() == "master-page");
     for margin in pages.flat_map(|page| page.children()) {
-        reader.read(margin, Context::default());
+        reader.read(margin, page);
         let text = std::mem::take(&mut reader.body).into_text();
         if text.contains(char::is_alphabetic) && !blocks.contains(&text) {
             blocks.push(text);
@@ -70,6 +76,8 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
 struct Context<'a> {
     style: Style,
     font: &'a str,
+    color: Option<Rgb>,
+    background: Option<Rgb>,
     /// The outermost list, its style, and the number of open lists.
     list: Option<(usize, Option<Node<'a, 'a>>, usize)>,
 }
@@ -77,8 +85,6 @@ struct Context<'a> {
 struct OpenDocument<'a> {
     archive: Archive<'a>,
     body: MarkdownWriter,
-    /// Whether it is a text without shapes or colored pages.
-    is_on_paper: bool,
     /// By the name of the element and that of the style. Also the controls of forms, by their id.
     styles: HashMap<(&'a str, &'a str), Node<'a, 'a>>,
     /// The last number of each level, by list. List 0 numbers the headings.
@@ -115,30 +121,12 @@ impl<'a> OpenDocument<'a> {
             let master = self.styles.get(&("master-page", page.get("master-page-name")?))?;
             self.styles.get(&("page-layout", master.get("page-layout-name")?))?.first_element_child()
         });
-        let points = |node: Node, name| {
-            let (number, unit) = node.get(name)?.split_at_checked(node.get(name)?.len().checked_sub(2)?)?;
-            let units = [("cm", 28.35), ("mm", 2.835), ("in", 72.0), ("pt", 1.0)];
-            Some(number.parse::<f32>().ok()? * units.iter().find(|known| known.0 == unit)?.1)
-        };
-        [["x", "width", "page-width"], ["y", "height", "page-height"]].iter().any(|[start, length, end]| {
-            let values = layout.and_then(|layout| {
-                Some([points(shape, start)?, points(shape, length)?, points(layout, end)?])
-            });
-            values.is_some_and(|[start, length, end]| start > end || start + length < 0.0)
-        })
-    }
-
-    fn is_white_on_paper(&self, node: Node<'a, 'a>) -> bool {
-        let has_color =
-            |node| self.property(node, "background-color").is_some_and(|color| color != "transparent");
-        self.is_on_paper
-            && node
-                .descendants()
-                .all(|part| self.property(part, "color").map_or(part != node, |color| color == "#ffffff"))
-            && !node
-                .ancestors()
-                .chain(node.descendants())
-                .any(|other| has_color(other) || other.name() == "table-cell")
+        let size = ["page-width", "page-height"].map(|name| points(layout?, name));
+        place(shape)
+            .into_iter()
+            .flatten()
+            .zip(size)
+            .any(|([start, end], size)| size.is_some_and(|size| start > size || end < 0.0))
     }
 
     fn read_children(&mut self, node: Node<'a, 'a>, context: Context<'a>) {
@@ -158,6 +146,25 @@ impl<'a> OpenDocument<'a> {
         if let Some(line) = self.property(node, "text-line-through-style") {
             context.style.is_struck = line != "none";
         }
+        let is_automatic = self.property(node, "use-window-font-color") == Some("true");
+        if let Some(own) = self.property(node, "color") {
+            context.color = color::parse(own).filter(|_| !is_automatic);
+        }
+        let fill = match self.property(node, "fill") {
+            Some("solid") => self
+                .property(node, "fill-color")
+                .filter(|_| self.property(node, "opacity").is_none())
+                .or(Some("")),
+            None if node.name() == "frame" => Some(""),
+            other => other.filter(|fill| *fill != "none"),
+        };
+        if let Some(own) =
+            self.property(node, "background-color").filter(|own| *own != "transparent").or(fill)
+        {
+            context.background = color::parse(own);
+            // A black highlight marks a redaction, although some programs adapt the automatic color to it.
+            context.color = context.color.or((node.name() == "span").then_some(BLACK));
+        }
         let font = self.property(node, "font-name").or(self.property(node, "font-family"));
         // The names of variants end with a number.
         Context { font: font.map_or(context.font, |font| font.trim_end_matches(char::is_numeric)), ..context }
@@ -165,26 +172,32 @@ impl<'a> OpenDocument<'a> {
 
     fn read(&mut self, node: Node<'a, 'a>, context: Context<'a>) {
         if node.is_text() {
-            return self.body.styled(&in_font(context.font, node.text().unwrap_or_default()), context.style);
+            let text = node.text().filter(|_| !look_equal(context.color, context.background));
+            return self.body.styled(&in_font(context.font, text.unwrap_or_default()), context.style);
         }
         let context = self.with_style(node, context);
         match node.name() {
-            "span" | "p" if self.is_white_on_paper(node) => {}
             // A hidden slide keeps its number.
             "page" if self.is_hidden(node) => self.body.end_page(),
             _ if self.is_hidden(node) || self.is_beside_slide(node) => {}
             "page" => {
-                self.read_children(node, context);
+                let shapes = node.children().filter(|shape| shape.descendants().any(|part| part.is_text()));
+                let (titles, others): (Vec<_>, Vec<_>) =
+                    shapes.partition(|own| own.get("class") == Some("title"));
+                let others = reading_order::sorted(others.into_iter().map(|shape| (place(shape), shape)));
+                titles.into_iter().chain(others).for_each(|shape| self.read(shape, context));
                 self.body.end_page();
             }
             "p" | "h" => self.read_paragraph(node, context),
             "list" => self.read_list(node, context),
             "table" if node.parent().is_some_and(|parent| parent.name() == "spreadsheet") => {
-                self.read_sheet(node)
+                self.read_sheet(node, context)
             }
             "table" => {
                 self.body.start_table();
-                self.read_children(node, Context::default());
+                // The template of a table on a slide can shade any of its cells.
+                let background = context.background.filter(|_| node.get("template-name").is_none());
+                self.read_children(node, Context { background, ..Context::default() });
                 self.body.end_table();
             }
             "table-row" => {
@@ -192,7 +205,7 @@ impl<'a> OpenDocument<'a> {
                 for cell in node.all("table-cell") {
                     for _ in 0..repetitions(cell, "columns").min(COLUMNS_MAX) {
                         self.body.start_cell(span(cell));
-                        self.read_children(cell, context);
+                        self.read_children(cell, self.with_style(cell, context));
                     }
                 }
             }
@@ -318,7 +331,7 @@ impl<'a> OpenDocument<'a> {
         }
     }
 
-    fn read_sheet(&mut self, table: Node<'a, 'a>) {
+    fn read_sheet(&mut self, table: Node<'a, 'a>, context: Context<'a>) {
         let mut sheet = Sheet::default();
         let outer = std::mem::take(&mut self.body);
         let mut row = 0_usize;
@@ -341,13 +354,18 @@ impl<'a> OpenDocument<'a> {
                     let start = column;
                     column = repetitions(cell, "columns").saturating_add(start).min(COLUMNS_MAX);
                     // The file contains each value as it is displayed.
-                    self.read(cell, Context::default());
+                    let background = context.background.filter(|_| cell.get("style-name").is_some());
+                    self.read(cell, Context { background, ..context });
                     let text = std::mem::take(&mut self.body).into_text();
                     if !text.is_empty() && cell.name() == "table-cell" {
                         for row in rows.clone() {
                             (start..column).for_each(|column| sheet.set(row, column, &text));
                         }
                         sheet.merge(rows.start, start, span(cell));
+                    }
+                    if let Some(note) = cell.child("annotation") {
+                        note.all("p").for_each(|paragraph| self.read(paragraph, Context::default()));
+                        sheet.add_note(rows.start, start, &std::mem::take(&mut self.body).into_text());
                     }
                 }
             }
@@ -356,6 +374,20 @@ impl<'a> OpenDocument<'a> {
         sheet.write(table.get("name").unwrap_or_default(), &mut self.body);
         table.all("shapes").for_each(|shapes| self.read(shapes, Context::default()));
     }
+}
+
+fn points(node: Node, name: &str) -> Option<f64> {
+    let (number, unit) = node.get(name)?.split_at_checked(node.get(name)?.len().checked_sub(2)?)?;
+    let units = [("cm", 28.35), ("mm", 2.835), ("in", 72.0), ("pt", 1.0)];
+    Some(number.parse::<f64>().ok()? * units.iter().find(|known| known.0 == unit)?.1)
+}
+
+/// A group has the place of its first shape.
+fn place(shape: Node) -> Option<Place> {
+    let shape = if shape.name() == "g" { shape.first_element_child()? } else { shape };
+    let interval =
+        |start, length| Some([points(shape, start)?, points(shape, start)? + points(shape, length)?]);
+    Some([interval("x", "width")?, interval("y", "height")?])
 }
 
 fn form_value(control: Node) -> String {

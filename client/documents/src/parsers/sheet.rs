@@ -1,12 +1,13 @@
 //! Converts Excel workbooks, with the values as they are displayed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::Context as _;
 use roxmltree::{Document as Xml, Node};
 
 use super::archive::{Archive, Element as _, is_on};
+use super::color::{self, BLACK, Rgb, WHITE, look_equal};
 use super::markdown_writer::{MarkdownWriter, Script, Style};
 use super::number_format::{HIDING_FORMAT, display_number};
 use super::pptx;
@@ -20,6 +21,7 @@ pub struct Sheet {
     rows: BTreeMap<usize, BTreeMap<usize, String>>,
     merged: Vec<(usize, usize, Span)>,
     pub hidden_columns: Vec<Range<usize>>,
+    pub hidden_rows: BTreeSet<usize>,
 }
 
 impl Sheet {
@@ -27,6 +29,13 @@ impl Sheet {
         if !text.trim().is_empty() {
             self.rows.entry(row).or_default().insert(column, flatten(text));
         }
+    }
+
+    /// Appends a note to the text of a cell.
+    pub fn add_note(&mut self, row: usize, column: usize, note: &str) {
+        let text = self.rows.get(&row).and_then(|cells| cells.get(&column)).map_or("", String::as_str);
+        let text = format!("{text} [Note: {}]", flatten(note));
+        self.rows.entry(row).or_default().insert(column, text.trim_start().to_owned());
     }
 
     pub fn merge(&mut self, row: usize, column: usize, span: Span) {
@@ -37,6 +46,7 @@ impl Sheet {
 
     /// Writes the name as a heading, and each row with its number.
     pub fn write(mut self, name: &str, writer: &mut MarkdownWriter) {
+        self.rows.retain(|row, _| !self.hidden_rows.contains(row));
         let mut columns: Vec<usize> = self.rows.values().flat_map(BTreeMap::keys).copied().collect();
         columns.sort_unstable();
         columns.dedup();
@@ -78,6 +88,8 @@ pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
     let workbook = Xml::parse(&workbook)?;
     let links = archive.links(WORKBOOK)?;
     let files = [archive.optional("xl/styles.xml")?, archive.optional("xl/sharedStrings.xml")?];
+    let theme = archive.optional("xl/theme/theme1.xml")?;
+    let theme = Xml::parse(&theme)?;
     let [styles, strings] = [Xml::parse(&files[0])?, Xml::parse(&files[1])?];
     let list = |name| {
         Vec::from_iter(
@@ -89,6 +101,9 @@ pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
         cells: list("cellXfs"),
         numbers: list("numFmts"),
         fonts: list("fonts"),
+        fills: list("fills"),
+        theme: theme.root(),
+        is_computed: !is_on(workbook.root().find("calcPr").and_then(|own| own.get("fullCalcOnLoad"))),
         starts_in_1904: is_on(workbook.root().find("workbookPr").and_then(|own| own.get("date1904"))),
     };
     let mut writer = MarkdownWriter::default();
@@ -97,12 +112,27 @@ pub fn parse_xlsx(bytes: &[u8]) -> anyhow::Result<Document> {
         let link = links.iter().find(|link| Some(link.id.as_str()) == entry.get("id"));
         let name = &link.context("a sheet is missing")?.target;
         let xml = archive.text(name)?;
-        formats
-            .read_sheet(Xml::parse(&xml)?.root())
-            .write(entry.get("name").unwrap_or_default(), &mut writer);
+        let mut sheet = formats.read_sheet(Xml::parse(&xml)?.root());
+        let parts = archive.links(name)?;
+        for link in parts.iter().filter(|link| link.kind.ends_with("/comments")) {
+            for note in Xml::parse(&archive.optional(&link.target)?)?.descendants() {
+                let Some((row, column)) = note.get("ref").and_then(position) else { continue };
+                let texts = note.descendants().filter(|part| part.name() == "t");
+                sheet.add_note(
+                    row,
+                    column,
+                    &unescape(&String::from_iter(texts.filter_map(|part| part.text()))),
+                );
+            }
+        }
+        sheet.write(entry.get("name").unwrap_or_default(), &mut writer);
         // Text boxes.
-        for link in archive.links(name)?.iter().filter(|link| link.kind.ends_with("/drawing")) {
-            pptx::write(Xml::parse(&archive.optional(&link.target)?)?.root(), &mut writer);
+        for link in parts.iter().filter(|link| link.kind.ends_with("/drawing")) {
+            pptx::Slide::default().write(
+                Xml::parse(&archive.optional(&link.target)?)?.root(),
+                None,
+                &mut writer,
+            );
         }
     }
     let mut document = archive.document("docProps/core.xml", writer.into_text())?;
@@ -118,6 +148,10 @@ struct CellFormats<'a> {
     cells: Vec<Node<'a, 'a>>,
     numbers: Vec<Node<'a, 'a>>,
     fonts: Vec<Node<'a, 'a>>,
+    fills: Vec<Node<'a, 'a>>,
+    theme: Node<'a, 'a>,
+    /// If not, the program that has written the file has stored 0 for each formula.
+    is_computed: bool,
     starts_in_1904: bool,
 }
 
@@ -125,6 +159,9 @@ impl CellFormats<'_> {
     fn read_sheet(&self, root: Node) -> Sheet {
         let mut sheet = Sheet::default();
         let mut next_row = 0;
+        let mut parts = root.children().flat_map(|sheet| sheet.children());
+        let has_colors =
+            parts.any(|part| matches!(part.name(), "conditionalFormatting" | "picture" | "tableParts"));
         for node in root.descendants() {
             let is_hidden = is_on(node.get("hidden"));
             match node.name() {
@@ -136,9 +173,10 @@ impl CellFormats<'_> {
                     let row = node.number("r").map_or(next_row, |number| number.saturating_sub(1));
                     next_row = row + 1;
                     let mut column = 0;
-                    for cell in node.all("c").filter(|_| !is_hidden) {
+                    sheet.hidden_rows.extend(is_hidden.then_some(row));
+                    for cell in node.all("c") {
                         column = cell.get("r").and_then(position).map_or(column, |(_, column)| column);
-                        sheet.set(row, column, &self.display(cell));
+                        sheet.set(row, column, &self.display(cell, has_colors));
                         column += 1;
                     }
                 }
@@ -159,12 +197,35 @@ impl CellFormats<'_> {
         sheet
     }
 
-    fn display(&self, cell: Node) -> String {
+    fn color(&self, color: Node) -> Option<Rgb> {
+        match (color.get("rgb"), color.number("theme"), color.number("indexed")) {
+            _ if color.get("tint").is_some_and(|tint| tint.parse() != Ok(0.0)) => None,
+            // The first two digits are an opacity without an effect.
+            (Some(digits), ..) => color::parse(digits.get(digits.len().saturating_sub(6)..)?),
+            (_, Some(index), _) => pptx::theme_color(self.theme, ["lt1", "dk1", "lt2", "dk2"].get(index)?),
+            (.., index) => indexed_color(index?),
+        }
+    }
+
+    /// `has_colors`: whether rules of the sheet can override the colors of the cell.
+    fn display(&self, cell: Node, has_colors: bool) -> String {
         let format = self.cells.get(cell.number("s").unwrap_or(0));
         let font = format.and_then(|format| self.fonts.get(format.number("fontId")?)).copied();
+        let formula = cell.child("f");
         let value = cell.child("v").and_then(|value| value.text());
+        let value = value.filter(|value| self.is_computed || formula.is_none() || *value != "0");
+        let fill = format.and_then(|format| self.fills.get(format.number("fillId")?)?.first_element_child());
+        let background = match fill.map(|fill| (fill.name(), fill.get("patternType"))) {
+            _ if has_colors => None,
+            None | Some(("patternFill", None | Some("none"))) => Some(WHITE),
+            Some((_, pattern)) => {
+                fill.filter(|_| pattern == Some("solid")).and_then(|own| self.color(own.child("fgColor")?))
+            }
+        };
         let mut writer = MarkdownWriter::default();
         let mut write = |text: &str, font: Option<Node>| {
+            let color = font.and_then(|font| font.child("color")).map_or(Some(BLACK), |own| self.color(own));
+            let text = if look_equal(color, background) { "" } else { text };
             let value = |name| font.and_then(|font| font.value(name));
             let script = match value("vertAlign") {
                 Some("superscript") => Script::Raised,
@@ -198,15 +259,20 @@ impl CellFormats<'_> {
                 write(shown.as_deref().unwrap_or(value), font);
             }
             (_, Some(value)) => write(value, font),
-            // The program that has written the file has not computed the formula.
-            (_, None) => cell
-                .child("f")
+            // The result of the formula is an empty text, or it is not computed.
+            ("str", None) if self.is_computed => {}
+            (_, None) => formula
                 .and_then(|formula| formula.text())
                 .into_iter()
                 .for_each(|formula| write(&format!("={formula}"), font)),
         }
         writer.into_text()
     }
+}
+
+/// Knows only black and white of the standard palette.
+pub fn indexed_color(index: usize) -> Option<Rgb> {
+    matches!(index, 0 | 1 | 8 | 9).then_some(if index.is_multiple_of(2) { BLACK } else { WHITE })
 }
 
 /// Replaces notations such as `_x000D_`.

@@ -12,7 +12,7 @@ use super::{Format, OCR_REMEDY, has_ocr};
 use crate::Document;
 
 fn parse(name: &str, bytes: impl Into<Vec<u8>>) -> Document {
-    Format::of(name).unwrap().parse(bytes.into()).unwrap()
+    Format::of(name).unwrap().parse(bytes.into(), None).unwrap()
 }
 
 fn fixture(name: &str) -> Vec<u8> {
@@ -107,6 +107,10 @@ fn word_keeps_what_a_reader_sees() {
     let run = |text: &str| format!("<r><t>{text}</t></r>");
     let item = format!(r#"<p><pPr><numPr><numId val="1"/></numPr></pPr>{}</p>"#, run("a"));
     let cell = |properties, text| format!("<tc><tcPr>{properties}</tcPr><p>{}</p></tc>", run(text));
+    let shaded_cell = |fill, color| {
+        let run = format!(r#"<r><rPr><color val="{color}"/></rPr><t>a</t></r>"#);
+        format!(r#"<tbl><tr><tc><tcPr><shd fill="{fill}"/></tcPr><p>{run}</p></tc></tr></tbl>"#)
+    };
     let rows = [
         cell(r#"<vMerge val="restart"/>"#, "a") + &cell(r#"<gridSpan val="2"/>"#, "b"),
         cell("<vMerge/>", "") + &cell("", "") + &cell("", "1"),
@@ -122,6 +126,10 @@ fn word_keeps_what_a_reader_sees() {
         (r#"<r><t>25</t><footnoteReference id="7"/></r>"#.to_owned(), "25[^1]\n[^1]: Net"),
         (format!("<del>{}</del><ins>{}</ins><r><rPr><vanish/></rPr><t>3</t></r>", run("1"), run("2")), "2"),
         (format!(r#"{}<r><rPr><color val="FFFFFF"/></rPr><t>white</t></r>"#, run("black")), "black"),
+        (format!(r#"{}<r><rPr><highlight val="black"/></rPr><t>b</t></r>"#, run("a")), "a"),
+        (r#"<r><rPr><shd fill="000000"/></rPr><t>automatic</t></r>"#.to_owned(), "automatic"),
+        (shaded_cell("1F3864", "FFFFFF"), "a"),
+        (shaded_cell("auto", "FEFEFE") + &shaded_cell("1F3864", "1F3864"), ""),
         (item.repeat(2), "(v) a\n\n(vi) a"),
         (format!("<tbl><tr>{}</tr></tbl>", rows.join("</tr><tr>")), "a | b | b\na | | 1"),
     ] {
@@ -148,6 +156,15 @@ fn html_keeps_what_a_reader_sees() {
         ("<style>.a{display:none}</style><p class=a>a<p hidden>b<p>c<input type=hidden value=d>", "c"),
         ("Ship: <input value=Endeavour><input type=checkbox checked>", "Ship: Endeavour ☒"),
         ("<style>#a,.b .c,td.d{display:none}</style><p id=a>a<p class=b><i class=c>b</i><p class=d>c", "c"),
+        ("<p class=a>a<p>b<style>/* } */ .a { font: 1em/2 a; /* c */ display : NONE }</style>", "b"),
+        (
+            "<style>@media screen{div>p{display:none}} @media print{i{display:none}}</style><div><p>a</div><i>b",
+            "b",
+        ),
+        ("<style>[data-a]{display:none!important}</style><p data-a style=display:block>a<p>b<!-- c -->", "b"),
+        ("<style>.tab{display:none} .tab.open{display:block}</style><p class=tab>a", "a"),
+        ("<p style=font-size:0em><b>a</b><p style=left:-9999px>b<p>c <span style=color:#fff>d", "c"),
+        ("<p style='background:navy;color:white'>a<p style='background:url(b);color:white'>b", "a\n\nb"),
         ("25<a epub:type=noteref href=#n>1</a>", "25[^1]"),
         ("<table><tr><td style=visibility:hidden>1<td>2</table>", "| 2"),
         ("3<sup>1</sup>&frasl;<sub>2</sub><ol reversed start=2><li>a<li>b</ol>", "3 1/2\n\n2. a\n1. b"),
@@ -167,6 +184,10 @@ fn pdf_keeps_what_a_reader_sees() {
         ("(a well-) Tj (known dose of 10-) ' (20 mg) '", "", "a well-known dose of 10-20 mg"),
         (r"[(B\310) 500 (orsch)] TJ", "", "Börsch"),
         ("(800) Tj 1 g 45 495 99 20 re f 0 g 0 0 Td (900) Tj 0 0 9 9 re W n ( clipped) Tj", "", "900"),
+        ("(a) Tj 50 0 Td (b) Tj 30 w 90 504 m 160 504 l S", "", "a"),
+        ("(a) Tj 0 0 0 1 k 90 490 60 30 re f 50 0 Td (b) Tj", "", "a"),
+        ("(a) Tj 0 0 1 rg 90 490 99 30 re f 50 0 Td (b) Tj 1 g (c) Tj", "", "a c"),
+        ("(a) Tj 50 0 Td (b) Tj", "/Annots [<< /Subtype /Square /IC [0] /Rect [90 490 200 520] >>]", "a"),
         ("3 Tc (SPACED TITLE) Tj", "", "SPACED TITLE"),
         ("(Ship:) Tj", field, "Ship: Endeavour"),
         ("(shown) Tj 3 Tr ( invisible) Tj 0 Tr 1 g ( white) Tj 0 g 0 -900 Td (outside) Tj", "", "shown"),
@@ -242,13 +263,6 @@ fn known_fault_fraction_alone_in_a_pdf_has_no_slash() {
     assert_eq!(parse("a.pdf", pdf(&[(content, "")])).text.trim(), "1/2");
 }
 
-/// A style sheet in another file can define the background, and parsers open no other file.
-#[test]
-#[should_panic(expected = r#"left: "a b""#)]
-fn known_fault_white_text_of_html_is_stored() {
-    assert_eq!(parse("a.html", "<body style=background:#fff>a <span style=color:#fff>b</span>").text, "a");
-}
-
 #[test]
 fn numbers_follow_their_formats() {
     for (number, code, expected) in [
@@ -258,6 +272,8 @@ fn numbers_follow_their_formats() {
         (12.5, "General\" kg\"", "12.5 kg"),
         (0.1 + 0.2, "General", "0.3"),
         (1.5, "[h]:mm", "36:00"),
+        (46_022.999_997, "yyyy-mm-dd hh:mm:ss", "2026-01-01 00:00:00"),
+        (46_022.999_997, "yyyy-mm-dd", "2025-12-31"),
         (46_000.0, "mmm yyyy", "Dec 2025"),
     ] {
         assert_eq!(display_number(number, 164, Some(code), false), expected);
@@ -291,7 +307,14 @@ fn older_encodings_are_detected() {
         (encoding_rs::WINDOWS_1251, "У сотрудников тридцать дней отпуска."),
         (encoding_rs::WINDOWS_1252, "Größe: 20 µg"),
     ] {
-        assert_eq!(parse("a.txt", encoding.encode(text).0).text, text);
+        let document = parse("a.txt", encoding.encode(text).0);
+        assert_eq!(
+            (&document.text[..], document.guessed_encodings),
+            (text, [encoding.name().to_owned()].into())
+        );
+        let page = [b"<meta charset=utf-8>", &encoding.encode(text).0[..]].concat();
+        let document = Format::Html.parse(page, Some(encoding)).unwrap();
+        assert_eq!((&document.text[..], document.guessed_encodings.len()), (text, 0));
     }
 }
 
@@ -302,6 +325,116 @@ fn markdown_has_fields_and_keeps_its_line_numbers() {
         parse("a.md", format!("---\ntags: [no, 007]\nfile: b\ntype: c\n---\nLeave\n=====\n{image}\nend"));
     assert_eq!(document.text, "\n\n\n\n\n# Leave\n\n![a](data:image/png;base64,)\nend");
     assert_eq!(json!(document.fields), json!({"tags": ["no", "007"], "type": "markdown"}));
+}
+
+#[test]
+fn markdown_keeps_what_a_reader_sees() {
+    for (text, expected) in [
+        ("a <!-- b\nc --> d `<!-- e -->`\n\n    <!-- f -->\n", "a \n d `<!-- e -->`\n\n    <!-- f -->\n"),
+        (
+            "a <span hidden>*b*</span> c\n\n<div style='display:none'>\n\nd\n\n</div>\n\ne",
+            "a  c\n\n\n\n\n\n\n\ne",
+        ),
+        (
+            "[//]: # (a)\n\n> b <!-- c -->\n\nUse <script> and List<T>.",
+            "\n\n> b \n\nUse <script> and List<T>.",
+        ),
+        ("````\n```\n<!-- a -->\nb\n---\n````\n", "````\n```\n<!-- a -->\nb\n---\n````\n"),
+        ("---\n\nA rule: no field\nat all\n\n---\n", "---\n\nA rule: no field\nat all\n\n---\n"),
+    ] {
+        assert_eq!(parse("a.md", text).text, expected);
+    }
+    let error =
+        Format::Markdown.parse("---\naccess: secret\ntitle: Pay: rules\n---\na".into(), None).unwrap_err();
+    assert!(error.to_string().starts_with("line 3: the front matter"), "{error}");
+}
+
+#[test]
+fn slide_is_read_from_the_top_left_without_its_invisible_text() {
+    let shape = |x: u32, y: u32, fill: &str, color: &str, text: &str| {
+        let [fill, color] = [fill, color].map(|own| match own {
+            "" => String::new(),
+            _ => format!(r#"<solidFill><srgbClr val="{own}"/></solidFill>"#),
+        });
+        let frame =
+            format!(r#"<xfrm><off x="{x}" y="{y}"/><ext cx="90" cy="40"/></xfrm><prstGeom prst="rect"/>"#);
+        format!(
+            "<sp><spPr>{frame}{fill}</spPr><txBody><p><r><rPr>{color}</rPr><t>{text}</t></r></p></txBody></sp>"
+        )
+    };
+    let shapes = [
+        shape(0, 100, "000080", "FFFFFF", "third"),
+        shape(100, 0, "", "", "second"),
+        shape(0, 5, "", "", "first"),
+        shape(0, 200, "", "FFFFFF", "white"),
+        shape(0, 300, "", "", "covered") + &shape(0, 300, "000000", "", ""),
+    ];
+    let points = |points: &[(u8, &str)]| {
+        String::from_iter(
+            points.iter().map(|(index, text)| format!(r#"<pt idx="{index}"><v>{text}</v></pt>"#)),
+        )
+    };
+    let levels =
+        [points(&[(0, "Q1"), (1, "Q2"), (2, "Q1")]), points(&[(0, "2026"), (2, "2027")])].join("</lvl><lvl>");
+    let values = points(&[(0, "1"), (1, "2"), (2, "3")]);
+    let file = archive(&[
+        ("ppt/presentation.xml", r#"<a xmlns:r="r"><sldIdLst><sldId r:id="1"/></sldIdLst></a>"#),
+        ("ppt/_rels/presentation.xml.rels", r#"<a><b Id="1" Type="/slide" Target="slide.xml"/></a>"#),
+        ("ppt/_rels/slide.xml.rels", r#"<a><b Id="1" Type="/chart" Target="chart.xml"/></a>"#),
+        ("ppt/slide.xml", &format!("<sld><spTree>{}</spTree></sld>", shapes.concat())),
+        ("ppt/chart.xml", &format!("<a><ser><cat><lvl>{levels}</lvl></cat><val>{values}</val></ser></a>")),
+    ]);
+    let expected = "first\n\nsecond\n\nthird\n\n2026 Q1 | 1\n2026 Q2 | 2\n2027 Q1 | 3\n\x0c";
+    assert_eq!(parse("a.pptx", file).text, expected);
+}
+
+#[test]
+fn sheet_has_its_notes_and_no_uncomputed_or_white_value() {
+    let cells = r#"<c><v>5</v></c><c><f>SUM(A1)</f><v>0</v></c><c s="1"><v>7</v></c>"#;
+    let fonts = r#"<fonts><font/><font><color rgb="FFFFFFFF"/></font></fonts>"#;
+    let file = archive(&[
+        ("xl/workbook.xml", r#"<a><sheet name="A" id="1"/><calcPr fullCalcOnLoad="1"/></a>"#),
+        ("xl/_rels/workbook.xml.rels", r#"<a><b Id="1" Type="/worksheet" Target="sheet.xml"/></a>"#),
+        ("xl/_rels/sheet.xml.rels", r#"<a><b Id="1" Type="/comments" Target="notes.xml"/></a>"#),
+        ("xl/styles.xml", &format!(r#"<a>{fonts}<cellXfs><xf fontId="0"/><xf fontId="1"/></cellXfs></a>"#)),
+        ("xl/sheet.xml", &format!("<a><row>{cells}</row></a>")),
+        ("xl/notes.xml", r#"<a><comment ref="A1"><text><t>Net</t></text></comment></a>"#),
+    ]);
+    assert_eq!(parse("a.xlsx", file).text, "# A\n\nrow 1 | 5 [Note: Net] | =SUM(A1)");
+}
+
+#[test]
+fn chapter_has_only_its_own_style_sheet() {
+    let items = r#"<item id="a" href="a.xhtml"/><item id="b" href="b.xhtml"/><itemref idref="a"/><itemref idref="b"/>"#;
+    let file = archive(&[
+        ("META-INF/container.xml", r#"<a><rootfile full-path="book.opf"/></a>"#),
+        ("book.opf", &format!(r#"<a><item href="a.css" media-type="text/css"/>{items}</a>"#)),
+        ("a.css", "h1 { display: none }"),
+        ("a.xhtml", r#"<link rel="stylesheet" href="a.css"/><h1>Cover</h1>"#),
+        ("b.xhtml", "<h1>One</h1><p><![CDATA[a < b > c]]></p>"),
+    ]);
+    assert_eq!(parse("a.epub", file).text, "# One\n\na < b > c");
+}
+
+#[test]
+fn mail_keeps_its_whole_body() {
+    let alternatives = "Content-Type: multipart/alternative; boundary=a\n\n--a\n\nPlain\n\
+        --a\nContent-Type: text/html\n\n<p> </p>\n--a--\n";
+    for (mail, expected) in [
+        (
+            &b"Subject: a\n\nOne\n\nFrom now on\nNote: two\n>From here"[..],
+            "One\n\nFrom now on\nNote: two\nFrom here",
+        ),
+        (alternatives.as_bytes(), "Plain"),
+        (
+            b"Content-Type: text/plain; format=flowed; delsp=yes\n\nDeli \nvery is  \nfree\nBye",
+            "Delivery is free\nBye",
+        ),
+        (b"Subject: a\n\nGr\xf6\xdfe f\xfcr B\xe4ren", "Größe für Bären"),
+    ] {
+        let text = parse("a.mbox", [b"From a@b Sat Jan  2 10:00:00 2027\n", mail].concat()).text;
+        assert_eq!(text.split_once("\n\n").unwrap().1, format!("{expected}\n\x0c"));
+    }
 }
 
 #[test]
@@ -363,6 +496,6 @@ fn nested_mails_end_with_a_warning() {
 #[test]
 fn entities_of_xml_are_not_expanded() {
     let xml = r#"<!DOCTYPE a [<!ENTITY b "text">]><document><p><r><t>&b;</t></r></p></document>"#;
-    let error = Format::Docx.parse(archive(&[("word/document.xml", xml)])).unwrap_err();
+    let error = Format::Docx.parse(archive(&[("word/document.xml", xml)]), None).unwrap_err();
     assert_eq!(error.to_string(), "the DOCX file is damaged or encrypted");
 }

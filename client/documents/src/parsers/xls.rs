@@ -2,16 +2,17 @@
 //! the hidden rows, which decide what the values mean, so this module reads those records ([MS-XLS], section
 //! 2.4).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::io::Cursor;
 use std::ops::Range;
 
 use office_oxide::cfb::CfbReader;
 use office_oxide::xls::{CellValue, XlsDocument};
 
+use super::color::{Rgb, WHITE, look_equal};
 use super::markdown_writer::{MarkdownWriter, Script, Style};
 use super::number_format::{HIDING_FORMAT, display_number};
-use super::sheet::Sheet;
+use super::sheet::{Sheet, indexed_color};
 use super::symbols::in_font;
 use super::table::Span;
 use crate::Document;
@@ -29,15 +30,16 @@ const BOUND_SHEET: usize = 0x85;
 const COL_INFO: usize = 0x7d;
 const ROW: usize = 0x208;
 const LABEL_SST: usize = 0xfd;
+const CONDITIONAL_FORMAT: usize = 0x1b0;
 const BIFF8: usize = 0x600;
 
 #[derive(Default)]
 struct Formats {
     starts_in_1904: bool,
-    fonts: Vec<(String, Style)>,
+    fonts: Vec<(String, Style, Option<Rgb>)>,
     numbers: HashMap<usize, String>,
-    /// The font and the format of numbers, by the format of a cell.
-    cells: Vec<[usize; 2]>,
+    /// The font, the format of numbers and the background, by the format of a cell.
+    cells: Vec<(usize, usize, Option<Rgb>)>,
     /// For each shared text: the UTF-16 offsets at which a font starts, and this font.
     runs: Vec<Vec<[usize; 2]>>,
     sheet_offsets: HashMap<String, usize>,
@@ -52,12 +54,13 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
     let mut writer = MarkdownWriter::default();
     for source in workbook.sheets.iter().filter(|sheet| !sheet.hidden) {
         let mut sheet = Sheet::default();
-        let mut hidden_rows = HashSet::new();
+        let mut has_colors = false;
         let mut shared = HashMap::new();
         let start = formats.sheet_offsets.get(&source.name).and_then(|offset| stream.get(*offset..));
         for (kind, data) in records(start.unwrap_or_default()) {
             match kind {
-                ROW if number(data, 12..13) & 0x20 != 0 => drop(hidden_rows.insert(number(data, 0..2))),
+                ROW if number(data, 12..13) & 0x20 != 0 => drop(sheet.hidden_rows.insert(number(data, 0..2))),
+                CONDITIONAL_FORMAT => has_colors = true,
                 COL_INFO if number(data, 8..9) & 1 != 0 => {
                     sheet.hidden_columns.push(number(data, 0..2)..number(data, 2..4) + 1);
                 }
@@ -67,30 +70,38 @@ pub fn parse(bytes: &[u8]) -> anyhow::Result<Document> {
                 _ => {}
             }
         }
-        for (row, cells) in source.rows.iter().enumerate().filter(|(row, _)| !hidden_rows.contains(row)) {
+        for (row, cells) in source.rows.iter().enumerate() {
             for (column, value) in cells.iter().enumerate() {
                 let format =
                     source.xf.get(row).and_then(|row| formats.cells.get(usize::from(*row.get(column)?)));
                 let text = match (value, format) {
-                    (_, Some([_, id]))
+                    (_, Some((_, id, _)))
                         if formats.numbers.get(id).is_some_and(|code| code == HIDING_FORMAT) =>
                     {
                         continue;
                     }
-                    (CellValue::Number(value), Some([_, id])) => {
+                    (CellValue::Number(value), Some((_, id, _))) => {
                         let code = formats.numbers.get(id).map(String::as_str);
                         display_number(*value, *id, code, formats.starts_in_1904).into()
                     }
                     _ => source.display_text(row, column).unwrap_or_default(),
                 };
                 let runs = shared.get(&(row, column)).and_then(|index| formats.runs.get(*index));
-                let first = [0, format.map_or(0, |[font, _]| *font)];
-                sheet.set(row, column, &formats.styled(&text, first, runs.map_or(&[], Vec::as_slice)));
+                let first = [0, format.map_or(0, |(font, ..)| *font)];
+                let background = format.and_then(|(.., fill)| fill.filter(|_| !has_colors));
+                sheet.set(
+                    row,
+                    column,
+                    &formats.styled(&text, first, runs.map_or(&[], Vec::as_slice), background),
+                );
             }
         }
         for &(top, bottom, left, right) in &source.merged_cells {
             let [rows, columns] = [top..=bottom, left..=right].map(Iterator::count);
             sheet.merge(top.into(), left.into(), Span { columns, rows });
+        }
+        for note in &source.comments {
+            sheet.add_note(note.row.into(), note.col.into(), &note.text);
         }
         sheet.write(&source.name, &mut writer);
     }
@@ -118,10 +129,15 @@ impl Formats {
                         [Script::Raised, Script::Lowered].get(number(data, 8..10).wrapping_sub(1)).copied();
                     let style =
                         Style { script: script.unwrap_or_default(), is_struck: number(data, 2..3) & 8 != 0 };
-                    formats.fonts.push((text(data, 14..15), style));
+                    formats.fonts.push((text(data, 14..15), style, indexed_color(number(data, 4..6))));
                 }
                 FORMAT => drop(formats.numbers.insert(number(data, 0..2), text(data, 2..4))),
-                XF => formats.cells.push([number(data, 0..2), number(data, 2..4)]),
+                XF => {
+                    // By the pattern: none, or a solid one.
+                    let fills = [Some(WHITE), indexed_color(number(data, 18..19) & 0x7f)];
+                    let fill = fills.get(number(data, 17..18) >> 2).copied().flatten();
+                    formats.cells.push((number(data, 0..2), number(data, 2..4), fill));
+                }
                 BOUND_SHEET => drop(formats.sheet_offsets.insert(text(data, 6..7), number(data, 0..4))),
                 SST => {
                     let further =
@@ -135,16 +151,18 @@ impl Formats {
         formats
     }
 
-    fn styled(&self, text: &str, first: [usize; 2], runs: &[[usize; 2]]) -> String {
+    fn styled(&self, text: &str, first: [usize; 2], runs: &[[usize; 2]], background: Option<Rgb>) -> String {
         let units: Vec<u16> = text.encode_utf16().collect();
         let ends = runs.iter().map(|[start, _]| *start).chain([usize::MAX]);
         let mut writer = MarkdownWriter::default();
         for (&[start, font], end) in [&first].into_iter().chain(runs).zip(ends) {
             // No font has the number 4.
             let font = self.fonts.get(font - usize::from(font > 4));
-            let (name, style) = font.map_or(("", Style::default()), |(name, style)| (name, *style));
+            let (name, style, color) = font.cloned().unwrap_or_default();
             let part = String::from_utf16_lossy(units.get(start..end.min(units.len())).unwrap_or_default());
-            writer.styled(&in_font(name, &part), style);
+            if !look_equal(color, background) {
+                writer.styled(&in_font(&name, &part), style);
+            }
         }
         writer.into_text()
     }

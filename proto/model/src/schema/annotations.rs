@@ -110,7 +110,7 @@ impl CollectionSpec {
                     if AnnotationSubject::split(key).1 == LANGUAGES_LABEL
                         && Language::from_names(value).is_none() =>
                 {
-                    "must list languages with a stemmer, such as `english,german`"
+                    "must be `auto`, or list languages with a stemmer, such as `english,german`"
                 }
                 _ if key == STORAGE_ANNOTATION && StorageClass::from_name(value).is_none() => {
                     "must be `cached`, `warm` or `local`"

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flotilla_parts::{
-    Document, FIELDS, FIRST_LANGUAGES, LANGUAGES_ANNOTATION, PART_ANNOTATION, PART_DELIMITER, check_name,
-    with_languages,
+    Document, DocumentPart, FIELDS, LANGUAGES_ANNOTATION, LANGUAGES_BY_RECORD, PART_ANNOTATION,
+    PART_DELIMITER, PREVIEW_FIELD, check_name, update_uploaded,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -34,11 +34,12 @@ impl Tool for CreateCollection {
 
     async fn run(self, api: &Api) -> Result<Output, Status> {
         let model = if self.model.is_empty() { only_model(api).await? } else { json!(self.model) };
-        let annotations = json!({PART_ANNOTATION: PART_DELIMITER, LANGUAGES_ANNOTATION: FIRST_LANGUAGES});
+        let annotations = json!({PART_ANNOTATION: PART_DELIMITER, LANGUAGES_ANNOTATION: LANGUAGES_BY_RECORD});
         let mut spec =
             json!({"name": self.collection, "fields": BTreeMap::from(FIELDS), "annotations": annotations});
         if !model.is_null() {
-            spec["vectors"]["default"]["embedding"] = json!({"model": model, "fields": ["text"]});
+            spec["vectors"]["default"]["embedding"] =
+                json!({"model": model, "fields": ["text", PREVIEW_FIELD]});
         }
         api.call("collections/create", &json!({"spec": spec})).await?;
         let mut output = Output::default();
@@ -92,21 +93,15 @@ impl Tool for AddDocuments {
         let mut documents = documents_by_file(self.documents)?;
         // An empty upsert creates a missing collection from its template.
         api.call("records/upsert", &json!({"collection": self.collection})).await?;
-        let annotations = annotations_of(api, &self.collection).await?;
-        if annotations[PART_ANNOTATION] != PART_DELIMITER {
+        if annotations_of(api, &self.collection).await?[PART_ANNOTATION] != PART_DELIMITER {
             return Err(Status::invalid_argument(
                 "collection: is not a collection of documents; use create_collection, or upsert_records",
             ));
         }
         let mut output = Output::default();
         let keys = Vec::from_iter(documents.keys());
-        let request = json!({"collection": self.collection, "keys": keys, "fields": ["ingest.path"]});
+        let request = json!({"collection": self.collection, "keys": keys, "with_payload": self.overwrite});
         let response = api.call("records/get", &request).await?;
-        let ingested = items(&response["records"]).find(|record| !record["payload"]["ingest"].is_null());
-        if let Some(record) = ingested.filter(|_| self.overwrite) {
-            let reason = format!("documents: {} is a copy of a file; change the file instead", record["key"]);
-            return Err(Status::invalid_argument(reason));
-        }
         if !self.overwrite {
             let keys = items(&response["records"]).map(|record| &record["key"]);
             let existing = keys.map(|key| key.as_str().map_or_else(|| key.to_string(), str::to_owned));
@@ -116,16 +111,17 @@ impl Tool for AddDocuments {
         if !documents.is_empty() {
             // A replacement also removes the further parts of a longer former version.
             let filter = json!({"in": {"field": "file", "values": Vec::from_iter(documents.keys())}});
-            let records = Vec::from_iter(documents.iter().flat_map(|(file, document)| document.parts(file)));
+            let mut records = Vec::new();
+            for (file, document) in &documents {
+                let mut parts = document.parts(file);
+                let stored = items(&response["records"]).filter(|record| record["key"] == **file);
+                let stored = stored.filter_map(|record| DocumentPart::deserialize(record).ok());
+                update_uploaded(&mut parts, stored.collect())
+                    .map_err(|error| Status::invalid_argument(format!("documents: `{file}`: {error}")))?;
+                records.extend(parts);
+            }
             let request = json!({"collection": self.collection, "filter": filter, "records": records});
             api.call("records/replace", &request).await?;
-            if let Some(languages) = with_languages(annotations[LANGUAGES_ANNOTATION].as_str(), &records) {
-                let request =
-                    json!({"name": self.collection, "annotations": {LANGUAGES_ANNOTATION: languages}});
-                if let Err(status) = api.call("collections/update", &request).await {
-                    output.set("warning", format!("searches miss inflected words: {}", status.message()));
-                }
-            }
         }
         output.set("written", documents.len());
         Ok(output)

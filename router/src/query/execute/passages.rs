@@ -9,11 +9,11 @@ use std::ops::Range;
 use flotilla_meter as meter;
 use flotilla_model::charged_sort;
 use flotilla_model::fulltext::Role;
-use flotilla_model::passages::{TextPosition, WordCounts, locate};
+use flotilla_model::passages::{TextPosition, WordCounts, definition_at, locate, split};
 use flotilla_model::query::similarity::normalize;
 use flotilla_model::query::{Source, Stage};
 use flotilla_model::record::{Payload, Record, Value};
-use flotilla_model::schema::joined_text;
+use flotilla_model::schema::readable_text;
 use flotilla_proto::{shard, v1};
 
 use super::execution::Execution;
@@ -23,9 +23,13 @@ use crate::nodes::task::run_repeatable;
 const PART_DELIMITER: &str = "part_delimiter";
 /// The field with the position of a part in its document.
 const ORIGIN_FIELD: &str = "origin";
+/// The field with the format of a document.
+const TYPE_FIELD: &str = "type";
 /// The bonus of a passage with all words of the query, relative to the range of the scores in its record.
 const WORDS_WEIGHT: f32 = 1.5;
 const SCORE_RANGE_MIN: f32 = 0.01;
+/// The size of a passage in a collection without a model.
+const PASSAGE_WORDS: usize = 160;
 const HEADING_BYTES_MAX: usize = 256;
 
 fn is_hidden(execution: &Execution<'_>, field: &str) -> bool {
@@ -34,6 +38,7 @@ fn is_hidden(execution: &Execution<'_>, field: &str) -> bool {
 
 /// The parts of a query that rank the passages of a record.
 pub(super) struct PassageQuery<'a> {
+    /// Empty in a collection of documents without a model.
     name: &'a str,
     /// The fields of the derived vector.
     pub fields: &'a [String],
@@ -71,6 +76,17 @@ impl<'a> PassageQuery<'a> {
                 normalize(field.spec.distance, &mut vector);
                 (field.name.as_str(), vector.dense()?.to_vec())
             }
+            None if spec.embeddings.is_empty() && part_delimiter(execution).is_some() => {
+                let (field, _) =
+                    spec.fields.get_key_value("text").filter(|_| !is_hidden(execution, "text"))?;
+                let fields = std::slice::from_ref(field);
+                return (!words.is_empty()).then_some(PassageQuery {
+                    name: "",
+                    fields,
+                    vector: Vec::new(),
+                    words,
+                });
+            }
             None => (spec.default_derived_vector().ok()?, Vec::new()),
         };
         let fields = &spec.embeddings.get(name)?.fields;
@@ -83,7 +99,7 @@ impl<'a> PassageQuery<'a> {
     /// Returns the request for the input of [`PassageQuery::best`], and for further fields.
     pub fn record_parts(&self, fields: &[String]) -> shard::GetRequest {
         shard::GetRequest {
-            fields: [self.fields, fields, &[ORIGIN_FIELD.to_owned()]].concat(),
+            fields: [self.fields, fields, &[ORIGIN_FIELD, TYPE_FIELD].map(String::from)].concat(),
             scored_vector: self.name.to_owned(),
             query: self.vector.clone(),
             ..Default::default()
@@ -92,7 +108,7 @@ impl<'a> PassageQuery<'a> {
 
     /// Whether the passages can replace a text with some of their fields: not if that is only a title.
     pub fn represents(&self, record: &Record, text: &str) -> bool {
-        joined_text(&record.payload, self.fields).is_some_and(|all| all.len() < 2 * text.len())
+        readable_text(&record.payload, self.fields).is_some_and(|all| all.len() < 2 * text.len())
     }
 
     /// Returns the best passages of a record, and the words in all of them; none if it lacks the vector.
@@ -102,25 +118,33 @@ impl<'a> PassageQuery<'a> {
         record: &Record,
         limit: usize,
     ) -> (Vec<v1::Passage>, WordCounts) {
-        let Some((vector, text)) =
-            record.vectors.get(self.name).zip(joined_text(&record.payload, self.fields))
-        else {
+        let Some(text) = readable_text(&record.payload, self.fields) else { return Default::default() };
+        let mut scored = Vec::new();
+        if self.name.is_empty() {
+            let passages = run_repeatable(|| split(&text, PASSAGE_WORDS, &mut |_| 1)).await;
+            scored.extend(passages.into_iter().map(|bytes| (bytes, 0.0)));
+        } else if let Some(vector) = record.vectors.get(self.name) {
+            let passages = vector.clone().into_passages().into_iter();
+            scored.extend(passages.map(|passage| (passage.bytes_in(&text), passage.values.iter().sum())));
+            scored.retain(|(bytes, _)| !bytes.is_empty());
+        } else {
             return Default::default();
-        };
-        let scored = vector.clone().into_passages().into_iter();
-        let scored = scored.map(|passage| (passage.bytes_in(&text), passage.values.iter().sum()));
-        let scored: Vec<_> = scored.filter(|(bytes, _)| !bytes.is_empty()).collect();
+        }
         let origin = part_delimiter(execution)
             .filter(|_| !is_hidden(execution, ORIGIN_FIELD))
             .and_then(|_| origin(&record.payload))
             .unwrap_or_default();
-        run_repeatable(|| self.select(&text, origin, scored.clone(), limit)).await
+        let is_code = part_delimiter(execution).is_some()
+            && !is_hidden(execution, TYPE_FIELD)
+            && matches!(record.payload.get(TYPE_FIELD), Some(Value::Text(kind)) if &kind[..] == "code");
+        run_repeatable(|| self.select(&text, origin, is_code, scored.clone(), limit)).await
     }
 
     fn select(
         &self,
         text: &str,
         origin: TextPosition<'_>,
+        is_code: bool,
         mut scored: Vec<(Range<usize>, f32)>,
         limit: usize,
     ) -> (Vec<v1::Passage>, WordCounts) {
@@ -146,6 +170,7 @@ impl<'a> PassageQuery<'a> {
         let mut passages = Vec::with_capacity(scored.len());
         for ((bytes, score), TextPosition { start, line, page, heading }) in scored.iter().zip(positions) {
             meter::charge(200 + bytes.len());
+            let heading = if is_code { self.definition(text, bytes.clone()) } else { heading };
             let text = text[bytes.clone()].to_owned();
             let end = start.saturating_add(text.chars().count() as u32);
             let heading = heading[..heading.floor_char_boundary(HEADING_BYTES_MAX)].to_owned();
@@ -153,6 +178,16 @@ impl<'a> PassageQuery<'a> {
         }
         sort(&mut passages);
         (passages, counts)
+    }
+
+    /// Returns the function or class with the longest word of the query, or else the first one of the passage.
+    fn definition<'b>(&self, code: &'b str, bytes: Range<usize>) -> &'b str {
+        let passage = code[bytes.clone()].to_ascii_lowercase();
+        let found = self.words.iter().flatten().filter_map(|word| Some((word.len(), passage.find(word)?)));
+        let offsets =
+            found.max().map(|(_, offset)| offset).into_iter().chain([0, passage.len() / 2, passage.len()]);
+        let mut offsets = offsets.map(|offset| code.floor_char_boundary(bytes.start + offset));
+        offsets.find_map(|offset| definition_at(code, offset)).unwrap_or_default()
     }
 }
 

@@ -5,30 +5,31 @@ import type { Hit, Payload, v1 } from "flotilla-db";
 import { plural, truncate } from "../../ui";
 import { embeddedFields, textFields } from "../collections/schema";
 import { addPaths, previewText, valueAt } from "../collections/values";
-import { plainText } from "./markdown";
+import { plainText, withoutHeadingSigns } from "./markdown";
 import { MARKS, splitPassage } from "./response";
 
 const TEXTS_MAX = 3;
 const FIELDS_MAX = 6;
 const PREVIEW_CHARS_MAX = 220;
 const PASSAGE_CHARS_MAX = 4_000;
-/** Other files are source code, in which each sign counts. */
-const PROSE_FILE =
-  /\.(md|mdx|markdown|txt|x?html?|pdf|docx|pptx|od[tp]|epub|eml|mbox|png|jpe?g|tiff?)$|^[^.]*$/i;
+const MARKDOWN_FILE = /\.(md|mdx|markdown|ipynb)$/i;
 /** The fields of a document that only identify its source. */
-const SOURCE_FIELD = /^(file$|origin\.|ingest\.)/;
+const SOURCE_FIELD = /^(file$|origin\.|ingest\.|preview$)/;
 /** The lines of the stored text are not those of such a file. */
-const CONVERTED_FILE = /\.(x?html?|docx|pptx|xlsx?|od[tsp]|epub|ipynb|eml|mbox|png|jpe?g|tiff?)$/i;
+const CONVERTED_FILE = /\.(x?html?|docx|pptx|xlsx?|od[tsp]|epub|ipynb|eml|mbox|png|jpe?g|tiff?|webp)$/i;
 
 export function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionSpec }) {
   const { key, payload } = hit.record;
   const file = spec.annotations.part_delimiter && typeof payload.file === "string" ? payload.file : "";
-  const format = PROSE_FILE.test(file) ? plainText : String;
+  // In all other texts, each sign counts.
+  const isConverted = CONVERTED_FILE.test(file) || /\.pdf$/i.test(file);
+  const format = MARKDOWN_FILE.test(file) ? plainText : isConverted ? withoutHeadingSigns : String;
+  const Text = format === String ? Marked : Struck;
   // The only passage of a short record would repeat its fields.
   const passages = file || hit.passages.some(({ end }) => end > PREVIEW_CHARS_MAX) ? hit.passages : [];
   const words = hit.highlights.flatMap(markedWords);
   const [best, ...further] = passages.map((passage) => ({
-    source: describeSource(passage, file, key),
+    source: describeSource({ ...passage, heading: format(passage.heading) }, file, key),
     text: markWords(format(truncate(withoutHeading(passage), PASSAGE_CHARS_MAX)), words),
   }));
 
@@ -57,14 +58,14 @@ export function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionS
     <>
       {texts.map(({ path, text }) => (
         <p class="search-passage" title={path}>
-          <Marked text={text} />
+          <Text text={text} />
         </p>
       ))}
       {best && (
         <div class="search-quote">
           <p class="small muted">{best.source}</p>
           <blockquote>
-            <Marked text={best.text} />
+            <Text text={best.text} />
           </blockquote>
         </div>
       )}
@@ -72,7 +73,7 @@ export function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionS
         <details class="search-quote">
           <summary class="small muted">{source || "Another passage"}</summary>
           <blockquote>
-            <Marked text={text} />
+            <Text text={text} />
           </blockquote>
         </details>
       ))}
@@ -88,6 +89,11 @@ export function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionS
       </p>
     </>
   );
+}
+
+function Struck({ text }: { text: string }) {
+  const parts = text.split(/~~(?=\S)(.+?)(?<=\S)~~/s).map((part) => <Marked text={part} />);
+  return parts.map((part, index) => (index % 2 ? <del>{part}</del> : part));
 }
 
 function Marked({ text }: { text: string }) {
@@ -115,7 +121,7 @@ function withoutHeading({ text, heading }: v1.Passage): string {
 function describeSource({ heading, page, line }: v1.Passage, file: string, key: v1.Key): string {
   const parts = [
     file !== key && truncate(file, 200),
-    plainText(truncate(heading, 200)),
+    truncate(heading, 200),
     page ? `page ${page}` : !CONVERTED_FILE.test(file) && `line ${line}`,
   ];
   return parts.filter(Boolean).join(" · ");

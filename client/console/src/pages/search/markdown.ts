@@ -1,12 +1,13 @@
 // Removes the signs of Markdown from an excerpt. An excerpt can start within any element, or not be Markdown
-// at all. A parser would damage such text, for example `count(*) + count(*)` and `__init__`.
+// at all. A parser would damage such text, for example `count(*) + count(*)` and `__init__`. The signs
+// of a strike remain, because they change the meaning.
 
 const FENCE = /^ *(?:```|~~~)[^\s`]* *$/;
 /** A horizontal rule, the underline of a heading, or the line below the header of a table. */
 const RULE = /^(?=.*(?:---|===|\*\*\*))[-=*|: ]+$/;
 const LINK = /!?(?<![\w\]])\[([^[\]]*)\]\((?:[^()\s]|\([^()\s]*\))*(?: "[^"]*")?(?:\)|$)/g;
 /** Code, or emphasis that starts and ends at the border of a word. */
-const SPAN = /(`+)([^`]+)\1|(?<![^\s("])(\*{1,3}|~~|_)(?![\s*_),.])(.+?)(?<![\s*(])\3(?![\w*])/gs;
+const SPAN = /(`+)([^`]+)\1|(?<![^\s("])(\*{1,3}|_)(?![\s*_),.])(.+?)(?<![\s*(])\3(?![\w*])/gs;
 
 function stripLine(line: string): string {
   return line
@@ -17,6 +18,14 @@ function stripLine(line: string): string {
 
 function stripSpans(text: string): string {
   return text.replace(SPAN, (_match, _ticks, code, _sign, inner) => code ?? stripSpans(inner));
+}
+
+/** Removes the signs that the server adds to the text of another format, except those of a strike. */
+export function withoutHeadingSigns(text: string): string {
+  return text
+    .replace(/^(?:#{1,6} |\\(?=[#`~])|```$)/gm, "")
+    .replace(/[\n\f]{2,}/g, "\n")
+    .trim();
 }
 
 /** Returns one line for each paragraph, item and line of code. The caller limits the length of `markdown`. */

@@ -1,8 +1,8 @@
 //! Interprets the operators of a page. It collects the visible glyphs, the rules and the images.
 //!
-//! Text is hidden if it is outside of the page or clipped, in a layer that is off, white on white, black on
-//! black, under an opaque rectangle, or transparent. The last kind counts as visible on an image, because OCR
-//! stores its result so.
+//! Text is hidden if it is outside of the page or clipped, in a layer that is off, in the color of its
+//! background, under an opaque rectangle or a thick line, or transparent. The last kind counts as visible on
+//! an image, because OCR stores its result so.
 
 use std::collections::HashMap;
 use std::f32::consts::FRAC_PI_2;
@@ -17,6 +17,7 @@ use super::font::{Font, clean};
 use super::geometry::{Area, Matrix, area_around, contains, intersection, is_empty};
 use super::image::PageImage;
 use super::lines::{Glyph, PageContent, Rule};
+use crate::parsers::color::{BLACK, Rgb, WHITE, look_equal};
 use crate::parsers::markdown_writer::Style;
 
 /// A filled rectangle of up to this many points in one direction is a rule.
@@ -39,21 +40,20 @@ pub struct PageGraphics<'a> {
     image_areas: Vec<Area>,
     /// The areas that may not be white.
     painted: Vec<Area>,
-    black_boxes: Vec<Area>,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Fill {
-    #[default]
-    Black,
-    White,
-    Color,
-    Pattern,
+    /// The areas of one color.
+    boxes: Vec<(Area, Option<Rgb>)>,
 }
 
 #[derive(Clone, Default)]
 struct GraphicsState {
-    fill: Fill,
+    /// `None` if the color is unknown.
+    fill: Option<Rgb>,
+    has_pattern: bool,
+    stroke: Option<Rgb>,
+    line_width: f32,
+    /// Whether a line extends beyond its ends.
+    has_caps: bool,
+    is_stroke_transparent: bool,
     opacity: f32,
     has_blend_mode: bool,
     has_mask: bool,
@@ -129,12 +129,17 @@ impl<'a> Interpreter<'a> {
         self.page_area = [area.x0, area.y0, area.x1, area.y1].map(|edge| edge as f32);
         self.marked.clear();
         let state = GraphicsState {
+            fill: Some(BLACK),
+            stroke: Some(BLACK),
             horizontal_scale: 1.0,
             opacity: 1.0,
             clip: self.page_area,
             ..GraphicsState::default()
         };
-        self.run(page.operations(), page.resources(), state);
+        self.run(page.operations(), page.resources(), state.clone());
+        for annotation in page.raw().get::<Array>("Annots").iter().flat_map(Array::iter::<Dict>) {
+            self.draw_annotation(&annotation, &state);
+        }
         let size = |[left, bottom, right, top]: Area| (right - left) * (top - bottom);
         let covered: f32 = self.graphics.image_areas.iter().copied().map(size).sum();
         self.graphics.covers_page = covered > 0.6 * size(self.page_area);
@@ -201,22 +206,21 @@ impl<'a> Interpreter<'a> {
                 }
                 (b"Ts", &[rise], _) => state.rise = rise,
                 (b"Tr", &[mode], _) => state.rendering_mode = mode as u8,
-                (b"g" | b"rg", color, _) | (b"sc" | b"scn", color @ [_, _, _], None) => {
-                    let is = |level: f32| color.iter().all(|value| (value - level).abs() < 0.01);
-                    state.fill = if is(1.0) {
-                        Fill::White
-                    } else if is(0.0) {
-                        Fill::Black
-                    } else {
-                        Fill::Color
-                    };
+                (b"g" | b"rg" | b"k" | b"cs" | b"sc" | b"scn", numbers, name) => {
+                    // A single component can also be an amount of ink.
+                    state.fill =
+                        to_rgb(numbers).filter(|_| numbers.len() > 1 || &operation.operator[..] == b"g");
+                    state.has_pattern = name.is_some() && numbers.is_empty();
                 }
-                (b"k", [0.0, 0.0, 0.0, 0.0], _) => state.fill = Fill::White,
-                (b"k" | b"cs" | b"sc" | b"scn", _, None) => state.fill = Fill::Color,
-                (b"cs" | b"scn", ..) => state.fill = Fill::Pattern,
+                (b"G" | b"RG" | b"K" | b"CS" | b"SC" | b"SCN", numbers, _) => state.stroke = to_rgb(numbers),
+                (b"w", &[width], _) => state.line_width = width,
+                (b"J", &[cap], _) => state.has_caps = cap > 0.0,
                 (b"gs", _, Some(Object::Name(name))) => {
                     let changes = resources.get_ext_g_state(name).unwrap_or_default();
                     state.opacity = changes.get("ca").unwrap_or(state.opacity);
+                    state.line_width = changes.get("LW").unwrap_or(state.line_width);
+                    state.is_stroke_transparent =
+                        changes.get::<f32>("CA").map_or(state.is_stroke_transparent, |own| own < 1.0);
                     let mode = changes.get::<Name>("BM");
                     state.has_blend_mode =
                         mode.map_or(state.has_blend_mode, |mode| mode.as_str() != "Normal");
@@ -227,12 +231,13 @@ impl<'a> Interpreter<'a> {
                     if let Some(mask) = changes.get::<Dict>("SMask").and_then(|mask| mask.get("G")) {
                         let painted = std::mem::replace(&mut self.graphics.painted, vec![state.clip]);
                         let images = take(&mut self.graphics.images);
+                        self.graphics.boxes.clear();
                         self.run_object(mask, resources, state.clone());
                         (self.graphics.painted, self.graphics.images) = (painted, images);
                     }
                 }
                 (b"W" | b"W*", ..) => {
-                    state.may_blend |= !self.is_rectangle();
+                    state.may_blend |= rectangle(&self.path).is_none();
                     state.clip =
                         intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
                 }
@@ -249,7 +254,7 @@ impl<'a> Interpreter<'a> {
                 }
                 (b"sh", ..) => {
                     self.graphics.painted.push(state.clip);
-                    self.graphics.black_boxes.clear();
+                    self.graphics.boxes.clear();
                 }
                 (b"BMC" | b"BDC", _, properties) => self.start_marked_content(properties, resources),
                 (b"EMC", ..) => self.end_marked_content(),
@@ -275,18 +280,29 @@ impl<'a> Interpreter<'a> {
             (b"S" | b"s" | b"B" | b"B*" | b"b" | b"b*" | b"f" | b"F" | b"f*", _) => {
                 let is_stroked = !operator[0].eq_ignore_ascii_case(&b'f');
                 let is_in_hidden_layer = self.marked.last().is_some_and(|marked| marked.is_hidden);
-                let is_opaque = !(state.blends() || state.fill == Fill::Pattern || is_in_hidden_layer);
-                let area = intersection(state.clip, area_around(self.path.iter().map(|(point, _)| *point)));
-                self.graphics.black_boxes.retain(|black| is_empty(intersection(*black, area)));
-                if is_opaque
-                    && !operator[0].eq_ignore_ascii_case(&b's')
-                    && self.is_rectangle()
-                    && self.cover(area)
-                {
-                    self.graphics.black_boxes.extend((state.fill == Fill::Black).then_some(area));
-                }
                 let path = take(&mut self.path);
-                if is_stroked || state.fill != Fill::White {
+                let area = intersection(state.clip, area_around(path.iter().map(|(point, _)| *point)));
+                let is_filled = !operator[0].eq_ignore_ascii_case(&b's');
+                let color = if is_filled { state.fill } else { state.stroke };
+                self.graphics
+                    .boxes
+                    .retain(|(other, own)| *own == color || is_empty(intersection(*other, area)));
+                // A further rectangle within the first one can be a hole.
+                let parts: Option<Vec<Area>> =
+                    path.chunk_by(|_, (_, is_line)| *is_line).map(rectangle).collect();
+                let parts =
+                    parts.filter(|all| all.iter().skip(1).all(|own| is_empty(intersection(all[0], *own))));
+                if is_filled && !(state.blends() || state.has_pattern || is_in_hidden_layer) {
+                    for part in parts.into_iter().flatten() {
+                        self.cover(intersection(state.clip, part), state.fill);
+                    }
+                }
+                if is_stroked && !(state.blends() || state.is_stroke_transparent || is_in_hidden_layer) {
+                    for pair in path.windows(2).filter(|pair| pair[1].1) {
+                        self.cover_line([pair[0].0, pair[1].0], state);
+                    }
+                }
+                if is_stroked || !look_equal(state.fill, Some(WHITE)) {
                     self.graphics.painted.push(area_around(path.iter().map(|(point, _)| *point)));
                 }
                 let shapes = path.chunk_by(|_, (_, is_line)| *is_line);
@@ -301,21 +317,61 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    fn is_rectangle(&self) -> bool {
-        let is_straight =
-            |pair: &[([f32; 2], bool)]| pair[1].1 && (0..2).any(|axis| pair[0].0[axis] == pair[1].0[axis]);
-        matches!(self.path.len(), 4 | 5) && self.path.windows(2).all(is_straight)
+    /// Marks the glyphs below an opaque area.
+    fn cover(&mut self, area: Area, color: Option<Rgb>) {
+        if (area[2] - area[0]).min(area[3] - area[1]) > RULE_WIDTH_MAX
+            && self.graphics.painted.len() < RULES_MAX
+        {
+            // Marked content still needs their positions in the list.
+            for glyph in &mut self.content.glyphs {
+                glyph.is_covered |= !glyph.is_invisible && contains(area, glyph.center, -0.2 * glyph.size);
+            }
+            self.graphics.boxes.push((area, color));
+        }
     }
 
-    /// Marks the glyphs below an area, and returns whether it can hide any.
-    fn cover(&mut self, area: Area) -> bool {
-        let is_large = (area[2] - area[0]).min(area[3] - area[1]) > RULE_WIDTH_MAX
-            && self.graphics.painted.len() < RULES_MAX;
-        // Marked content still needs their positions in the list.
-        for glyph in self.content.glyphs.iter_mut().take_while(|_| is_large) {
-            glyph.is_covered |= !glyph.is_invisible && contains(area, glyph.center, -0.2 * glyph.size);
+    /// Marks the glyphs below a thick line that is about horizontal or vertical.
+    fn cover_line(&mut self, ends: [[f32; 2]; 2], state: &GraphicsState) {
+        let Matrix([a, b, c, d, ..]) = state.page_matrix;
+        let radius = state.line_width * (a * d - b * c).abs().sqrt() / 2.0;
+        let [left, bottom, right, top] = area_around(ends.into_iter());
+        let [x, y] = [right - left, top - bottom]
+            .map(|length| if state.has_caps || length < radius { radius } else { 0.0 });
+        if radius > RULE_WIDTH_MAX && (right - left).min(top - bottom) < radius {
+            let area = intersection(state.clip, [left - x, bottom - y, right + x, top + y]);
+            self.cover(area, state.stroke);
+            self.graphics.painted.push(area);
         }
-        is_large
+    }
+
+    /// Covers the text below the boxes, black highlights and strokes that someone has drawn onto the page.
+    fn draw_annotation(&mut self, annotation: &Dict, state: &GraphicsState) {
+        if annotation.get::<u32>("F").unwrap_or(0) & super::HIDDEN != 0
+            || annotation.get::<f32>("CA").unwrap_or(1.0) < 1.0
+        {
+            return;
+        }
+        let numbers = |key| annotation.get::<Vec<f32>>(key).unwrap_or_default();
+        let corners = |numbers: &[f32]| area_around(numbers.as_chunks().0.iter().copied());
+        match annotation.get::<Name>("Subtype").as_ref().map(Name::as_str) {
+            Some("Square") if !numbers("IC").is_empty() => self.cover(corners(&numbers("Rect")), None),
+            Some("Highlight") if look_equal(to_rgb(&numbers("C")), Some(BLACK)) => {
+                numbers("QuadPoints").chunks(8).for_each(|line| self.cover(corners(line), None));
+            }
+            Some("Ink" | "Line") => {
+                let line_width =
+                    annotation.get::<Dict>("BS").and_then(|border| border.get("W")).unwrap_or(1.0);
+                let state = GraphicsState { line_width, has_caps: true, ..state.clone() };
+                for stroke in annotation.get::<Vec<Vec<f32>>>("InkList").unwrap_or(vec![numbers("L")]) {
+                    stroke
+                        .as_chunks()
+                        .0
+                        .windows(2)
+                        .for_each(|pair| self.cover_line([pair[0], pair[1]], &state));
+                }
+            }
+            _ => {}
+        }
     }
 
     fn add_rule(&mut self, [left, bottom, right, top]: Area) {
@@ -336,7 +392,7 @@ impl<'a> Interpreter<'a> {
     fn add_image_area(&mut self, matrix: Matrix) -> bool {
         let area = matrix.area();
         self.graphics.painted.push(area);
-        self.graphics.black_boxes.clear();
+        self.graphics.boxes.clear();
         self.graphics.image_areas.push(area);
         (area[2] - area[0]) * (area[3] - area[1]) >= IMAGE_POINTS_MIN
     }
@@ -427,12 +483,13 @@ impl<'a> Interpreter<'a> {
             // Ghostscript uses narrowed spaces for kerning within words.
             let is_kerning = glyph.text == " " && spacing < 0.0 && advance * unit < 0.1 * size;
             let point = [x + state.offset * a, y + state.offset * b];
-            let is_filled_white = state.fill == Fill::White && state.rendering_mode == 0;
+            let is_filled_white = look_equal(state.fill, Some(WHITE)) && state.rendering_mode == 0;
             let is_hidden = is_in_hidden_layer
                 || !contains(state.clip, point, size)
-                || (state.fill, state.rendering_mode) == (Fill::Black, 0)
-                    && self.graphics.black_boxes.iter().any(|area| {
-                        contains(*area, [point[0] + 0.3 * size, point[1] + 0.3 * size], -0.2 * size)
+                || state.rendering_mode == 0
+                    && self.graphics.boxes.iter().any(|(area, color)| {
+                        look_equal(state.fill, *color)
+                            && contains(*area, [point[0] + 0.3 * size, point[1] + 0.3 * size], -0.2 * size)
                     })
                 || is_filled_white
                     && !self.graphics.painted.iter().rev().any(|area| contains(*area, point, size / 2.0));
@@ -461,4 +518,23 @@ impl<'a> Interpreter<'a> {
             state.offset += advance;
         });
     }
+}
+
+/// Converts gray, RGB or CMYK.
+fn to_rgb(components: &[f32]) -> Option<Rgb> {
+    let levels = match *components {
+        [gray] => [gray; 3],
+        [red, green, blue] => [red, green, blue],
+        [cyan, magenta, yellow, black] => [cyan, magenta, yellow].map(|ink| (1.0 - ink) * (1.0 - black)),
+        _ => return None,
+    };
+    Some(levels.map(|level| (255.0 * level) as u8))
+}
+
+/// Returns the area of a path that is an upright rectangle.
+fn rectangle(path: &[([f32; 2], bool)]) -> Option<Area> {
+    let is_straight =
+        |pair: &[([f32; 2], bool)]| pair[1].1 && (0..2).any(|axis| pair[0].0[axis] == pair[1].0[axis]);
+    (matches!(path.len(), 4 | 5) && path.windows(2).all(is_straight))
+        .then(|| area_around(path.iter().map(|(point, _)| *point)))
 }

@@ -60,7 +60,11 @@ export function DocumentImport({ files, onReadAsTable, onReset }: DocumentImport
         <div class="import-fields">{controls}</div>
       </Card>
       <ErrorNotice error={target.error} onRetry={target.reload} />
-      {existing && <Notice>Each file replaces the stored document with the same name.</Notice>}
+      {existing && (
+        <Notice>
+          Each file replaces the stored document with the same name, and keeps the fields that you have added.
+        </Notice>
+      )}
       {existing && !embeddedFields(existing).includes("text") && (
         <Notice tone="warning" title="Searches by meaning will not find these documents.">
           The collection has no embedding of the field <code>text</code>. You can add one in its schema.
@@ -111,6 +115,7 @@ function DocumentProgress({ job, onReset }: { job: DocumentJob; onReset(): void 
       </ProgressCard>
       <FileProblems kind="Skipped" rows={job.skipped} />
       <FileProblems kind="Incomplete" rows={job.incomplete} />
+      <FileProblems kind="Decoded" rows={job.guessed} />
     </>
   );
 }

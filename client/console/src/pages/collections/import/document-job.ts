@@ -1,4 +1,5 @@
-// Stores documents one after another. The server converts each file to one record, or to several parts.
+// Stores documents one after another. The server converts each file to records, with the rules of
+// `flotilla ingest` for the keys of its parts and for the fields that users have added.
 
 import { FlotillaError, parseJson, stringifyJson, type v1 } from "flotilla-db";
 
@@ -6,34 +7,36 @@ import { client, sendHttp } from "../../../app";
 import { byteLength, embeddingTimeoutMs } from "../embedding-timeout";
 
 const PART_DELIMITER = "#part=";
-/** The annotation with the languages of the texts, and its first value. */
-const LANGUAGES = "field:languages:text";
-const FIRST_LANGUAGES = "arabic,english,greek,russian";
+const LANGUAGES = { "field:languages:text": "auto" };
 /** The limit of the server. A browser can report a rejected upload as a lost connection. */
 const FILE_BYTES_MAX = 32 << 20;
 
-type Conversion = { records: v1.RecordInput[]; warnings?: string[] };
+type Conversion = { records: v1.RecordInput[]; warnings?: string[]; guessed_encodings: string[] };
 
 /** The schema that `flotilla ingest` also creates. Without a model, searches use only words. */
 export function documentSchema(model: string): v1.CollectionSpecInput {
   return {
-    fields: { text: "text", title: "text", file: "keyword" },
-    vectors: model ? { default: { embedding: { model, fields: ["text"] } } } : {},
-    annotations: { part_delimiter: PART_DELIMITER, [LANGUAGES]: FIRST_LANGUAGES },
+    fields: { text: "text", title: "text", file: "keyword", language: "keyword" },
+    vectors: model ? { default: { embedding: { model, fields: ["text", "preview"] } } } : {},
+    annotations: { part_delimiter: PART_DELIMITER, ...LANGUAGES },
   };
 }
 
-async function convert(file: File): Promise<Conversion> {
+async function convert(file: File, stored: object[]): Promise<Conversion> {
   if (file.size > FILE_BYTES_MAX) {
     const reason = `file: must have at most ${FILE_BYTES_MAX} bytes, got ${file.size}`;
     throw new FlotillaError("out_of_range", `${reason}; \`flotilla ingest\` reads larger files`);
   }
   // A request with an unreadable file fails like one to a lost server.
   await file.slice(0, 1).arrayBuffer();
-  const response = await sendHttp(`/documents/convert?file=${encodeURIComponent(file.name)}`, {
-    body: file,
-    contentType: "application/octet-stream",
-  });
+  const head = new Blob([stringifyJson(stored)]);
+  const response = await sendHttp(
+    `/documents/convert?stored=${head.size}&file=${encodeURIComponent(file.name)}`,
+    {
+      body: new Blob([head, file]),
+      contentType: "application/octet-stream",
+    },
+  );
   if (!response.ok) {
     // A proxy responds without JSON.
     const { error } = await response.json().catch(() => ({}));
@@ -45,14 +48,25 @@ async function convert(file: File): Promise<Conversion> {
   return parseJson(await response.text()) as Conversion;
 }
 
-/** Lets searches find inflected words. A key that may only write cannot do this, and still stores the file. */
-async function addLanguages(name: string, parts: v1.RecordInput[]): Promise<void> {
-  const { collection } = await client().call("collections/get", { name });
-  const known = (collection?.spec?.annotations[LANGUAGES] ?? FIRST_LANGUAGES).split(",");
-  const all = new Set([...known, ...parts.flatMap(({ payload }) => payload?.["language"] ?? [])]);
-  if (all.size > known.length) {
-    const annotations = { [LANGUAGES]: [...all].join(",") };
-    await client().call("collections/update", { name, annotations });
+/** Lets searches find inflections and identifiers. A key that may only write cannot, and still stores the file. */
+async function prepareSearch(name: string, isCode: boolean): Promise<void> {
+  const { spec } = (await client().call("collections/get", { name })).collection!;
+  const isPlain =
+    spec!.fields.text === "text" && !spec!.languages.text && spec!.analyzers.text?.code === false;
+  if (isCode && isPlain) {
+    await client().call("collections/update", {
+      name,
+      annotations: LANGUAGES,
+      drop_fields: ["text"],
+      add_fields: { text: "text" },
+      analyzers: { text: { code: true } },
+    });
+  } else if (Object.entries(LANGUAGES).some(([key, value]) => spec!.annotations[key] !== value)) {
+    await client().call("collections/update", {
+      name,
+      annotations: LANGUAGES,
+      add_fields: { language: spec!.fields.language ?? "keyword" },
+    });
   }
 }
 
@@ -68,8 +82,8 @@ export class DocumentJob {
   readonly skipped: { name: string; error: unknown }[] = [];
   /** The stored files with a part that could not be read. */
   readonly incomplete: { name: string; error: unknown }[] = [];
-  /** The written share of the current file, 0 to 1. */
-  #fileProgress = 0;
+  /** The stored files with a guessed encoding. */
+  readonly guessed: { name: string; error: unknown }[] = [];
 
   constructor(
     readonly collection: string,
@@ -83,7 +97,7 @@ export class DocumentJob {
 
   /** 0 to 1. */
   get progress(): number {
-    return (this.stored + this.skipped.length + this.#fileProgress) / this.files.length;
+    return (this.stored + this.skipped.length) / this.files.length;
   }
 
   /** `checkpoint` can throw to stop the job. After an error, a further call repeats the current file. */
@@ -91,15 +105,13 @@ export class DocumentJob {
     while (this.current) {
       checkpoint();
       try {
-        await this.#store(this.current, checkpoint);
+        await this.#store(this.current);
         this.stored++;
       } catch (error) {
         if (!isFileError(error)) {
           throw error;
         }
         this.skip(error);
-      } finally {
-        this.#fileProgress = 0;
       }
     }
   }
@@ -108,37 +120,38 @@ export class DocumentJob {
     this.skipped.push({ name: this.current!.name, error });
   }
 
-  async #store(file: File, checkpoint: () => void): Promise<void> {
+  async #store(file: File): Promise<void> {
     const { collection } = this;
-    const { records: parts, warnings } = await convert(file);
-    // `flotilla ingest` would no longer update the record.
-    const stored = await client().call("records/get", {
-      collection,
-      keys: [file.name],
-      fields: ["ingest.path"],
-    });
-    if (stored.records.some(({ payload }) => payload["ingest"])) {
-      throw new FlotillaError(
-        "invalid_argument",
-        "`flotilla ingest` maintains this file; run that command again",
-      );
-    }
-    // A write waits for the model, so it contains the text of only one part.
-    for (const part of parts) {
-      checkpoint();
-      const timeoutMs = embeddingTimeoutMs(byteLength(stringifyJson(part)));
-      await client().call("records/upsert", { collection, records: [part] }, { timeoutMs });
-      this.#fileProgress += 1 / parts.length;
-    }
-    await addLanguages(collection, parts).catch(() => {});
-    // An earlier version can have more parts. Other records that name the file remain.
     const documents = client().collection(collection);
-    const written = { keys: { keys: parts.map(({ key }) => key!) } };
-    const filter = { all: [{ equal: { field: "file", value: file.name } }, { not: written }] };
-    for await (const { records } of documents.pages({ filter, fields: [] })) {
-      const keys = records.map(({ key }) => String(key));
-      await documents.delete(keys.filter((key) => key.startsWith(file.name + PART_DELIMITER)));
+    // Other records can also name the file.
+    const stored = [];
+    for await (const { records } of documents.pages({
+      key_prefix: file.name,
+      limit: 10,
+    })) {
+      for (const {
+        key,
+        payload: { text: _, preview: __, ...payload },
+      } of records) {
+        if (String(key).split(PART_DELIMITER)[0] === file.name) {
+          stored.push({ key: String(key), payload });
+        }
+      }
     }
+    const { records, warnings, guessed_encodings } = await convert(file, stored);
+    await prepareSearch(collection, records[0]?.payload?.["type"] === "code").catch(() => {});
+    // The server embeds all parts of one write before it stores any.
+    const timeoutMs = embeddingTimeoutMs(byteLength(stringifyJson(records)));
+    await client().call("records/upsert", { collection, records }, { timeoutMs });
+    await documents.delete(
+      stored.map(({ key }) => key).filter((key) => records.every((part) => part.key !== key)),
+    );
+    this.guessed.push(
+      ...guessed_encodings.map((name) => ({
+        name: file.name,
+        error: new Error(`the encoding ${name} is a guess; if it is wrong, save the file as UTF-8`),
+      })),
+    );
     if (warnings) {
       this.incomplete.push({ name: file.name, error: new Error(warnings.join("; ")) });
     }
