@@ -43,7 +43,11 @@ pub(crate) async fn history(
     let map = cluster::current_map(router, deadline).await?;
     let name = map.aliases.get(&request.name).unwrap_or(&request.name);
     let hidden: Vec<&CollectionPlacement> = if name.is_empty() {
-        map.collections.hidden().map(|other| &**other).filter(|other| can_see(&other.spec.name)).collect()
+        let restored = restored_ids(&map);
+        let all = map.collections.hidden().map(|other| &**other);
+        all.filter(|other| can_see(&other.spec.name))
+            .filter(|other| !(lineage::is_removed(other) && restored.contains(&other.id.to_string())))
+            .collect()
     } else {
         map.collections
             .hidden_of(name)
@@ -110,6 +114,15 @@ pub(crate) async fn history(
         event.undo = if is_available { format_time(event.time_ms - 1) } else { String::new() };
     }
     Ok(response)
+}
+
+/// Returns the collections that an undo has brought back, or whose line another one continues.
+fn restored_ids(map: &PlacementMap) -> BTreeSet<String> {
+    let successors = lineage::origins(map).filter(|(_, origin)| !origin.predecessors.is_empty());
+    let ids = successors.flat_map(|(_, origin)| {
+        origin.ancestors.into_iter().take(1).map(|source| source.id).chain(origin.predecessors)
+    });
+    ids.collect()
 }
 
 /// Returns the operations of the other calls that a return to the moment before `step` would take back.

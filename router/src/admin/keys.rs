@@ -4,6 +4,7 @@
 //! administrator with a tenant manages only the keys of that tenant.
 
 use flotilla_model::Violation;
+use flotilla_model::history::format_time;
 use flotilla_model::ids::Epoch;
 use flotilla_model::schema::check_max;
 use flotilla_model::stored_key::{KEY_DEFINITION_BYTES_MAX, StoredKey};
@@ -68,8 +69,9 @@ fn limit_to_creator(mut key: NewKey, creator: &Caller) -> Result<NewKey, String>
     {
         let expires = *key.expires.get_or_insert(max);
         if expires > max {
+            let end = format_time(max.saturating_mul(1_000)).replace(".000", "");
             return Err(format!(
-                "expires_ms: must be at most {max}000, that of the caller, got {expires}000"
+                "expires_ms: a new key cannot outlast that of the caller, which ends at {end}"
             ));
         }
     }
@@ -86,7 +88,10 @@ fn inherit(field: &str, value: &mut Option<String>, own: &str) -> Result<(), Str
 }
 
 fn invalid_spec(reason: String) -> Status {
-    invalid(Violation::new("spec", reason))
+    invalid(match reason.split_once(": ").filter(|(field, _)| !field.contains(' ')) {
+        Some((field, reason)) => Violation::new(field, reason).with_prefix("spec"),
+        None => Violation::new("spec", reason),
+    })
 }
 
 pub(crate) async fn list(

@@ -120,6 +120,12 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
     let Some((node, status)) = entry.node.as_ref().zip(entry.status.as_ref()) else { return Vec::new() };
     let id = node.id;
     let mut notices = Vec::new();
+    let is_draining = node.state() == v1::NodeState::Draining;
+    if is_draining && entry.replicas == 0 {
+        let text = format!("Node {id} is drained{}.", if status.responds { "" } else { " and stopped" });
+        let remedy = format!("It has no replicas. To remove it, run `flotilla ctl remove {id}`.");
+        return vec![Notice { node: id, ..notice(Info, "node_drained", &text, &remedy) }];
+    }
     if !status.responds {
         let text = format!("Node {id} at `{}` does not answer.", node.address);
         let remedy =
@@ -137,7 +143,14 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
             "Restart no other node until it has caught up. If the lag grows, check its disk and network.";
         notices.push(notice(Warning, "node_lagging", &text, remedy));
     }
-    if node.state() == v1::NodeState::Draining {
+    let is_open = |m: &v1::Move| matches!(m.state(), MoveState::Queued | MoveState::Running);
+    let knows_moves =
+        !summary.is_limited && summary.notices.iter().all(|other| !other.code.starts_with("meta_"));
+    if is_draining && knows_moves && !summary.moves.iter().any(|m| m.remove == id && is_open(m)) {
+        let text = format!("The drain of node {id} has stopped before it has moved all replicas.");
+        let remedy = format!("Continue it with `flotilla ctl drain {id}`.");
+        notices.push(notice(Warning, "node_drain_stopped", &text, &remedy));
+    } else if is_draining {
         let remedy = format!("When it has no replicas left, run `flotilla ctl remove {id}`.");
         notices.push(notice(Info, "node_draining", &format!("Node {id} is draining."), &remedy));
     }

@@ -49,6 +49,23 @@ fn notices_are_grouped_sorted_and_bounded() {
 }
 
 #[test]
+fn drain_runs_stops_or_has_ended() {
+    use MoveState::{Aborted, Done, Queued};
+    for (responds, replicas, state, expected) in [
+        (true, 1, Queued, "node_draining"),
+        (true, 1, Aborted, "node_drain_stopped"),
+        (false, 1, Queued, "node_silent"),
+        (true, 0, Done, "node_drained"),
+        (false, 0, Done, "node_drained"),
+    ] {
+        let mut entry = v1::NodeSummary { replicas, ..node(responds, v1::NodeResources::default()) };
+        entry.node.as_mut().unwrap().set_state(v1::NodeState::Draining);
+        let moves = vec![v1::Move { remove: 2, state: state.into(), ..Default::default() }];
+        assert_eq!(codes(v1::SummaryResponse { nodes: vec![entry], moves, ..Default::default() }), expected);
+    }
+}
+
+#[test]
 fn backup_is_old_after_two_intervals() {
     const HOUR_MS: u64 = 3_600_000;
     for (hour, has_failed, expected) in
