@@ -10,7 +10,7 @@ import { bundle } from "./bundle.mjs";
 
 /** Equal to the policy of the Flotilla server. */
 const POLICY =
-  "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+  "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
   "worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
@@ -19,7 +19,7 @@ export async function serve({ server, port, rebuilds = true }) {
   let files;
   const listener = http.createServer(async (request, response) => {
     const [path] = request.url.split("?");
-    if (path.startsWith("/v1/") || path.startsWith("/documents/")) {
+    if (/^\/(v1|documents|tables)\//.test(path)) {
       return forward(server, request, response);
     }
     if (!path.startsWith("/dashboard/")) {

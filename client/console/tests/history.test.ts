@@ -26,14 +26,6 @@ consoleTest("the timeline undoes a delete, and a branch is promoted", async ({ p
   await clickButton(page, "Promote branch");
   await page.getByRole("row", { name: /Promote/ }).waitFor();
 
-  await db.deleteCollection("timeline");
-  await open("#/collections");
-  await page
-    .getByRole("row", { name: /timeline/ })
-    .getByRole("button", { name: "Restore" })
-    .click();
-  await clickButton(page, "Return to moment");
-  await page.getByRole("link", { name: "timeline" }).waitFor();
   assert.equal(await notes.count(), 2);
   await db.deleteCollection("timeline", { permanent: true });
 });

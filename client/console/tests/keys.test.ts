@@ -24,8 +24,8 @@ consoleTest("a new key is shown once, and works until it is revoked", async ({ p
 
   const db = connect(cluster.url, { apiKey });
   assert.equal((await db.call("cluster/identify", {})).grants.length, 2);
-  await clickButton(page, "Revoke");
+  await page.getByRole("row", { name: /^web / }).getByRole("button", { name: "Revoke" }).click();
   await clickButton(page, "Revoke key");
-  await waitForText(page, "Revoked");
+  await page.getByRole("row", { name: /^web .* Revoked/ }).waitFor();
   await assert.rejects(db.call("cluster/identify", {}), /revoked/);
 });

@@ -56,6 +56,26 @@ consoleTest("impossible operations cannot start", async ({ page, open, db }) => 
   await assert.rejects(db.call("cluster/apply", { plan: { scale: 3 } }), { field: "plan.scale" });
 });
 
+consoleTest("the command for the next node joins it", async ({ page, open, db, cluster }) => {
+  await cluster.nodes[0]!.kill();
+  await open("#/operations");
+  await page.getByRole("row", { name: "Node 1 Down" }).waitFor();
+  await button(page, "Scale").click();
+  await page.getByLabel("Shard nodes").fill("4");
+  const command = await page.getByText(/^flotilla node /).innerText();
+  const { placement } = await db.call("cluster/describe");
+  assert(!command.includes(placement!.nodes[0]!.peer_address));
+  const node = new Server(
+    cluster.folder,
+    await freePort(),
+    command.replace("--port 0 ", "").split(" ").slice(1),
+  );
+  cluster.nodes.push(node);
+  await node.start();
+  await cluster.nodes[0]!.start();
+  await cluster.waitUntilHealthy();
+});
+
 consoleTest("a new node is filled, scaled away, drained and removed", async ({ page, open, db, cluster }) => {
   const { id } = await cluster.addNode();
   const dialog = page.getByRole("dialog");
@@ -102,8 +122,24 @@ consoleTest("a new node is filled, scaled away, drained and removed", async ({ p
   await button(dialog, "Drain").click();
   await dialog.getByText("The cluster has changed, so nothing was started.").waitFor();
   await plannedMoves.getByText("machines").waitFor();
+  await db.call("cluster/control", { control: "pause" });
+  await confirm(page, "Drain");
+  await button(page, "Abort all").click();
+  await confirm(page, "Abort");
+  await button(page, "Resume").click();
+  await page.getByRole("link", { name: "Overview" }).click();
+  await page.getByText(`The drain of node ${id} has stopped`).waitFor();
+  await page.getByRole("link", { name: "Open operations" }).first().click();
+  await button(page, `Continue to drain node ${id}`).click();
   await confirm(page, "Drain");
   await eventually(async () => assert.equal(await replicaCount(db, id), 0));
+  await cluster.nodes.at(-1)!.kill();
+  await page.getByRole("row", { name: `Node ${id} Drained and stopped` }).waitFor();
+  const { notices } = await db.call("cluster/summary");
+  assert.deepEqual(
+    notices.filter(({ node }) => node === id).map(({ code }) => code),
+    ["node_drained"],
+  );
   await button(page, `Remove node ${id}`).click();
   await confirm(page, "Remove");
   await eventually(async () => assert.equal((await columnTexts(page, "Nodes", "Node")).length, 3));
@@ -125,8 +161,7 @@ consoleTest("a backup is created, and restored under a new name", async ({ page,
 
   const [backup] = (await db.call("backups/list")).backups;
   await button(page, `Restore ${backup!.id}`).click();
-  await dialog.getByRole("alert").waitFor();
-  assert(await button(dialog, "Restore").isDisabled(), "the names are in use");
+  await dialog.getByRole("row", { name: /^(events|machines)-restored / }).waitFor();
   await dialog.getByLabel("Collections", { exact: true }).fill("machines");
   await dialog.getByLabel("New name").fill("machines-copy");
   await dialog.getByRole("row", { name: "machines-copy 1 600" }).waitFor();

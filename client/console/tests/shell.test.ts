@@ -85,9 +85,9 @@ consoleTest("a lost server and a revoked key keep the page mounted", async ({ pa
   await checkPage(page, "sign-in-again");
   await page.keyboard.press("Escape");
   await page.getByRole("alert").getByRole("button", { name: "Sign in" }).click();
+  assert(await table?.evaluate((element) => element.isConnected));
   await enterKey(page, cluster.keys.reader);
   await page.getByText("Live", { exact: true }).waitFor();
-  assert(await table?.evaluate((element) => element.isConnected));
 });
 
 consoleTest("a hidden tab sends no requests", async ({ page, open }) => {

@@ -1,16 +1,29 @@
-// Shows values of any size. Only open parts become elements, and all content is plain text.
+// Shows values of any size. Only open parts become elements, and no content is markup.
 
 import { useMemo, useState } from "preact/hooks";
 
 import { Button, classes, formatCount, Input, plural, truncate } from "../../ui";
-import { type Fields, isMap, previewText } from "./values";
+import { type Fields, isMap, isPicture, previewText } from "./values";
 
 const ENTRIES_STEP = 100;
 const TEXT_CHARS_FIRST = 1_000;
 const TEXT_CHARS_STEP = 50_000;
 
+export function Picture({ url, size }: { url: string; size: number }) {
+  return (
+    <img
+      src={url}
+      alt="Picture"
+      style={{ display: "block", maxWidth: `min(100%, ${2 * size}px)`, maxHeight: `${size}px` }}
+    />
+  );
+}
+
 export function ValuePreview({ value }: { value: unknown }) {
   const text = useMemo(() => previewText(value), [value]);
+  if (isPicture(value)) {
+    return <Picture url={value} size={40} />;
+  }
   return (
     <bdi
       class={classes("value-preview truncate", (value === null || value === "") && "muted")}
@@ -22,6 +35,9 @@ export function ValuePreview({ value }: { value: unknown }) {
 }
 
 export function ValueTree({ value }: { value: unknown }) {
+  if (isPicture(value)) {
+    return <Picture url={value} size={320} />;
+  }
   if (isMap(value) || Array.isArray(value)) {
     return <Entries value={value as Fields} />;
   }

@@ -92,10 +92,18 @@ export function keyText(key: v1.Key): string {
 
 /** Returns the start of a value. A text has no quotes, unless it is empty or within a list or map. */
 export function previewText(value: unknown, charsMax = 120): string {
+  if (isPicture(value)) {
+    return "Picture";
+  }
   if (value === undefined) {
     return "";
   }
   return truncate(typeof value === "string" && value !== "" ? value : jsonStart(value, charsMax), charsMax);
+}
+
+/** Whether the value is the data URL of a picture. SVG is not among them, because it can contain more. */
+export function isPicture(value: unknown): value is string {
+  return typeof value === "string" && /^data:image\/(jpeg|png|webp);base64,/.test(value);
 }
 
 /** The result is either complete or longer than `chars`. */

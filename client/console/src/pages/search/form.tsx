@@ -153,7 +153,7 @@ export function QueryFields(props: QueryFieldsProps) {
 /** Shows only the settings that affect the query. */
 export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
   const { spec, query } = props;
-  const { only, using, rerank } = props.draft;
+  const { only, using, rerank, sort } = props.draft;
   const { text, choice } = controlsOf(props);
   const hasWords = query.words !== "" && only !== "vector";
   const hasVector = query.meaning + query.like + query.vector !== "" && only !== "words";
@@ -164,7 +164,13 @@ export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
   const rerankers = useModels().filter(
     (model) => !Object.values(spec.vectors).some(({ embedding }) => embedding?.model === model),
   );
-  const canRerank = (hasWords || hasMeaning) && (rerankers.length > 0 || rerank !== "");
+  const canRerank = !sort && (hasWords || hasMeaning) && (rerankers.length > 0 || rerank !== "");
+  const orders = Object.keys(spec.fields)
+    .filter((path) => !/^(text|geo)/.test(spec.fields[path]!))
+    .flatMap((path): Choices => [
+      [path, `${path}, ascending`],
+      [`-${path}`, `${path}, descending`],
+    ]);
   return (
     <Form class="search-settings" onSubmit={() => props.submit({})}>
       {((hasWords && hasVector) || only !== "") && choice("only", "Search by", PARTS)}
@@ -174,6 +180,9 @@ export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
       {hasWords && text("fields", "Fields and weights", `All, or ${textFields(spec)[0] ?? "title"}^2, …`)}
       {hasWords && choice("operator", "Match", OPERATORS)}
       {hasWords && choice("typos", "Spelling", TYPOS)}
+      {(hasWords || hasVector) &&
+        orders.length > 0 &&
+        choice("sort", "Sort by", [["", "Relevance"], ...orders])}
       {canRerank && choice("rerank", "Reranking", withDefault("None", rerankers))}
     </Form>
   );

@@ -30,6 +30,8 @@ export const DEFAULT_SETTINGS = {
   fusion: "",
   /** The name of a model. */
   rerank: "",
+  /** A field, with a leading `-` for the descending order. */
+  sort: "",
 };
 export type Settings = typeof DEFAULT_SETTINGS;
 
@@ -173,7 +175,10 @@ export function buildRequest(
     ...(words && { text: textQuery(words, settings), highlight: {} }),
     ...(words && byVector && settings.fusion && { fusion: fusion(settings.fusion) }),
     ...((words || byVector?.near_text) &&
+      !settings.sort &&
       settings.rerank && { rerank: { model: settings.rerank, query: byVector?.near_text ?? words } }),
+    ...(settings.sort && { order_by: settings.sort.replace(/^-/, "") }),
+    ...(settings.sort.startsWith("-") && { descending: true }),
     ...(query.filter.trim() && { filter: query.filter }),
     limit: LIMITS.includes(query.limit) ? Number(query.limit) : 10,
     with_payload: true,

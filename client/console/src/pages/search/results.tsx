@@ -8,6 +8,7 @@ import { useMemo, useState } from "preact/hooks";
 import { type Load, serverUrl, useCaller, useParam } from "../../app";
 import {
   Badge,
+  Button,
   Card,
   CodeBlock,
   EmptyState,
@@ -18,6 +19,8 @@ import {
   Warnings,
 } from "../../ui";
 import { isFilterError } from "../collections/filter/text";
+import { Picture } from "../collections/value-view";
+import { isPicture } from "../collections/values";
 import { Excerpt } from "./excerpt";
 import { Bar, Explain, formatMicros } from "./explain";
 import { InputError } from "./request";
@@ -34,6 +37,7 @@ interface HitContext {
   /** The other side of a comparison. */
   other?: { name: string; ranks: Ranks };
   onOpen(key: string): void;
+  onWords(words: string): void;
 }
 
 interface ResultsProps extends HitContext {
@@ -61,6 +65,13 @@ export function Results({ title, load, children, ...context }: ResultsProps) {
       {children}
       <div class="search-result stack" aria-busy={isLoading}>
         <Warnings warnings={data?.result.coverage?.warnings} />
+        {data?.result.suggestion && (
+          <p>
+            <Button small onClick={() => context.onWords(data.result.suggestion)}>
+              Did you mean {data.result.suggestion}?
+            </Button>
+          </p>
+        )}
         {!data && <NoResult {...load} />}
         {data && view === "Hits" && <Hits hits={data.result.hits} {...context} />}
         {data && view === "Explain" && <Explain result={data.result} />}
@@ -110,7 +121,7 @@ function Hits({ hits, spec, other, onOpen }: HitContext & { hits: Hit<Payload>[]
   }
   return (
     <ol class="search-hits" aria-label="Hits">
-      {hits.map(({ record: { key }, score }, index) => (
+      {hits.map(({ record: { key, payload }, score }, index) => (
         <li key={String(key)}>
           <div class="search-hit-header">
             <span class="search-rank">{index + 1}</span>
@@ -126,6 +137,7 @@ function Hits({ hits, spec, other, onOpen }: HitContext & { hits: Hit<Payload>[]
               <Bar share={shares[index]!} />
             </span>
           </div>
+          {isPicture(payload.preview) && <Picture url={payload.preview} size={160} />}
           {excerpts[index]}
         </li>
       ))}

@@ -3,13 +3,15 @@
 import "./search.css";
 
 import type { v1 } from "flotilla-db";
-import { Columns2, Search, SlidersHorizontal } from "lucide-preact";
+import { Columns2, Image, Search, SlidersHorizontal } from "lucide-preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
 import { client, collectionHref, refresh, setParams, useDraft, useLoad, useParam } from "../../app";
-import { Button, Card, EmptyCard, Notice, plural } from "../../ui";
+import { Button, Card, EmptyCard, Notice, plural, toast } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
-import { textFields, vectorNames } from "../collections/schema";
+import { derivedVectors, textFields, vectorNames } from "../collections/schema";
+import { Picture } from "../collections/value-view";
+import { isPicture } from "../collections/values";
 import { type FormPart, QueryFields, SettingsFields } from "./form";
 import {
   buildRequest,
@@ -37,21 +39,40 @@ function useForm<T extends Texts>(defaults: T, prefix = "") {
   return { prefix, applied, draft, setDraft };
 }
 
-function useSearch(name: string, spec: v1.CollectionSpec, query: Query, settings: Settings, enabled = true) {
+/** A `picture` is a data URL, and replaces the inputs of the query. */
+function useSearch(
+  spec: v1.CollectionSpec,
+  query: Query,
+  picture: string,
+  settings: Settings,
+  enabled = true,
+) {
+  const { name } = spec;
   async function search(signal: AbortSignal): Promise<Outcome | undefined> {
-    const request = buildRequest(name, spec, query, settings);
+    const { filter, limit } = query;
+    const request = picture
+      ? buildRequest(
+          name,
+          spec,
+          { ...EMPTY_QUERY, filter, limit, meaning: "data:image/jpeg;base64,…" },
+          { ...settings, only: "", rerank: "" },
+        )
+      : buildRequest(name, spec, query, settings);
     if (!request) {
       return undefined;
     }
     const highlight = request.highlight && { ...MARKS, length: 220 };
     // A search by words has passages, with their pages and headings, only on request.
-    const passages = request.text && {};
+    const extras = request.text ? { passages: {} } : picture && { near_text: picture };
     const result = await client()
       .collection(name)
-      .search({ ...request, highlight, passages, explain: true, signal });
+      .search({ ...request, ...extras, highlight, explain: true, signal });
     return { request, result };
   }
-  const load = useLoad(search, [JSON.stringify([name, query, settings])], { enabled, keepData: true });
+  const load = useLoad(search, [JSON.stringify([name, query, settings]), picture], {
+    enabled,
+    keepData: true,
+  });
   // Earlier hits must not appear as the result of a search that failed.
   return load.error || !enabled ? { ...load, data: undefined } : load;
 }
@@ -72,8 +93,11 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
   const settingsB = useForm(DEFAULT_SETTINGS, "b.");
   const isComparing = useParam("compare")[0] !== "";
   const [record, setRecord] = useParam("record");
-  const a = useSearch(name, spec, query.applied, settingsA.applied);
-  const b = useSearch(name, spec, query.applied, settingsB.applied, isComparing);
+  const [picture, setPicture] = useState("");
+  const { meaning, words, like, vector } = query.applied;
+  useLayoutEffect(() => setPicture(""), [meaning, words, like, vector]);
+  const a = useSearch(spec, query.applied, picture, settingsA.applied);
+  const b = useSearch(spec, query.applied, picture, settingsB.applied, isComparing);
   const ranked = ({ result }: Outcome) => ranksOf(result.hits, spec.annotations.part_delimiter);
   const ranks = a.data && b.data && { a: ranked(a.data), b: ranked(b.data) };
   const [showsOptions, setShowsOptions] = useState(false);
@@ -129,6 +153,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
           using={settingsA.draft.using}
           showsOptions={showsOptions}
         >
+          {derivedVectors(spec).length > 0 && <PictureButton onPicture={setPicture} />}
           <Button
             icon={SlidersHorizontal}
             aria-expanded={showsOptions}
@@ -144,6 +169,18 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
           </Button>
         </QueryFields>
       </Card>
+      {picture && (
+        <Notice
+          title="The search uses this picture instead of the inputs above."
+          actions={
+            <Button small onClick={() => setPicture("")}>
+              Remove picture
+            </Button>
+          }
+        >
+          <Picture url={picture} size={80} />
+        </Notice>
+      )}
       {ranks && <Overlap {...ranks} />}
       <div class="search-sides">
         <Results
@@ -152,6 +189,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
           load={a}
           other={ranks && { name: "B", ranks: ranks.b }}
           onOpen={setRecord}
+          onWords={(words) => submit({ words })}
         >
           {showsOptions && <SettingsFields {...formPart(settingsA, a.error)} query={query.applied} />}
         </Results>
@@ -162,6 +200,7 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
             load={b}
             other={ranks && { name: "A", ranks: ranks.a }}
             onOpen={setRecord}
+            onWords={(words) => submit({ words })}
           >
             {showsOptions && <SettingsFields {...formPart(settingsB, b.error)} query={query.applied} />}
           </Results>
@@ -169,6 +208,29 @@ export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpe
       </div>
       {record && <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} />}
     </>
+  );
+}
+
+function PictureButton({ onPicture }: { onPicture(url: string): void }) {
+  function read(input: HTMLInputElement) {
+    const reader = new FileReader();
+    reader.onload = () =>
+      isPicture(reader.result) ? onPicture(reader.result) : toast("Choose a JPEG, PNG or WebP file.");
+    reader.onerror = () => toast("The browser cannot read the file.");
+    reader.readAsDataURL(input.files![0]!);
+    input.value = "";
+  }
+  return (
+    <label class="button">
+      <Image />
+      Picture
+      <input
+        type="file"
+        class="sr-only"
+        accept="image/jpeg,image/png,image/webp"
+        onChange={(event) => read(event.currentTarget)}
+      />
+    </label>
   );
 }
 

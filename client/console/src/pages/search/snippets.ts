@@ -152,6 +152,8 @@ function command(request: v1.SearchRequest, server: Server): string {
     "text-weight": fusion?.text_weight,
     rerank: request.rerank?.model,
     "rerank-query": request.rerank?.query,
+    "order-by": request.order_by,
+    descending: request.descending,
     filter: request.filter,
     limit: request.limit,
     "with-payload": request.with_payload,

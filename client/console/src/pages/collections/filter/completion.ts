@@ -30,7 +30,7 @@ const ORDER = {
   "<=": "at most",
   between: "a and b",
 };
-const PATTERNS = { "~": "pattern with * and ?", "~*": "pattern in any case" };
+const PATTERNS = { "~": "pattern with * and ?", "~*": "pattern in any case", regex: "regular expression" };
 const WORDS = { match: "all words", "match any": "any word", phrase: "adjacent words" };
 const PRESENCE = { "is null": "has no value", "is not null": "has a value" };
 const CONNECTIVES = { and: "both conditions", or: "either condition" };

@@ -39,8 +39,15 @@ export function useColumns(spec: v1.CollectionSpec, payloads: Fields[]): Columns
   return { paths, shown, show: (next) => setChoice(next ? next.map(quoteField).join(",") || "," : "") };
 }
 
-/** Names come first, then short declared fields, long texts and undeclared fields. */
-function rank({ fields }: v1.CollectionSpec, path: string): number {
+/** The columns of an imported file keep their order. Names follow, then short, long and undeclared fields. */
+function rank({ fields, annotations }: v1.CollectionSpec, path: string): number {
+  // The annotation is a list in JSON.
+  const imported = annotations.columns ?? "";
+  const positions = [path, path.split(".")[0]].map((name) => imported.indexOf(JSON.stringify(name)));
+  const position = positions.find((found) => found >= 0);
+  if (position !== undefined) {
+    return position - imported.length;
+  }
   if (/^(name|title)$/i.test(path)) {
     return 0;
   }
