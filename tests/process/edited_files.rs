@@ -58,9 +58,7 @@ fn edited_exports_replace_their_records() {
     files.write("docs.jsonl", r#"{"key": 1, "payload": {"n": 5}, "vectors": {"default": [1.0, 0.0]}}"#);
     files.run(&import_docs(&["docs.jsonl", "--whole-records"]));
     write_edited_export(&files.dir.path().join("docs.parquet"));
-    let error = files.error(&import_docs(&["docs.parquet"]));
-    assert!(error.contains("set --key key --vector-field vector:default"), "{error}");
-    files.run(&import_docs(&["docs.parquet", "--key", "key", "--vector-field", "vector:default"]));
+    files.run(&import_docs(&["docs.parquet"]));
     let expected = r#"{"key": 1, "payload": {"tags": ["a"]}, "vectors": {"default": [0.5, 2.0]}}"#;
     let expected: serde_json::Value = serde_json::from_str(expected).unwrap();
     assert_eq!(files.records("docs"), [expected]);
@@ -68,8 +66,7 @@ fn edited_exports_replace_their_records() {
     files.write("hosts.csv", "key,cpu\nweb-1,8\n");
     let args = ["--records", "hosts.csv", "--key", "key"];
     files.import("hosts", &args);
-    let error = files.error(&["import", "--collection", "hosts", "--records", "hosts.csv"]);
-    assert!(error.contains("the first column is `key`") && error.contains("set --key key"), "{error}");
+    files.run(&["import", "--collection", "hosts", "--records", "hosts.csv"]);
     assert_eq!(files.records("hosts").len(), 1);
     files.server.terminate().unwrap();
 }
@@ -91,14 +88,10 @@ fn names_with_commas_and_dots_are_selected() {
         let finished = files.finish(&query_prices(&args));
         assert!(finished.code == Some(2) && finished.stderr.contains(expected), "{args:?}: {finished:?}");
     }
-    files.write("title.csv", "Preise 2026\nNr;Preis;Menge\n1;2,5;3\n2;3,5;4\n");
-    let error = files.error(&["import", "--collection", "title", "--create", "--records", "title.csv"]);
-    assert!(
-        error.contains("3 cells, but the header has 1; if the first line is a title, remove it"),
-        "{error}"
-    );
-    files.write("title.csv", "Preise 2026;;\nNr;Preis;Menge\n1;2,5;3\n");
-    let error = files.error(&["import", "--collection", "title", "--create", "--records", "title.csv"]);
-    assert!(error.contains("or remove the lines above the column names, such as a title"), "{error}");
+    for (name, title) in [("title", "Preise 2026"), ("padded", "Preise 2026;;")] {
+        files.write("title.csv", format!("{title}\nNr;Preis;Menge\n1;2,5;3\n"));
+        files.import(name, &["--records", "title.csv"]);
+        assert_eq!(files.records(name)[0]["payload"].to_string(), r#"{"Menge":3,"Nr":1,"Preis":2.5}"#);
+    }
     files.server.terminate().unwrap();
 }

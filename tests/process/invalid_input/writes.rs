@@ -193,8 +193,8 @@ fn keys() -> Vec<InvalidCase> {
         invalid("expiry time 0", expires(0), &["records[1].expires_at_ms", "1 to", "got 0"]),
         invalid("expiry too late", expires(u64::MAX), &["records[1].expires_at_ms", "253402300799999"]),
         invalid("long lifetime", Request::Upsert(ttl), &["ttl_ms", "3155760000000", "3155760000001"]),
-        invalid("unknown mode", mode(4), &["mode", "0 to 3", "got 4"]),
-        invalid("negative mode", mode(-1), &["mode", "0 to 3", "got -1"]),
+        invalid("unknown mode", mode(5), &["mode", "0 to 4", "got 5"]),
+        invalid("negative mode", mode(-1), &["mode", "0 to 4", "got -1"]),
         invalid("no key", upsert_after_valid(OPEN, no_key), &["records[1].key", "a key is needed"]),
         invalid(
             "key without kind",

@@ -101,12 +101,13 @@ impl Batches {
         spec: Option<&CollectionSpec>,
         is_read: impl Fn(&str) -> bool,
     ) -> Batches {
+        let has_no_field = self.fields.is_empty();
         for column in self.records.exported_vectors() {
             let name = column.trim_prefix(VECTOR_PREFIX);
             let is_derived = spec.is_some_and(|spec| spec.embeddings.contains_key(name));
             if is_read(name) && !is_derived {
                 self.fields.push((name.to_owned(), column.to_owned()));
-            } else if spec.is_none_or(|spec| spec.vectors.contains_key(name)) {
+            } else if spec.map_or(has_no_field, |spec| spec.vectors.contains_key(name)) {
                 self.vector_columns.push(column.to_owned());
             }
         }

@@ -292,10 +292,6 @@ async fn import_of_one_vector_keeps_the_others() {
         import(&client, &[&["--collection", "c", "--records"][..], args].concat()).await
     };
     run(&[whole, "--whole-records", "--create", "--distance", "dot"]).await.unwrap();
-    let error = format!("{:#}", run(&[export]).await.unwrap_err());
-    let expected = "set --mode merge --key key --vector-field vector:a --vector-name a, then the same with --vector-field vector:b \
-                    --vector-name b";
-    assert!(error.contains(expected), "{error}");
     let of = |field, name| [export, "--key", "key", "--vector-field", field, "--vector-name", name];
     let a = of("vector:a", "a");
     let b = of("vector:b", "b");

@@ -198,9 +198,9 @@ mod tests {
     fn numbers_that_look_like_codes_are_reported() {
         let (record, notes) =
             import("ip;n;p\n192.168.100.200;1.500.000;1,5\n192.168.178.101;1.500;2,5\n", &[]);
-        assert_eq!(record, r#"{"ip":192168100200,"n":1500000,"p":1.5}"#);
+        assert_eq!(record, r#"{"ip":"192.168.100.200","n":1500000,"p":1.5}"#);
         assert_eq!(notes.len(), 1, "{notes:?}");
-        assert!(notes[0].starts_with("column `ip`: `192.168.100.200` is read as 192168100200;"), "{notes:?}");
+        assert!(notes[0].starts_with("column `ip` is text, because `192.168.100.200` looks"), "{notes:?}");
     }
 
     #[test]
@@ -249,10 +249,8 @@ mod tests {
             ]
         );
         let (record, notes) = import(text, &["k.A.", "offen"]);
-        assert_eq!(record, r#"{"at":"31.01.2026","id":1,"n":5,"plz":"10115"}"#);
+        assert_eq!(record, r#"{"at":"2026-01-31","id":1,"n":5,"plz":"10115"}"#);
         assert_eq!(notes, [""; 0]);
-        let (_, notes) = import("n\n5\n\u{2212}3\n7\n", &[]);
-        assert!(notes[0].ends_with("2 of 3 values are numbers; write the minus sign as `-`"), "{notes:?}");
     }
 
     #[test]
@@ -288,14 +286,8 @@ mod tests {
     #[test]
     fn dates_with_two_digit_years_are_reported() {
         let (record, notes) = import("id;at\n1;31.01.24\n2;01.02.24\n", &[]);
-        assert_eq!(record, r#"{"at":"31.01.24","id":1}"#);
-        assert_eq!(
-            notes,
-            [
-                "column `at` is text, because the import cannot read `31.01.24`; write numbers as 1234.5, dates as 2026-01-31 or \
-                 31.01.2026, and times as 2026-01-31 19:00"
-            ]
-        );
+        assert_eq!(record, r#"{"at":"2024-01-31","id":1}"#);
+        assert!(notes[0].starts_with("column `at`: `31.01.24` is read as 2024-01-31;"), "{notes:?}");
     }
 
     #[test]
@@ -321,11 +313,7 @@ mod tests {
         let text = "n;x\n1,5;2,5\n1.75;3\n";
         let (_, notes) = import(text, &[]);
         assert!(notes[0].contains("`n` is text") && !notes[0].contains("--decimal"), "{notes:?}");
-        let (_, notes) = import("n;x\n856,096;2.5\n", &[]);
-        let expected =
-            "set `--decimal .` if the comma separates thousands, or `--decimal ,` if it is a decimal comma";
-        assert!(notes[0].ends_with(expected), "{notes:?}");
-        let (_, notes) = import("n;x\n1.234.567;a\n", &[]);
+        let (_, notes) = import("n;x\n1.234.567;a\n5;b\n", &[]);
         let expected = "cannot read `1.234.567`; if the points separate thousands, set `--decimal ,`";
         assert!(notes[0].ends_with(expected), "{notes:?}");
     }
@@ -333,13 +321,12 @@ mod tests {
     #[test]
     fn signs_beside_numbers_are_reported() {
         for (cell, expected) in [
-            ("1.000,50 €", "cannot read `1.000,50 €`; remove the currency sign"),
-            ("$1,234.50", "cannot read `$1,234.50`; remove the currency sign"),
-            ("12,5 %", "cannot read `12,5 %`; remove the percent sign"),
-            ("1.000,50-", "cannot read `1.000,50-`; write the minus sign before the number"),
+            ("1.000,50 €", "`1.000,50 €` is read as a number without `€`"),
+            ("12,5 %", "`12,5 %` is read as a fraction of 1"),
+            ("12 kg", "cannot read `12 kg`; for numbers, remove the unit"),
         ] {
             let (_, notes) = import(&format!("id;x\n1;{cell}\n"), &[]);
-            assert!(notes.len() == 1 && notes[0].ends_with(expected), "{notes:?}");
+            assert!(notes.len() == 1 && notes[0].contains(expected), "{notes:?}");
         }
     }
 }

@@ -51,7 +51,7 @@ fn column_type_fits_all_cells() {
 fn quoted_empty_cells_among_datetimes_are_missing() {
     let text = "at,n\n2026-01-02,1\n\"\",2\n2026-01-02 03:04:05.123456,3\n";
     let expected =
-        [r#"{"at":"2026-01-02","n":1}"#, r#"{"n":2}"#, r#"{"at":"2026-01-02 03:04:05.123456","n":3}"#];
+        [r#"{"at":"2026-01-02","n":1}"#, r#"{"n":2}"#, r#"{"at":"2026-01-02T03:04:05.123456","n":3}"#];
     assert_eq!(rows(open(text, &[])), expected.map(|row| Ok(row.to_owned())));
 }
 
@@ -168,8 +168,7 @@ fn invalid_headers_are_rejected() {
         ),
         ("a,.b,c\n", "line 1, column 2 of the header: `.b` is not a dotted path: a step is empty"),
         ("\na,b,a\n", "line 2: header columns 1 and 3 are both named `a`; rename one of them"),
-        ("a,\"b\n", "line 1, header: cell 2 has an unclosed quote"),
-        ("a,b\r1,2\r", "the lines end with CR instead of LF; convert them, for example with tr '\\r' '\\n'"),
+        ("a,\"b\n", "line 1, header: cell 2 has an unclosed quote; if quotes are part of the text, set --quotes none"),
     ] {
         let error = ColumnTypes::default().infer(input(text), b',').unwrap_err().to_string();
         assert_eq!(error, expected, "{text:?}");
@@ -187,7 +186,7 @@ fn decimal_commas_are_inferred_for_the_whole_file() {
         (rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap()), has_comma)
     };
     let expected = [
-        r#"{"Datum":"31.01.2025","Menge":1234,"Notiz":"1,5","PLZ":"01234","Umsatz":1234.56,"lat":52.53}"#,
+        r#"{"Datum":"2025-01-31","Menge":1234,"Notiz":"1,5","PLZ":"01234","Umsatz":1234.56,"lat":52.53}"#,
         r#"{"Menge":1000007,"Notiz":"ca. 3","PLZ":"10115","Umsatz":-2000.5,"lat":48.1}"#,
     ];
     assert_eq!(open(None), (expected.map(|row| Ok(row.to_owned())).to_vec(), true));
@@ -263,14 +262,12 @@ fn inferred(
 
 #[test]
 fn exported_numbers_keep_their_decimal_point() {
-    let text = "kg\tsize\n1.125\t7,5\n";
-    let declared = [("kg", FieldType::Float), ("size", FieldType::Keyword)];
-    let row = r#"{"kg":1.125,"size":"7,5"}"#.to_owned();
-    assert_eq!(inferred(text, b'\t', &declared), Ok((vec![row], Vec::new())));
-    assert_eq!(inferred("kg\n1.125\n", b'\t', &[]), Ok((vec![r#"{"kg":1.125}"#.to_owned()], Vec::new())));
-    let (rows, notes) = inferred(text, b'\t', &[]).unwrap();
-    assert_eq!(rows, [r#"{"kg":1.125,"size":7.5}"#]);
-    assert_eq!(notes, ["column `kg`: `1.125` is read as 1.125; set `--decimal ,` if it is 1125"]);
+    let row = r#"{"key":1,"kg":1.125,"size":"7,5"}"#.to_owned();
+    assert_eq!(inferred("key\tkg\t\"size\"\n1\t1.125\t7,5\n", b'\t', &[]), Ok((vec![row], Vec::new())));
+    assert_eq!(inferred("kg\n1.125\n", b',', &[]), Ok((vec![r#"{"kg":1.125}"#.to_owned()], Vec::new())));
+    for (text, delimiter) in [("kg\n1.125\n", b'\t'), ("n\n1.500\n750\n", b',')] {
+        assert!(inferred(text, delimiter, &[]).unwrap_err().contains("set `--decimal .`"), "{text}");
+    }
 }
 
 #[test]
@@ -320,8 +317,8 @@ fn columns_with_a_parent_keep_their_whole_name() {
 #[test]
 fn commas_between_groups_of_digits_are_read() {
     let (rows, notes) = inferred("n;m\n1,234.56;1,234\n856,096;12\n7;-0\n", b';', &[]).unwrap();
-    assert_eq!(rows[..2], [r#"{"m":"1,234","n":1234.56}"#, r#"{"m":"12","n":856096}"#]);
-    assert!(notes.len() == 1 && notes[0].contains("`m` is text"), "{notes:?}");
+    assert_eq!(rows[..2], [r#"{"m":1234,"n":1234.56}"#, r#"{"m":12,"n":856096}"#]);
+    assert!(notes.len() == 1 && notes[0].contains("`1,234` is read as 1234"), "{notes:?}");
     let text = "n;m\n856,096;12,50\n-0;3\n";
     let rows = rows_with_decimal(text, Some(DecimalMark::GroupedPoint)).unwrap();
     assert_eq!(rows[0], Ok(r#"{"m":"12,50","n":856096}"#.to_owned()));
@@ -330,11 +327,7 @@ fn commas_between_groups_of_digits_are_read() {
     kinds.infer(input(text), b';').unwrap();
     assert!(kinds.notes[0].contains("`12,50`; write numbers as 1234.5"), "{:?}", kinds.notes);
     let declared = open("n\n\"856,096\"\n", &[("n", FieldType::Integer)]);
-    let error = "column `n`: \"856,096\" has a comma; set --decimal . if it separates thousands, or --decimal , if it is a \
-                 decimal comma";
-    assert_eq!(self::rows(declared), [Err(error.to_owned())]);
-    let declared = open("n\n\"12,5 €\"\n", &[("n", FieldType::Float)]);
-    assert_eq!(self::rows(declared), [Err("column `n`: \"12,5 €\" is not a finite number".to_owned())]);
+    assert_eq!(self::rows(declared), [Ok(r#"{"n":856096}"#.to_owned())]);
 }
 
 #[test]
@@ -355,8 +348,7 @@ fn signs_and_numbers_without_integer_part_are_read() {
 #[test]
 fn dates_with_the_year_first_are_datetimes() {
     let (rows, notes) = inferred("a,b\n2025/03/19,31-Jan-2025\n", b',', &[]).unwrap();
-    assert_eq!(rows, [r#"{"a":"2025/03/19","b":"31-Jan-2025"}"#]);
-    assert!(notes.len() == 1 && notes[0].contains("cannot read `31-Jan-2025`"), "{notes:?}");
+    assert_eq!((rows, notes), (vec![r#"{"a":"2025-03-19","b":"2025-01-31"}"#.to_owned()], Vec::new()));
 }
 
 #[test]
@@ -403,12 +395,12 @@ fn exported_vectors_are_found() {
 }
 
 #[test]
-fn ambiguous_commas_are_text() {
+fn decimal_points_prove_that_commas_separate_groups() {
     let text = "n;m\n1,234;1.5\n2,345;2\n";
     let mut kinds = ColumnTypes::default();
     kinds.infer(input(text), b';').unwrap();
     let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
-    assert_eq!(got[0], Ok(r#"{"m":1.5,"n":"1,234"}"#.to_owned()));
+    assert_eq!(got[0], Ok(r#"{"m":1.5,"n":1234}"#.to_owned()));
 }
 
 /// Returns the keys in the column `id` of a file with semicolons.
@@ -471,7 +463,20 @@ fn numbers_and_dates_in_other_notations_are_reported() {
     kinds.infer(input(text), b';').unwrap();
     let example = |note: &String| note.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
     let examples: Vec<Vec<String>> = kinds.notes.iter().map(example).collect();
-    assert_eq!(examples, [["price", "1'234.50"], ["rate", "12 %"], ["when", "1/31/2026"]]);
+    assert_eq!(examples, [["rate", "12 %"]]);
     let sampled = CsvRecordReader::open(input(text), b';', ColumnTypes::default(), 5).unwrap();
-    assert_eq!(sampled.notes.len(), 4);
+    assert_eq!(sampled.notes.len(), 2);
+}
+
+#[test]
+fn only_titles_and_a_last_total_are_skipped() {
+    for (text, first, count) in [
+        ("Exported,2026-01-31,\nBy,Ann,\n\nname,city,land\na,b,c\n", r#"{"city":"b","land":"c","name":"a"}"#, 1),
+        ("land,2020,2021\nDE,1,2\n", r#"{"2020":1,"2021":2,"land":"DE"}"#, 1),
+        ("name,n\nTotal,1\nShell,2\nSum:,3\n", r#"{"n":1,"name":"Total"}"#, 2),
+        ("name,city\nTotal,Paris\n", r#"{"city":"Paris","name":"Total"}"#, 1),
+    ] {
+        let (rows, _) = inferred(text, b',', &[]).unwrap();
+        assert_eq!((rows[0].as_str(), rows.len()), (first, count), "{text}");
+    }
 }

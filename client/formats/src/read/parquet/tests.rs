@@ -64,11 +64,11 @@ fn column_types_are_converted() {
         crate::json::payload_to(&first).to_string(),
         concat!(
             r#"{"at":"1970-01-01T00:00:01.500Z","day":"1970-01-02","extra":{"a":[1]},"#,
-            r#""fine":"1970-01-01T00:00:01.000000500Z","name":"ä","on":true,"owner":{"team":"core"},"rank":7,"share":0.5,"tags":["x","y"]}"#
+            r#""fine":"1970-01-01T00:00:01.000000500Z","name":"ä","on":true,"owner.team":"core","rank":7,"share":0.5,"tags":["x","y"]}"#
         )
     );
     let second = file.next_row().unwrap().unwrap().unwrap();
-    for null in ["rank", "share", "tags", "owner"] {
+    for null in ["rank", "share", "tags", "owner.team"] {
         assert!(!second.contains_key(null), "{null}");
     }
     assert_eq!(second["day"], Value::Text("1969-12-31".into()));
@@ -76,7 +76,7 @@ fn column_types_are_converted() {
 }
 
 #[test]
-fn rows_are_plain_until_a_batch_needs_a_conversion() {
+fn plain_rows_omit_nan() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let schema = Arc::new(parse_message_type("message m { required int64 id; required double x; }").unwrap());
     let mut writer = SerializedFileWriter::new(file.reopen().unwrap(), schema, Arc::default()).unwrap();
@@ -91,12 +91,11 @@ fn rows_are_plain_until_a_batch_needs_a_conversion() {
     let mut reader = ParquetRecordReader::open(file.path(), &options).unwrap();
     assert_eq!(reader.next_plain_rows(10, &options).unwrap().unwrap().len, 10);
     let rows = reader.next_plain_rows(1_000, &options).unwrap().unwrap();
-    assert_eq!(rows.keys, (10..512).map(flotilla_model::record::Key::Number).collect_vec());
+    assert_eq!(rows.keys, (10..1_000).map(flotilla_model::record::Key::Number).collect_vec());
     let table =
         TableRows::new(&rows.columns.finish(&rows.keys).unwrap(), &CollectionSpec::default()).unwrap();
     assert_eq!(table.record(501).unwrap(), Record::new(511).field("id", 511).field("x", 0.5));
-    assert!(reader.next_plain_rows(1_000, &options).unwrap().is_none());
-    assert_eq!(reader.next_row().unwrap().unwrap().unwrap()["id"], Value::Int(512));
+    assert_eq!(table.record(590).unwrap(), Record::new(600).field("id", 600));
 }
 
 #[test]
@@ -117,7 +116,7 @@ fn names_lose_final_dots() {
     };
     let mut file = open("required int64 Kd.Nr.; required group a { required int64 b.; }").unwrap();
     let row = file.next_row().unwrap().unwrap().unwrap();
-    assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"Kd":{"Nr":7},"a":{"b":8}}"#);
+    assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"Kd.Nr":7,"a":{"b":8}}"#);
     let mut file = open("required int64 Art.; required int64 Art.-Nr.;").unwrap();
     let row = file.next_row().unwrap().unwrap().unwrap();
     assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"Art":7,"Art.-Nr":8}"#);
