@@ -73,10 +73,19 @@ fn local_models(
 
 /// Decodes a picture in a process of its own. Its memory is outside the budget, so only one runs at a time.
 #[cfg(feature = "onnx")]
-#[expect(unused_variables)]
+#[cfg_attr(not(feature = "documents"), expect(unused_variables))]
 fn decoder(file: &[u8], shape: flotilla_onnx::PictureShape) -> Result<Vec<u8>, flotilla_models::Error> {
     use flotilla_models::Error;
 
+    #[cfg(feature = "documents")]
+    if crate::document_page::has_parser_command() {
+        static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let flotilla_onnx::PictureShape { width, height, short_side, is_bicubic } = shape;
+        let shape = flotilla_documents::PixelShape { size: [width, height], short_side, is_bicubic };
+        let _turn = TURN.lock();
+        let pixels = flotilla_documents::process::pixels(file, shape);
+        return pixels.map_err(|error| Error::Unavailable(format!("{error:#}")))?.map_err(Error::Rejected);
+    }
     Err(Error::Faulty("only the program `flotilla` with the feature `documents` reads pictures".to_owned()))
 }
 

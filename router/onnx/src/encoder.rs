@@ -145,7 +145,9 @@ impl Encoder {
 
     fn embed_picture(&self, url: Option<&str>, pool: &Arc<ThreadPool>) -> Result<Vec<f32>, Error> {
         let Some((preprocessor, graph, output)) = &self.pictures else { return Ok(Vec::new()) };
-        let inputs = vec![(graph.find(&[PIXELS_INPUT])?, preprocessor.pixels(url)?)];
+        // A graph with both towers can take the size of the batch from its text.
+        let mut inputs = graph.inputs(&[self.tokenizer.encode(None, PROBE_TEXT)?], 0)?;
+        inputs.push((graph.find(&[PIXELS_INPUT])?, preprocessor.pixels(url)?));
         let output = graph.run(inputs, &[], *output, pool, &|| false)?;
         Ok(normalize(output.into_shape_vec::<f32, 2>().or_faulty("unsupported output")?.1))
     }
