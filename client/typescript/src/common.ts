@@ -2,6 +2,7 @@
 
 export { Client, type Target } from "./client.js";
 export { Collection } from "./collection.js";
+export type { ImportOptions, ImportReport } from "./commands.js";
 export {
   type ErrorCode,
   type ErrorDetails,

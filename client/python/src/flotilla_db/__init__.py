@@ -21,7 +21,7 @@ from ._errors import (
 )
 from ._filters import F, Field, Filter
 from ._history import Change, ChangePage, History, HistoryEvent, NamedMoment, UndoResult
-from ._ingest import IngestReport, SkippedFile
+from ._ingest import ImportReport, IngestReport, SkippedFile
 from ._migration import MigrationReport, migrate
 from ._models import (
     Bucket,
@@ -35,6 +35,7 @@ from ._models import (
     Highlight,
     Hit,
     HnswParams,
+    Line,
     LshParams,
     Passage,
     Patch,
@@ -81,6 +82,7 @@ __all__ = [
     "Record",
     "Hit",
     "Passage",
+    "Line",
     "PassageVectors",
     "Patch",
     "Conflict",
@@ -91,6 +93,7 @@ __all__ = [
     "HistoryEvent",
     "NamedMoment",
     "UndoResult",
+    "ImportReport",
     "IngestReport",
     "SkippedFile",
     "MigrationReport",
