@@ -1,4 +1,4 @@
-"""Pictures, with a generated model whose vector is the colour of the upper half. `references` uses real ones."""
+"""Pictures, with a generated model whose vector is the colour at the top. `references` has real ones."""
 
 import base64
 import json
@@ -12,14 +12,15 @@ import onnx
 import onnx.parser
 import pytest
 from flotilla_db import picture
-
 from servers import BINARY, TIMEOUT_S, run_javascript, single_server
 
 COLOURS = {"red": (255, 0, 0), "green": (0, 255, 0), "blue": (0, 0, 255)}
 GRAPH = """
 <ir_version: 8, opset_import: ["": 17]>
-towers (int64[B, T] input_ids, float[N, 3, 8, 8] pixel_values) => (float[B, 3] text_embeds, float[N, 3] image_embeds)
-<float[4, 3] table = {0.01, 0.01, 0.01, 1, 0, 0, 0, 1, 0, 0, 0, 1}, int64[1] first = {0}, int64[1] last = {2}> {
+towers (int64[B, T] input_ids, float[N, 3, 8, 8] pixel_values)
+=> (float[B, 3] text_embeds, float[N, 3] image_embeds)
+<float[4, 3] table = {0.01, 0.01, 0.01, 1, 0, 0, 0, 1, 0, 0, 0, 1},
+ int64[1] first = {0}, int64[1] last = {2}> {
     tokens = Gather(table, input_ids)
     text_embeds = ReduceMean<axes = [1], keepdims = 0>(tokens)
     top = Slice(pixel_values, first, last, last)
@@ -35,7 +36,9 @@ def png(upper: str, lower: str, side: int = 40, exif: bytes = b"", declared_side
         return struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
 
     rows = b"".join((b"\0" + bytes(COLOURS[colour]) * side) * (side // 2) for colour in [upper, lower])
-    head = chunk(b"IHDR", struct.pack(">IIBBBBB", declared_side or side, declared_side or side, 8, 2, 0, 0, 0))
+    head = chunk(
+        b"IHDR", struct.pack(">IIBBBBB", declared_side or side, declared_side or side, 8, 2, 0, 0, 0)
+    )
     head += chunk(b"eXIf", exif) if exif else b""
     return b"\x89PNG\r\n\x1a\n" + head + chunk(b"IDAT", zlib.compress(rows, 0)) + chunk(b"IEND", b"")
 

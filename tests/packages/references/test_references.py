@@ -16,11 +16,10 @@ from model2vec import StaticModel
 from PIL import Image, ImageOps
 from safetensors.numpy import save_file
 from sentence_transformers import SentenceTransformer, models
-from skimage import data
-from tokenizers import Tokenizer
-
 from servers import single_server
+from skimage import data
 from test_tutorials import check_examples, examples_of
+from tokenizers import Tokenizer
 
 STATIC = "minishlab/potion-retrieval-32M"
 SIGLIP = "google/siglip-base-patch16-224"
@@ -98,7 +97,9 @@ def test_static_embedding(tmp_path):
 def pipeline(folder: Path, config, pooling: str, *modules) -> SentenceTransformer:
     torch.manual_seed(1)
     transformers.AutoModel.from_config(config).save_pretrained(folder)
-    transformers.AutoTokenizer.from_pretrained(BERT, model_input_names=["input_ids", "attention_mask"]).save_pretrained(folder)
+    transformers.AutoTokenizer.from_pretrained(
+        BERT, model_input_names=["input_ids", "attention_mask"]
+    ).save_pretrained(folder)
     first = models.Transformer(str(folder), max_seq_length=128, model_args={"attn_implementation": "eager"})
     model = SentenceTransformer(modules=[first, models.Pooling(32, pooling), *modules])
     model.save(str(folder))
@@ -116,7 +117,9 @@ def test_dense_layers(tmp_path, is_in_graph):
     model = pipeline(tmp_path, transformers.BertConfig(**SMALL_TEXT), "mean", *layers)
     expected = model.encode(TEXTS)
     outputs = ["token_embeddings", "sentence_embedding"][: 1 + is_in_graph]
-    export(tmp_path / "model.onnx", model, text_inputs(), outputs, lambda m, x: [m(x)[name] for name in outputs])
+    export(
+        tmp_path / "model.onnx", model, text_inputs(), outputs, lambda m, x: [m(x)[name] for name in outputs]
+    )
     check(expected, folder=str(tmp_path))
     if is_in_graph:
         # Like the conversion of EmbeddingGemma.
@@ -194,7 +197,10 @@ def test_clip_in_one_graph(tmp_path):
     processor, tokenizer = transformers.CLIPImageProcessor(), transformers.AutoTokenizer.from_pretrained(BERT)
     for part in [config, processor, tokenizer]:
         part.save_pretrained(tmp_path)
-    inputs, outputs = text_inputs() | {"pixel_values": torch.zeros(1, 3, 224, 224)}, ["text_embeds", "image_embeds"]
+    inputs, outputs = (
+        text_inputs() | {"pixel_values": torch.zeros(1, 3, 224, 224)},
+        ["text_embeds", "image_embeds"],
+    )
     export(tmp_path / "model.onnx", model, inputs, outputs, lambda m, x: [m(**x)[name] for name in outputs])
     options = {"truncation": True, "max_length": 77, "return_tensors": "pt"}
     check_towers(model, processor, lambda text: tokenizer(text, **options), tmp_path, tmp_path / "photos")
@@ -223,7 +229,9 @@ def siglip(tmp_path_factory):
 def test_siglip(siglip, tmp_path):
     processor = transformers.AutoProcessor.from_pretrained(SIGLIP)
     options = {"padding": "max_length", "truncation": True, "return_tensors": "pt"}
-    check_towers(siglip[0], processor, lambda text: processor(text=text, **options), siglip[1], tmp_path / "photos")
+    check_towers(
+        siglip[0], processor, lambda text: processor(text=text, **options), siglip[1], tmp_path / "photos"
+    )
 
 
 def test_tutorial_prints_documented_output(siglip, tmp_path, monkeypatch):
