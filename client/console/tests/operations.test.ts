@@ -92,8 +92,9 @@ consoleTest("a new node is filled, scaled away, drained and removed", async ({ p
     await button(dialog, "Rebalance").evaluateAll(([start]) => (start as HTMLElement | undefined)?.click());
     assert.equal(await dialog.count(), 0);
   });
+  await eventually(async () => assert((await openMoves(db)).some(({ add }) => add === id)));
   const queued = await openMoves(db);
-  assert(queued.length > 1 && queued.some(({ add }) => add === id));
+  assert(queued.length > 1);
   await button(page, `Abort move ${queued[0]!.id}`).click();
   await confirm(page, "Abort");
   assert.equal((await openMoves(db)).length, queued.length - 1);

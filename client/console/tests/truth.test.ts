@@ -249,6 +249,20 @@ consoleTest("an incomplete backup and a former collection have plain names", asy
   await page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
+consoleTest("a search suggests a spelling, and sorts all matches", async ({ page, open, db }) => {
+  const shop = await db.createCollection("shop", {
+    partitions: 1,
+    fields: { title: "text", price: "integer" },
+  });
+  await shop.upsert([3, 1, 2].map((price) => ({ key: `p${price}`, payload: { title: "keyboard", price } })));
+  await open("#/collections/shop/search?words=keybaord");
+  await clickButton(page, "Did you mean keyboard?");
+  await clickButton(page, "Options");
+  await page.getByLabel("Sort by").selectOption("-price");
+  const keys = page.getByRole("list", { name: "Hits" }).getByRole("button");
+  await eventually(async () => assert.deepEqual(await keys.allInnerTexts(), ["p3", "p2", "p1"]));
+});
+
 consoleTest("a picture is shown, and is the query of a search", async ({ page, open, db }) => {
   const buffer = await page.screenshot({ clip: { x: 0, y: 0, width: 8, height: 8 } });
   const preview = `data:image/png;base64,${buffer.toString("base64")}`;

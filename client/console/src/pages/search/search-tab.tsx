@@ -63,7 +63,7 @@ function useSearch(
     }
     const highlight = request.highlight && { ...MARKS, length: 220 };
     // A search by words has passages, with their pages and headings, only on request.
-    const extras = request.text ? { passages: {} } : picture && { near_text: picture };
+    const extras = request.text ? { passages: {}, with_suggestion: true } : picture && { near_text: picture };
     const result = await client()
       .collection(name)
       .search({ ...request, ...extras, highlight, explain: true, signal });
