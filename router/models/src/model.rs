@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 use crate::{Error, estimate_tokens};
 
+/// The default of [`Model::passage_tokens_max`].
+pub const PASSAGE_TOKENS_MAX: usize = 384;
+
 tokio::task_local! {
     /// The time at which [`Models`](crate::Models) drops the running request.
     pub(crate) static DEADLINE: Instant;
@@ -44,6 +47,11 @@ pub trait Model: Debug + Send + Sync {
     /// Returns the number of tokens that the model reads of an embedded text. Requires a description.
     fn text_tokens_max(&self) -> usize {
         usize::MAX
+    }
+
+    /// Limits a passage further: the vector of a longer one represents each of its facts too weakly.
+    fn passage_tokens_max(&self) -> usize {
+        PASSAGE_TOKENS_MAX
     }
 
     /// Returns the tokens of a word with the white space before it. Requires a description. Without a

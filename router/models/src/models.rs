@@ -18,8 +18,7 @@ use crate::paid_vectors::PaidVectors;
 use crate::splitting::{AfterRejection, BatchLimit, send_in_parts, text_bytes};
 use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
 
-/// Limits of the length of a passage. The vector of a longer one represents each of its facts too weakly.
-const PASSAGE_TOKENS: (usize, usize) = (8, 384);
+const PASSAGE_TOKENS_MIN: usize = 8;
 /// Maximum number of words whose tokens a call remembers.
 const COUNTED_WORDS_MAX: usize = 20_000;
 /// The work to tokenize one word.
@@ -144,7 +143,7 @@ impl Models {
     ) -> Result<(usize, impl FnMut(&str) -> usize), Error> {
         let model = self.model(name)?;
         let tokens_max = model.text_tokens_max().saturating_sub(model.word_tokens(prefix));
-        let tokens_max = tokens_max.clamp(PASSAGE_TOKENS.0, PASSAGE_TOKENS.1);
+        let tokens_max = tokens_max.clamp(PASSAGE_TOKENS_MIN, model.passage_tokens_max());
         let is_local = model.provider() == "local";
         let mut counted: HashMap<String, usize> = HashMap::new();
         let count = move |word: &str| {

@@ -5,7 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_models::{Error, Model, ModelDescription, Output, Priority, TokenCount, estimate_tokens};
+use flotilla_models::{
+    Error, Model, ModelDescription, Output, PASSAGE_TOKENS_MAX, Priority, TokenCount, estimate_tokens,
+};
 use flotilla_port::budget::Reservation;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Shared};
@@ -30,6 +32,8 @@ const JOB_TEXTS: usize = 32;
 const JOB_BYTES: usize = 16 << 10;
 /// A static model reads each text only once, so its jobs are larger.
 const STATIC_JOB_FACTOR: usize = 4;
+/// A static model ranks better if an abstract remains one passage.
+const STATIC_PASSAGE_TOKENS_MAX: usize = 512;
 /// The memory of a token in a [`Sequence`].
 const TOKEN_BYTES: usize = 8;
 
@@ -140,6 +144,13 @@ impl Model for LazyModel {
     fn text_tokens_max(&self) -> usize {
         // Special tokens need room, and a tokenizer can split a text differently than its words.
         self.loaded().map_or(usize::MAX, |encoder| (encoder.settings.tokens_max * 31 / 32).saturating_sub(2))
+    }
+
+    fn passage_tokens_max(&self) -> usize {
+        match self.loaded().as_deref().map(|encoder| &encoder.settings.kind) {
+            Some(Kind::Static { .. }) => STATIC_PASSAGE_TOKENS_MAX,
+            _ => PASSAGE_TOKENS_MAX,
+        }
     }
 
     fn word_tokens(&self, word: &str) -> usize {

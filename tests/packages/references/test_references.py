@@ -155,7 +155,7 @@ def test_decoder_with_positions(tmp_path, has_past):
 
 def write_pictures(folder: Path) -> list[str]:
     folder.mkdir()
-    cat, cup = Image.fromarray(data.chelsea()), Image.fromarray(data.coffee()).resize((2400, 1600))
+    cat, cup = Image.fromarray(data.chelsea()), Image.fromarray(data.coffee()).resize((1200, 800))
     transparent = cat.convert("RGBA")
     transparent.putalpha(Image.radial_gradient("L").resize(cat.size))
     for extension, orientation in [("jpg", 6), ("png", 8), ("webp", 5)]:
@@ -181,12 +181,15 @@ def check_towers(model, processor, tokenize, folder: Path, pictures: Path) -> No
         db.ingest(pictures, progress=False)
         for found, expected in [
             (embed(server, TEXTS), of_texts),
-            (embed(server, [flotilla_db.picture(pictures / name) for name in names]), of_images),
             (stored(server, "documents", [f"{pictures.name}/{name}" for name in names]), of_images),
         ]:
             cosines = torch.cosine_similarity(torch.tensor(found), expected)
             print(cosines)
             assert cosines.min() >= 0.99, names
+        db["c"].upsert(keys=names, vectors=torch.nn.functional.normalize(of_images).numpy())
+        for name in names:
+            hits = db["c"].search(flotilla_db.picture(pictures / name), limit=100)
+            assert {hit.key: hit.score for hit in hits}[name] >= 0.99, name
 
 
 def test_clip_in_one_graph(tmp_path):

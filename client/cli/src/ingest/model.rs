@@ -75,7 +75,7 @@ fn new_vector(model: &str) -> CollectionChange {
     }
 }
 
-/// Prints the time that a slow local model needs for files with these formats and sizes. It measures searches.
+/// Prints the time that a slow local model needs for files with these formats and sizes.
 pub async fn announce(
     client: &Client,
     spec: &CollectionSpec,
