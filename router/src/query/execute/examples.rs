@@ -180,6 +180,6 @@ async fn scan_with_vector(
     let conditions =
         [Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))];
     scope.filters.extend(conditions.map(Into::into));
-    let records = scan::first_records(execution, &ScanOrder::default(), &scope, count).await?;
+    let records = scan::next_records(execution, &ScanOrder::default(), &scope, count, &mut None).await?;
     Ok(records.into_iter().map(|record| Candidate { score: 0.0, ..record }).collect())
 }
