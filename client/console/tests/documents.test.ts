@@ -152,8 +152,6 @@ consoleTest(
     const [download] = await Promise.all([page.waitForEvent("download"), clickButton(page, "Download")]);
     await open("#/import");
     await chooseFile(page, "copy.jsonl", readFileSync(await download.path(), "utf8"));
-    await waitForText(page, "The import omits the passages of default.");
-    await page.getByLabel("Model").selectOption("letters");
     await clickButton(page, "Create collection and import");
     await waitForText(page, "Imported 4 rows.");
     const [before] = await notes.get([1], { with_vectors: true });

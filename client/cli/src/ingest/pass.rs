@@ -436,7 +436,7 @@ impl<'a> IngestPass<'a> {
         let client = self.client.clone();
         let client = if defers_embedding { client.with_deferred_embedding() } else { client };
         let has_parts =
-            records.iter().filter(|record| record.payload.get("origin").is_some()).count() > WRITE_PARTS_MAX;
+            records.iter().filter(|record| record.payload.contains_key("origin")).count() > WRITE_PARTS_MAX;
         for records in records.chunks(if has_parts { WRITE_PARTS_MAX } else { usize::MAX }) {
             client
                 .upsert_despite_overload(
