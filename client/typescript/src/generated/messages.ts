@@ -52,6 +52,11 @@ export type Aggregation = {
   having?: AggregationHaving[];
   /** At most one of: metric, percentiles, cardinality, terms, ranges, histogram, date_histogram. */
   histogram?: AggregationHistogram;
+  /**
+   * Only at the top level of a search's aggregations over its matches: cover the matches that the search would have without those
+   * parts of its filter that are joined by `and` and test only `field`. A facet then also counts the values that are not selected.
+   */
+  ignore_own_filter?: boolean;
   /** At most one of: metric, percentiles, cardinality, terms, ranges, histogram, date_histogram. */
   metric?: AggregationMetric;
   /** order of the buckets; absent: for terms their `order`, for ranges as requested, else ascending */
@@ -262,7 +267,7 @@ export type AggregationResultStats = {
 };
 
 /** A record is a match of a query if it would be a hit without any limit. A search by dense vector matches all records with that
- * vector that pass the filter and the score threshold.
+ * vector that pass the filter and the score threshold. Beside a search by words, it matches only the hits that it contributes.
  *
  * - `unspecified`: matches
  * - `matches`: all matches
@@ -977,7 +982,7 @@ export type Coverage = {
    * Sentences about probable mistakes and about parts of the data that the result ignores:
    * - a field that neither a record nor the schema of the collection has, with the most similar name if there is one
    * - values that the metrics of an aggregation ignore, because they are not numbers
-   * - a word of a text query that matches too many words, so that hits may be missing
+   * - a limit that has cut the matches of a search: see SearchResponse.matches_truncated
    * - a text query with more than 64 different words: the search uses only the first ones
    * - a text query with a word of more than 255 bytes, or a hybrid search with a text without words
    * - a pattern that is probably written for LIKE or as a regular expression
@@ -1410,80 +1415,93 @@ export type Filter =
       /**
        * every condition holds; an empty list is true
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       all?: FilterList;
       /**
        * at least one condition holds; an empty list is false
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       any?: FilterList;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       at_least?: FilterAtLeast;
       /**
        * like range, but compares datetimes even if the field is not declared as datetime
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       datetime_range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       element?: FilterElement;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       equal?: FilterEqual;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       except?: FilterExcept;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       exists?: FilterExists;
       /**
        * A filter in the text form of the commands, such as `cpu >= 8 and name ~ "web*"`. The server parses it, and its levels and
        * conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       expression?: string;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       glob?: FilterGlob;
       /**
        * like glob, but upper and lower case of each character are equal
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       glob_ignoring_case?: FilterGlob;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       has_null?: FilterHasNull;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       has_vector?: FilterHasVector;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       in?: FilterIn;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       keys?: FilterKeys;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       match?: FilterMatch;
       /**
        * the condition does not hold
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
        */
       not?: Filter;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       phrase?: FilterPhrase;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       prefix?: FilterPrefix;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /**
+       * A part of the text matches the regular expression `pattern`, in the syntax of Rust's crate regex. `^` and `$` match at each
+       * line. At most 512 bytes, 512 characters with all repetitions written out, and 16 expressions in a filter.
+       *
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
+       */
+      regex?: FilterGlob;
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       slice?: FilterSlice;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       value_at?: FilterValueAt;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       value_count?: FilterValueCount;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       within?: FilterWithin;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       within_box?: FilterWithinBox;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words. */
       within_polygon?: FilterWithinPolygon;
+      /**
+       * only from a router to a node: the matches of a full-text query
+       *
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at, regex, words.
+       */
+      words?: string;
     };
 
 /** At least `count` of the conditions hold. */
@@ -1824,6 +1842,12 @@ export type Hit = {
   highlight_fields: string[];
   /** with highlight: the passages, best first */
   highlights: string[];
+  /** with lines: the first ones, by field and number */
+  lines: Line[];
+  /**
+   * with lines: the number of further ones
+   */
+  more_lines: number;
   /** best first: see PassageOptions */
   passages: Passage[];
   /** key and version; payload and vectors on request */
@@ -1959,6 +1983,18 @@ export type LeavingNode = {
    * voting replicas that remain on the node
    */
   replicas: Int64;
+};
+
+/** A line of a text that matches a pattern. A match of several lines has only its first one. */
+export type Line = {
+  /** dotted path */
+  field: string;
+  /**
+   * from 1; in a part of a document, the number in the whole document
+   */
+  number: number;
+  /** at most 300 bytes around the match; `…` marks an omission */
+  text: string;
 };
 
 export type ListBackupsRequest = {
@@ -2189,8 +2225,8 @@ export type Nearest = {
   /** absent: by the target recall of the collection */
   effort?: Effort;
   /**
-   * Instead of vector: a text of at most 64 KiB, which the model of a derived vector embeds. Without vector_name, the search uses
-   * the derived vector of the collection: see Embedding.replaces.
+   * Instead of vector: a text of at most 64 KiB, or the data URL of a picture of at most 32 MiB, which the model of a derived vector
+   * embeds. Without vector_name, the search uses the derived vector of the collection: see Embedding.replaces.
    */
   text?: string;
   vector?: VectorInput;
@@ -3046,6 +3082,10 @@ export type QueryRequest = {
   /** return passages that contain the words found */
   highlight?: Highlight;
   /**
+   * as in SearchRequest, for the filters of all stages
+   */
+  lines?: number;
+  /**
    * number of hits to skip; offset + stage.limit is at most 10,000
    *
    * At most one of: offset, group.
@@ -3063,6 +3103,8 @@ export type QueryRequest = {
   sum_squares?: boolean;
   /** return the whole payload of each hit */
   with_payload?: boolean;
+  /** as in SearchRequest, for the first full-text query */
+  with_suggestion?: boolean;
   /** return the number of all matches */
   with_total?: boolean;
   /** return the vectors of each hit */
@@ -3426,7 +3468,8 @@ export type Reranker = {
   query?: string;
 };
 
-/** Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly. */
+/** Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly. A scan sorts all
+ * matches of the inputs instead, if none of them has a limit, and one searches for words or has a score threshold. */
 export type Rescore = {
   by?: Source;
   /** omits the hits of the inputs that do not match */
@@ -3601,6 +3644,8 @@ export type SearchRequest = {
     [key: string]: Aggregation;
   };
   collection?: string;
+  /** with order_by: the greatest value first */
+  descending?: boolean;
   /**
    * candidates of a graph, or lists of clusters; at most 65,536; 0: by the target recall
    */
@@ -3628,12 +3673,21 @@ export type SearchRequest = {
    * number of hits: 1 to 10,000; absent: 10
    */
   limit?: number;
+  /**
+   * Lines to return for each hit, at most 1,000: those that match a regular expression or a pattern `*...*` of the filter.
+   */
+  lines?: number;
   /** instead of vector: see Nearest.text */
   near_text?: string;
   /**
    * Number of hits or groups to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
    */
   offset?: number;
+  /**
+   * Dotted path: sort all matches by this field, as in ScanRequest. The hits then have the score 1. Not with rerank or sample_seed.
+   * With order_by or lines, a search needs neither text nor vector: it then matches all records that pass the filter.
+   */
+  order_by?: string;
   /**
    * Only for quantized vectors: re-rank limit * oversampling candidates with the full vectors, 1 to 100 and at most 65,536
    * candidates. Absent: a default for the quantization. Not with exact or target_recall.
@@ -3669,12 +3723,16 @@ export type SearchRequest = {
   target_recall?: number;
   /** full-text search, instead of vector or in addition to it */
   text?: TextQuery;
+  /** further fields of the order; the key decides last */
+  then_by?: SortField[];
   /** the query vector */
   vector?: VectorInput;
   /** empty: the only vector of the collection, or "default" */
   vector_name?: string;
   /** return the whole payload of each hit */
   with_payload?: boolean;
+  /** return text.query with corrected typing errors, if it seems to have any */
+  with_suggestion?: boolean;
   /** return the number of all matches */
   with_total?: boolean;
   /** return the vectors of each hit */
@@ -3687,13 +3745,13 @@ export type SearchResponse = {
   coverage?: Coverage;
   /** with group_by: by the score of the best hit, then by its key, then by value */
   groups: Group[];
-  /** the search stopped early: there may be more groups, or more hits in a group */
+  /** a stage has reached its limit: there may be more groups, or more hits in a group */
   groups_truncated: boolean;
   /** by descending score, then by key; empty with group_by */
   hits: Hit[];
   /**
-   * The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or a text that no
-   * filter can express has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
+   * The total, the aggregations and a sorted page may lack matches, because a stage with a score threshold or a sparse vector has
+   * reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
    */
   matches_truncated: boolean;
   /** with explain: one for each partition */
@@ -3704,6 +3762,8 @@ export type SearchResponse = {
   };
   /** With explain: each stage, followed by its inputs. If the query embeds texts, a last entry of the kind embed counts them as hits. */
   stages: StagePlan[];
+  /** with with_suggestion: the corrected query; empty: none */
+  suggestion: string;
   /** with explain and text: statistics of the words */
   text_plan?: TextPlan;
   /**
@@ -3892,7 +3952,7 @@ export type StagePlan = {
    * number of hits or groups that it returned
    */
   hits: Int64;
-  /** nearest, text, scan, sample, examples, fuse, formula, rescore, rerank, diversify or group */
+  /** nearest, text, scan, sample, examples, fuse, formula, rescore, sort, rerank, diversify, group */
   kind: string;
   /**
    * Time including that of its inputs, in microseconds. Inputs that share their calls to the nodes report the same time.
@@ -4524,7 +4584,7 @@ export type TextPlan = {
    * records with at least one word in the field; the maximum of several fields
    */
   records: Int64;
-  /** a word matches more words than the search used; it used the most frequent ones */
+  /** a word matches more words than the search scores; the rarest get one low score */
   truncated: boolean;
   /** one for each word or phrase of the query, without stop words */
   words: TextWord[];
@@ -5072,5 +5132,6 @@ export type WeightedFusion = {
  * - `upsert`: write every record: insert it, or replace the record with the same key
  * - `insert_only`: write a record only if its key does not exist
  * - `update_only`: write a record only if its key exists
- * - `if_version`: write a record only if the stored version equals Record.version; 0: the key does not exist */
-export type WriteMode = "upsert" | "insert_only" | "update_only" | "if_version";
+ * - `if_version`: write a record only if the stored version equals Record.version; 0: the key does not exist
+ * - `merge`: Write every record. An existing one keeps its expiry time, and the fields and vectors that the new one lacks or has as null. */
+export type WriteMode = "upsert" | "insert_only" | "update_only" | "if_version" | "merge";
