@@ -275,7 +275,10 @@ test("a file is imported, and a merge keeps the other fields", async () => {
   assert.match(messages.join(), /skipped the total/);
   await assert.rejects(db.importFile(path, "stock", { key: "nr" }), { code: "invalid_argument" });
   const stock = db.collection("stock");
-  await stock.upsert([1, 2].map((key) => ({ key, payload: { price: 2.5 } })), { mode: "merge" });
+  await stock.upsert(
+    [1, 2].map((key) => ({ key, payload: { price: 2.5 } })),
+    { mode: "merge" },
+  );
   const payloads = (await stock.get([1, 2])).map(({ payload }) => payload);
   assert.deepEqual(payloads, [{ id: 1, price: 2.5, stock: 7 }, { price: 2.5 }]);
 });

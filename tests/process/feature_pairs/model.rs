@@ -153,7 +153,7 @@ impl KeyState<'_> {
                     let is_allowed = match mode {
                         WriteMode::InsertOnly => self.row.is_none(),
                         WriteMode::UpdateOnly => self.row.is_some(),
-                        WriteMode::Upsert | WriteMode::IfVersion => true,
+                        WriteMode::Upsert | WriteMode::IfVersion | WriteMode::Merge => true,
                     };
                     if is_allowed && self.satisfies(condition.as_ref(), record.version) {
                         self.put(&record.change, false);

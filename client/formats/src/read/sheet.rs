@@ -6,7 +6,7 @@ use std::io::Cursor;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use calamine::{Data, Reader as _, SheetType, SheetVisible, open_workbook_auto_from_rs};
+use calamine::{Data, Range, Reader as _, SheetType, SheetVisible, Sheets, open_workbook_auto_from_rs};
 use itertools::Itertools as _;
 
 /// Converts the sheet with this name, or else the visible one with the most values. Also returns notes.
@@ -27,7 +27,9 @@ pub fn to_csv(workbook: Bytes, name: Option<&str>) -> anyhow::Result<(Bytes, Vec
     let (cells, name) = largest.with_context(|| format!("set --sheet to one of {all}"))?;
     let notes =
         has_others.then(|| format!("reading the sheet `{name}` of {all}; --sheet selects another one"));
-    let formulas = workbook.worksheet_formula(&name).unwrap_or_default();
+    // Libraries write such files, but only in this format.
+    let formulas =
+        if matches!(workbook, Sheets::Xlsx(_)) { workbook.worksheet_formula(&name)? } else { Range::empty() };
     let (top, left) = formulas.start().unwrap_or_default();
     for (row, column, _) in formulas.used_cells() {
         let position = (top + row as u32, left + column as u32);

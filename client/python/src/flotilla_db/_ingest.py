@@ -138,7 +138,9 @@ async def _run(
         return await _run_command(transport, command, progress)
 
 
-async def _run_command(transport: Transport, command: list[str], progress: bool) -> tuple[int, str, list[str]]:
+async def _run_command(
+    transport: Transport, command: list[str], progress: bool
+) -> tuple[int, str, list[str]]:
     messages: list[str] = []
     # Other users can read the arguments of a process, but not its environment.
     environment = {**os.environ, "FLOTILLA_API_KEY": transport.api_key or ""}

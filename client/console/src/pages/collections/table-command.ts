@@ -31,8 +31,9 @@ export async function runCommand(
   }
   // A request with an unreadable file fails like one to a lost server.
   await file?.slice(0, 1).arrayBuffer();
-  const pairs = Object.entries<Options[string]>({ ...options, records: file?.name }).flatMap(([name, values]) =>
-    [values].flat().flatMap((value) => (value ? [[name, value === true ? null : value]] : [])),
+  const pairs = Object.entries<Options[string]>({ ...options, records: file?.name }).flatMap(
+    ([name, values]) =>
+      [values].flat().flatMap((value) => (value ? [[name, value === true ? null : value]] : [])),
   );
   const body = new Blob([`${JSON.stringify(pairs)}\n`, file ?? ""]);
   const response = await sendHttp(`/tables/${command}`, {
