@@ -257,7 +257,7 @@ def test_passages_are_cited_under_their_question_or_function():
     ingest()
     write({"docs/a.py": "# Copyright\ndef first():\n    pass\n\ndef values(self):\n    return self._iterable_class\n"})
     ingest()
-    code = api("search/search", text={"query": "_iterable_class"})["hits"][0]
+    code = api("search/search", text={"query": "_iterable_class"}, passages={})["hits"][0]
     answer = api("search/search", near_text="Question ship")["hits"][0]
     assert [hit["passages"][0]["heading"] for hit in (code, answer)] == ["def values(self)", "Question ship"]
 

@@ -15,6 +15,8 @@ use crate::Document;
 const EMBEDDED_BYTES_MIN: usize = 200;
 
 pub fn parse(text: &str) -> anyhow::Result<Document> {
+    // Older programs end their lines with a carriage return.
+    let text = &if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
     let (fields, length) = front_matter(text)?;
     let body = "\n".repeat(text[..length].matches('\n').count()) + &visible_text(&text[length..]);
     let mut document =

@@ -344,6 +344,7 @@ fn markdown_keeps_what_a_reader_sees() {
     ] {
         assert_eq!(parse("a.md", text).text, expected);
     }
+    assert_eq!(parse("a.md", "---\raccess: secret\r---\ra").fields["access"], "secret");
     let error =
         Format::Markdown.parse("---\naccess: secret\ntitle: Pay: rules\n---\na".into(), None).unwrap_err();
     assert!(error.to_string().starts_with("line 3: the front matter"), "{error}");
