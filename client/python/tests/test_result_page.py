@@ -1,6 +1,7 @@
 """Orders, totals, facets, typing errors and lines of searches, against a naive evaluator."""
 
 import functools
+import os
 import random
 import re
 from collections import Counter
@@ -104,9 +105,11 @@ def test_random_pages_equal_those_of_a_naive_evaluator(create: Create, partition
         del rows[key + 1]
     shop.patch([flotilla_db.Patch(key, set={"title": rows[key]["title"]}) for key in range(0, 1100, 50)])
     shop.delete(range(1, 1100, 50))
-    for _ in range(60):
+    for _ in range(400 if os.environ.get("FLOTILLA_TEST_LONG") else 25):
         parts = random_parts(rng)
-        mode: Any = rng.choice([{}, {}, {"operator": "all"}, {"min_match": 0.7}, {"combination": "best_field"}])
+        mode: Any = rng.choice(
+            [{}, {}, {"operator": "all"}, {"min_match": 0.7}, {"combination": "best_field"}]
+        )
         text = Text(" ".join(parts), syntax=True, fuzzy_auto=rng.random() < 0.5, **mode)
         vector = [rng.randrange(1100) + 0.25, 0] if rng.random() < 0.3 else None
         price, brands = rng.choice([0, 0, 190]), rng.sample(range(9), rng.choice([2, 9]))
@@ -114,11 +117,12 @@ def test_random_pages_equal_those_of_a_naive_evaluator(create: Create, partition
         by_words = {row["key"] for row in allowed if has_words(row, parts, text)}
         selected = [row for row in allowed if int(row["brand"][1]) in brands]
         found: list[list[Row]] = []
-        for among in (selected, allowed):
+        # Groups multiply the limit of the search by vector by their size.
+        for among, nearest in [(selected, 100), (allowed, 100), (selected, 400)]:
             by_distance = sorted((abs(row["key"] - vector[0]), row["key"]) for row in among) if vector else []
-            keys = by_words | {key for _, key in by_distance[:100]}
+            keys = by_words | {key for _, key in by_distance[:nearest]}
             found.append([row for row in among if row["key"] in keys])
-        matches, of_all_brands = found
+        matches, of_all_brands, of_groups = found
         search = functools.partial(
             shop.search,
             vector,
@@ -128,17 +132,22 @@ def test_random_pages_equal_those_of_a_naive_evaluator(create: Create, partition
             fields=[],
         )
         sign, offset = rng.choice([1, -1]), rng.choice([0, 7])
-        matches.sort(key=lambda row, sign=sign: (sign * row["price"], row["key"]))
+        for each in found:
+            each.sort(key=lambda row, sign=sign: (sign * row["price"], row["key"]))
         facets = {"brand": agg.terms("brand").ignore_own_filter(), "tags": agg.terms("tags")}
         order: Any = {"order_by": "price", "descending": sign < 0, "offset": offset}
         page = search(**order, aggregations=facets, with_total=True)
         assert [hit.key for hit in page] == [row["key"] for row in matches[offset : offset + 10]], text
-        assert (page.total, page.is_truncated, search(with_total=True).total) == (len(matches), False, page.total)
+        assert (page.total, page.is_truncated, search(with_total=True).total) == (
+            len(matches),
+            False,
+            page.total,
+        )
         counts = {name: {each.value: each.count for each in page.aggregations[name]} for name in facets}
         assert counts["brand"] == Counter(row["brand"] for row in of_all_brands), text
         assert counts["tags"] == Counter(tag for row in matches for tag in row["tags"]), text
         groups: dict[str, list[int]] = {}
-        for row in matches:
+        for row in of_groups:
             groups.setdefault(row["brand"], []).append(row["key"])
         grouped = search(**order | {"offset": 1}, group_by="brand", group_size=4, limit=7)
         expected = [(brand, keys[:4]) for brand, keys in groups.items()][1:8]
@@ -161,9 +170,11 @@ def test_typing_errors_find_and_suggest_the_intended_words(create: Create) -> No
     titles = ["djnago framwork", *["django rest framework"] * 300, "Kubernetes operators", *["other"] * 900]
     shop.upsert([{"key": key, "title": title} for key, title in enumerate(titles)])
     assert shop.search(text=Text("djnago rest framwork", fuzzy_auto=True), limit=301)[-1].key == 0
-    assert shop.search(text="djnago rest framwork", with_suggestion=True).suggestion == "django rest framework"
+    assert (
+        shop.search(text="djnago rest framwork", with_suggestion=True).suggestion == "django rest framework"
+    )
     assert shop.search(text="django rest", with_suggestion=True).suggestion is None
-    assert shop.search(text="kuberntes", filter="key < 9", with_suggestion=True).suggestion is None
+    assert shop.search(text="kuberntes", filter="key in (0, 1)", with_suggestion=True).suggestion is None
     hits = shop.search(text=Text("kubren", prefix_last=True, fuzzy_auto=True), highlight=True)
     assert [hit.highlights for hit in hits] == [["<em>Kubernetes</em> operators"]]
 
@@ -179,9 +190,14 @@ def test_lines_are_those_of_grep(create: Create) -> None:
         conditions = [(f'text regex "{pattern}"', pattern) for pattern in patterns]
         for condition, pattern in [*conditions, ('text ~ "*e(x)*"', r"e\(x\)")]:
             hits = code.search(filter=f'file regex "py$" and {condition}', lines=2, limit=200, fields=[])
-            lines = [[each for each in enumerate(text.split("\n"), 1) if re.search(pattern, each[1])] for text in texts]
+            lines = [
+                [each for each in enumerate(text.split("\n"), 1) if re.search(pattern, each[1])]
+                for text in texts
+            ]
             expected = [(key, each[:2], len(each[2:])) for key, each in enumerate(lines) if each]
-            found = [(hit.key, [(line.number, line.text) for line in hit.lines], hit.more_lines) for hit in hits]
+            found = [
+                (hit.key, [(line.number, line.text) for line in hit.lines], hit.more_lines) for hit in hits
+            ]
             assert found == expected and found, condition
         code.compact()
 
