@@ -8,9 +8,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-import pytest
-
 import flotilla_db
+import pytest
 from flotilla_db import Collection, Text, agg, stage
 
 Row = dict[str, Any]
