@@ -158,7 +158,7 @@ fn lean_payload(hit: &Value, fields: &[String]) -> Value {
 }
 
 fn is_document(payload: &Value) -> bool {
-    flotilla_parts::FIELDS.iter().all(|(name, _)| payload[name].is_string())
+    ["file", "title", "text"].into_iter().all(|name| payload[name].is_string())
 }
 
 fn remove_field(payload: &mut Value, name: &str) {
