@@ -235,7 +235,7 @@ impl JsonValues {
 
 #[cfg(test)]
 mod tests {
-    use std::io::BufReader;
+    use std::io::{BufReader, Read as _};
 
     use super::*;
 

@@ -168,7 +168,10 @@ fn invalid_headers_are_rejected() {
         ),
         ("a,.b,c\n", "line 1, column 2 of the header: `.b` is not a dotted path: a step is empty"),
         ("\na,b,a\n", "line 2: header columns 1 and 3 are both named `a`; rename one of them"),
-        ("a,\"b\n", "line 1, header: cell 2 has an unclosed quote; if quotes are part of the text, set --quotes none"),
+        (
+            "a,\"b\n",
+            "line 1, header: cell 2 has an unclosed quote; if quotes are part of the text, set --quotes none",
+        ),
     ] {
         let error = ColumnTypes::default().infer(input(text), b',').unwrap_err().to_string();
         assert_eq!(error, expected, "{text:?}");
@@ -471,7 +474,11 @@ fn numbers_and_dates_in_other_notations_are_reported() {
 #[test]
 fn only_titles_and_a_last_total_are_skipped() {
     for (text, first, count) in [
-        ("Exported,2026-01-31,\nBy,Ann,\n\nname,city,land\na,b,c\n", r#"{"city":"b","land":"c","name":"a"}"#, 1),
+        (
+            "Exported,2026-01-31,\nBy,Ann,\n\nname,city,land\na,b,c\n",
+            r#"{"city":"b","land":"c","name":"a"}"#,
+            1,
+        ),
         ("land,2020,2021\nDE,1,2\n", r#"{"2020":1,"2021":2,"land":"DE"}"#, 1),
         ("name,n\nTotal,1\nShell,2\nSum:,3\n", r#"{"n":1,"name":"Total"}"#, 2),
         ("name,city\nTotal,Paris\n", r#"{"city":"Paris","name":"Total"}"#, 1),
