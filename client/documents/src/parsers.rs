@@ -113,7 +113,7 @@ impl Format {
             Format::Image => return plain(ocr::read(&bytes)?),
             Format::Pdf => return pdf::parse(bytes),
             Format::Markdown => return markdown::parse(&decoder.decode(&bytes, None)?),
-            Format::Html => Ok(html::parse(&decoder.decode(&bytes, html::declared_encoding(&bytes))?)),
+            Format::Html => Ok(html::parse(&decoder.decode(&bytes, archive::declared_encoding(&bytes))?)),
             Format::Docx => docx::parse(&bytes),
             Format::Pptx => pptx::parse(&bytes),
             Format::Xlsx => sheet::parse_xlsx(&bytes),

@@ -4,6 +4,7 @@
 use std::io::{Cursor, Read as _};
 
 use anyhow::Context as _;
+use encoding_rs::Encoding;
 use roxmltree::Node;
 use zip::ZipArchive;
 
@@ -39,7 +40,7 @@ impl<'a> Archive<'a> {
         let mut bytes = Vec::new();
         let position = self.position(name).with_context(|| format!("{name} is missing"))?;
         self.0.by_index(position)?.read_to_end(&mut bytes)?;
-        Ok(flotilla_formats::text::decode(&bytes, super::html::declared_encoding(&bytes)).0)
+        Ok(flotilla_formats::text::decode(&bytes, declared_encoding(&bytes)).0)
     }
 
     /// Returns an empty element for a missing file.
@@ -71,6 +72,15 @@ impl<'a> Archive<'a> {
             .set_source(first(&["initial-creator", "creator"]), first(&["created", "creation-date", "date"]));
         Ok(document)
     }
+}
+
+/// Returns the encoding that the first 1,024 bytes of XML or HTML name.
+pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
+    let head = String::from_utf8_lossy(&bytes[..bytes.len().min(1_024)]).to_ascii_lowercase();
+    let (_, rest) = head.split_once("charset=").or_else(|| head.split_once(" encoding="))?;
+    let label = rest.split(['"', '\'', ' ', ';', '/', '>']).find(|label| !label.is_empty())?;
+    // A text in UTF-16 would not contain its label in ASCII.
+    Encoding::for_label(label.as_bytes()).map(Encoding::output_encoding)
 }
 
 /// Returns the name in the archive for a reference in the file `from`.

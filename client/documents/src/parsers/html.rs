@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use encoding_rs::Encoding;
 use html5gum::{DefaultEmitter, State, Tokenizer};
 use simplecss::{AttributeOperator, PseudoClass};
 
@@ -21,15 +20,6 @@ const UNCLOSED_MAX: usize = 256;
 
 type Token = html5gum::Token<usize>;
 type StartTag = html5gum::StartTag<usize>;
-
-/// Returns the encoding that the first 1,024 bytes name.
-pub fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
-    let head = String::from_utf8_lossy(&bytes[..bytes.len().min(1_024)]).to_ascii_lowercase();
-    let (_, rest) = head.split_once("charset=").or_else(|| head.split_once(" encoding="))?;
-    let label = rest.split(['"', '\'', ' ', ';', '/', '>']).find(|label| !label.is_empty())?;
-    // A text in UTF-16 would not contain its label in ASCII.
-    Encoding::for_label(label.as_bytes()).map(Encoding::output_encoding)
-}
 
 pub fn parse(html: &str) -> Document {
     let is_xml = html.starts_with("<?xml") || html.contains("xmlns=\"http://www.w3.org/1999/xhtml");
