@@ -169,7 +169,7 @@ consoleTest("a dropped CSV file is searched by meaning, and gets a field", async
   await page.getByRole("link", { name: "Search" }).click();
   await page.getByLabel("Meaning", { exact: true }).fill("networks slowly");
   await clickButton(page, "Search");
-  assert.match(await page.getByRole("listitem").first().innerText(), /A slow network/);
+  assert.match(await page.getByRole("listitem").first().innerText(), /A \*\*slow\*\* network/);
 
   await page.getByRole("link", { name: "Schema" }).click();
   await clickButton(page, "Add field");

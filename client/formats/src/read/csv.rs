@@ -273,7 +273,8 @@ fn declared_type(field_type: &FieldType) -> ColumnType {
 }
 
 fn count_types(counts: &mut [TypeCounts], row: &Row, missing: &MissingWords) {
-    for (count, cell) in counts.iter_mut().zip(row.cells.iter().flatten()) {
+    let cells = row.cells.as_deref().ok().filter(|cells| cells.len() == counts.len());
+    for (count, cell) in counts.iter_mut().zip(cells.unwrap_or_default()) {
         count.has_plain_cells |= !cell.is_quoted && !cell.text.is_empty();
         count.add(&cell.text, missing);
     }
