@@ -1,7 +1,8 @@
 //! Runs the parsers in a child process, so that a crash, a hang or a compression bomb costs one file.
 //!
-//! A request is a line of JSON with the format, the encoding and the length, followed by the bytes of the file. The
-//! response is a line of JSON. The child enforces its own limits, so they also apply if its parent is killed.
+//! A request is a line of JSON with the format, the encoding and the length, followed by the bytes of the
+//! file. The response is a line of JSON. The child enforces its own limits, so they also apply if its parent
+//! is killed.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};

@@ -41,7 +41,7 @@ pub enum Language {
 }
 
 impl Language {
-    /// Instead of a list of names: all languages, each for the records that have it in their field `language`.
+    /// Instead of a list of names: all languages, each for the records that name it in `language`.
     pub const BY_RECORD: &str = "auto";
 
     /// All languages, in the order of their stored indexes.

@@ -180,7 +180,7 @@ impl<'a> PassageQuery<'a> {
         (passages, counts)
     }
 
-    /// Returns the function or class with the longest word of the query, or else the first one of the passage.
+    /// Returns the function or class with the longest word of the query, or else the passage's first one.
     fn definition<'b>(&self, code: &'b str, bytes: Range<usize>) -> &'b str {
         let passage = code[bytes.clone()].to_ascii_lowercase();
         let found = self.words.iter().flatten().filter_map(|word| Some((word.len(), passage.find(word)?)));
