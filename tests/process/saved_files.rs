@@ -1,4 +1,5 @@
-//! Files as people and spreadsheets save them give the records of a clean file, and exports come back unchanged.
+//! Files as people and spreadsheets save them give the records of a clean file, and exports come back
+//! unchanged.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -7,9 +7,9 @@
 //! interrupted import can simply be repeated. With a progress file ([`resume`]), a repeated import skips
 //! acknowledged rows.
 //!
-//! An invalid row prevents the import of a file, unless invalid rows are written to a rejects file ([`rejects`]).
-//! [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input. [`dry_run`] checks
-//! the input without writing.
+//! An invalid row prevents the import of a file, unless invalid rows are written to a rejects file
+//! ([`rejects`]). [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input.
+//! [`dry_run`] checks the input without writing.
 //!
 //! A new collection gets the schema that [`new_collection`] infers, or the one that an exported file
 //! contains. All rows of a file are checked before the collection is created. If the import still fails, an
@@ -117,8 +117,8 @@ pub struct ImportArgs {
     target: Target,
     #[command(flatten)]
     collection: CollectionName,
-    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv, .txt), workbooks (.xlsx, .xls, .ods) or
-    /// Parquet (.parquet). JSON and CSV can be compressed with gzip or zstd; - reads standard input
+    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv, .txt), workbooks (.xlsx, .xls, .ods)
+    /// or Parquet (.parquet). JSON and CSV can be compressed with gzip or zstd; - reads standard input
     #[arg(long, value_name = "PATH", num_args = 1.., required_unless_present = "vectors")]
     records: Vec<PathBuf>,
     #[command(flatten)]

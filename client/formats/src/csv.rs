@@ -2,9 +2,9 @@
 //!
 //! A quoted cell may contain delimiters, line breaks and doubled quotes. The reader accepts LF, CRLF and CR,
 //! any ASCII delimiter, a byte order mark, and a last line without a line break. It skips blank lines, and
-//! spaces around a cell. Text after a closing quote is an error, since it would shift all following cells: the
-//! reader returns the row as invalid, and continues with the next line. A row longer than [`ROW_BYTES_MAX`]
-//! is a fatal error, usually caused by an unclosed quote.
+//! spaces around a cell. Text after a closing quote is an error, since it would shift all following cells:
+//! the reader returns the row as invalid, and continues with the next line. A row longer than
+//! [`ROW_BYTES_MAX`] is a fatal error, usually caused by an unclosed quote.
 //!
 //! Many files with tabs have no quoting, so a cell can start with a quote that belongs to its text. Unless
 //! the user selects a [`Quoting`], it is a fatal error if such a quote joins lines that are complete rows.
@@ -265,8 +265,8 @@ impl<R: BufRead> CsvReader<R> {
     }
 }
 
-/// Appends a line with its LF, CRLF or CR, but stops once there are more than `bytes_max` bytes. Returns false
-/// at the end of the source.
+/// Appends a line with its LF, CRLF or CR, but stops once there are more than `bytes_max` bytes. Returns
+/// false at the end of the source.
 pub(crate) fn read_line(
     source: &mut impl BufRead,
     bytes: &mut Vec<u8>,

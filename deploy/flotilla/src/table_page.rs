@@ -75,7 +75,8 @@ struct CommandLine {
     command: Command,
 }
 
-/// Runs the command and returns its exit code, if this process was started for it. Otherwise enables the pages.
+/// Runs the command and returns its exit code, if this process was started for it. Otherwise enables the
+/// pages.
 pub fn run_if_requested() -> Option<ExitCode> {
     HAS_COMMAND.store(true, Ordering::Relaxed);
     let is_child = std::env::args_os().nth(1)? == COMMAND;

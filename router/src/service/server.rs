@@ -71,7 +71,7 @@ pub trait LoginRoutes: std::fmt::Debug + Send + Sync {
 /// Returns the routes of optional features. They may call the given routes of the API with JSON.
 pub type FeatureRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
 
-/// Lets a page serve the gRPC API to a child process. It is an extension of the requests to [`FeatureRoutes`].
+/// Lets a page serve the gRPC API to a child process. The requests to [`FeatureRoutes`] contain it.
 #[derive(Clone)]
 pub struct NestedApi {
     /// The calls, behind the access rules.

@@ -1,8 +1,9 @@
 //! Reads records from Parquet, as Arrow record batches.
 //!
-//! Each column becomes a field of the same name, without dots at its end. The cells become the same values as in a
-//! table that the server receives ([`column_cells`]). Null and NaN omit the field of a column, and are null
-//! within lists and structs. The reader skips columns with binary data, and names them ([`binary_columns`]).
+//! Each column becomes a field of the same name, without dots at its end. The cells become the same values as
+//! in a table that the server receives ([`column_cells`]). Null and NaN omit the field of a column, and are
+//! null within lists and structs. The reader skips columns with binary data, and names them
+//! ([`binary_columns`]).
 //!
 //! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other
 //! programs that write such a file again remove the schema ([`edited_export`]).

@@ -1,8 +1,8 @@
 //! Selects the decimal mark of each column.
 //!
 //! Only columns that can contain numbers are evidence: a keyword such as `7,5` is not. In the ambiguous
-//! numbers `1.500` and `1,500`, the mark can precede the fraction or separate thousands. The other columns decide this if
-//! they agree, and a note contains the number that the import reads.
+//! numbers `1.500` and `1,500`, the mark can precede the fraction or separate thousands. The other columns
+//! decide this if they agree, and a note contains the number that the import reads.
 
 use anyhow::bail;
 

@@ -16,8 +16,8 @@ pub fn can_mark_as_text(name: &str) -> bool {
     ![',', ';', '\t', '|'].into_iter().any(|delimiter| needs_quotes(name, delimiter))
 }
 
-/// Checks the column names in `line`. A column without a name has an empty one. Adds a note to `rows` for each
-/// name that differs from the file, and for each column with a parent that has values.
+/// Checks the column names in `line`. A column without a name has an empty one. Adds a note to `rows` for
+/// each name that differs from the file, and for each column with a parent that has values.
 ///
 /// Adds the columns that an export has marked as text to `declared`.
 pub fn header(

@@ -73,8 +73,8 @@ pub fn has_certain_comma(number: &str) -> bool {
 }
 
 /// Removes what spreadsheets display around a number, and the spaces or apostrophes between its groups.
-/// Returns the digits with their points, commas and sign, and the unit. Returns `None` for other text, and for
-/// a plain number.
+/// Returns the digits with their points, commas and sign, and the unit. Returns `None` for other text, and
+/// for a plain number.
 pub fn undecorated(text: &str) -> Option<(String, Option<char>)> {
     let is_plain = |byte: u8| matches!(byte, b'0'..=b'9' | b'.' | b',');
     if text.len() > NUMBER_BYTES_MAX || text.trim_prefix(['-', '+']).bytes().all(is_plain) {

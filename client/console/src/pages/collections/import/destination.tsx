@@ -32,7 +32,7 @@ function collectionName(text: string): string {
   );
 }
 
-/** With `prefersModel`, a new collection gets the server's first embedding model, unless the user changes it. */
+/** With `prefersModel`, a new collection gets the first embedding model, unless the user changes it. */
 export function useDestination(defaultName: string, prefersModel: boolean) {
   const [initialName, rememberName] = useParam("collection", collectionName(defaultName));
   const [typedName, setTypedName] = useState(initialName);
