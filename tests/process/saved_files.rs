@@ -34,6 +34,7 @@ fn saved_files_give_the_records_of_the_clean_one() {
         ("us.CSV", us.as_bytes(), "skipped the total in line 7"),
         ("german.csv", german, "\"guessed_encodings\":{\"german.csv\":\"windows-1252\"}"),
         ("unicode.txt", &utf16, "encoding UTF-16LE"),
+        #[cfg(feature = "documents")]
         ("sheet.xlsx", include_bytes!("saved_files/sheet.xlsx"), "reading the sheet `Data`"),
     ] {
         files.write(name, content);

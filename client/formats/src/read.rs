@@ -23,6 +23,7 @@ pub mod row;
 mod row_edits;
 pub mod row_keys;
 mod row_source;
+#[cfg(feature = "workbooks")]
 mod sheet;
 pub mod source;
 pub mod vector_encoding;

@@ -48,11 +48,11 @@ use crate::text_width::truncate;
 
 mod column_notes;
 mod column_type;
-mod dates;
+pub(super) mod dates;
 mod decimal_marks;
 mod delimiter;
 mod header;
-mod notation;
+pub(super) mod notation;
 mod rows;
 mod type_counts;
 
@@ -62,7 +62,7 @@ pub use dates::{DateOrder, to_iso};
 pub use delimiter::{delimiter_beside, delimiter_name, detect_delimiter};
 pub use header::can_mark_as_text;
 use header::header;
-pub use notation::{DecimalMark, decimal_mark};
+pub use notation::DecimalMark;
 use rows::{Row, Rows};
 use type_counts::TypeCounts;
 

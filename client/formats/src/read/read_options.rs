@@ -3,7 +3,8 @@
 use anyhow::ensure;
 use clap::Args;
 
-use super::csv::{DateOrder, DecimalMark, decimal_mark};
+use super::csv::dates::DateOrder;
+use super::csv::notation::{DecimalMark, decimal_mark};
 use super::encoding;
 use super::field_paths::field_name;
 use super::format::{Format, Layout};

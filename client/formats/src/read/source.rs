@@ -28,7 +28,8 @@ use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
 use super::read_options::ReadOptions;
 use super::row_source::RowSource;
-use super::sheet;
+#[cfg(feature = "workbooks")]
+use super::sheet::to_csv;
 use crate::files;
 use crate::text::{Encoding, UTF_8};
 
@@ -164,7 +165,7 @@ impl ImportSource {
         if form.format.is_none() && self.path.as_deref().is_some_and(is_workbook) {
             let mut workbook = Vec::new();
             self.bytes()?.read_to_end(&mut workbook)?;
-            let (csv, notes) = sheet::to_csv(workbook.into(), form.sheet.as_deref())?;
+            let (csv, notes) = to_csv(workbook.into(), form.sheet.as_deref())?;
             self.print_notes(&notes);
             (self.memory, self.delimiter, self.encoding) = (Some(csv), Some(b','), Some(UTF_8));
             self.column_types.is_sheet = true;
@@ -294,4 +295,9 @@ impl ImportSource {
         let start = encoding.decode(&bytes).0.into_owned().into_bytes();
         Ok((new_input(Cursor::new(bytes).chain(content), encoding), start, encoding))
     }
+}
+
+#[cfg(not(feature = "workbooks"))]
+fn to_csv(_: Bytes, _: Option<&str>) -> anyhow::Result<(Bytes, Vec<String>)> {
+    bail!("this program reads no workbooks: save the sheet as CSV, or build with `--features documents`")
 }
