@@ -39,7 +39,6 @@ use itertools::Itertools as _;
 
 use super::encoding::Input;
 use super::field_paths::{column_path, insert_at_path, without_final_dots};
-use super::read_options::FormatArgs;
 use super::row::{InvalidRow, RowResult};
 pub use crate::csv::EXPORTED_KEY;
 use crate::csv::{Cell, CsvRowError};
@@ -48,11 +47,11 @@ use crate::text_width::truncate;
 
 mod column_notes;
 mod column_type;
-pub(super) mod dates;
+mod dates;
 mod decimal_marks;
 mod delimiter;
 mod header;
-pub(super) mod notation;
+mod notation;
 mod rows;
 mod type_counts;
 
@@ -62,7 +61,8 @@ pub use dates::{DateOrder, to_iso};
 pub use delimiter::{delimiter_beside, delimiter_name, detect_delimiter};
 pub use header::can_mark_as_text;
 use header::header;
-pub use notation::DecimalMark;
+pub use notation::{DecimalMark, decimal_mark};
+pub use rows::CsvOptions;
 use rows::{Row, Rows};
 use type_counts::TypeCounts;
 
@@ -78,7 +78,7 @@ pub const VECTOR_PREFIX: &str = "vector:";
 pub struct ColumnTypes {
     declared: BTreeMap<String, ColumnType>,
     inferred: Vec<InferredColumn>,
-    form: FormatArgs,
+    form: CsvOptions,
     missing: MissingWords,
     /// Whether the file is a converted sheet, in which exactly the texts have quotes.
     pub is_sheet: bool,
@@ -132,7 +132,7 @@ pub struct CsvRecordReader {
 
 impl ColumnTypes {
     /// Uses the types declared by the collection, and the options of the user.
-    pub fn new(fields: &BTreeMap<String, FieldType>, form: &FormatArgs) -> ColumnTypes {
+    pub fn new(fields: &BTreeMap<String, FieldType>, form: &CsvOptions) -> ColumnTypes {
         let declared = fields.iter().map(|(path, field_type)| (path.clone(), declared_type(field_type)));
         let missing = MissingWords::new(form.missing.clone());
         ColumnTypes { declared: declared.collect(), form: form.clone(), missing, ..ColumnTypes::default() }

@@ -3,8 +3,7 @@
 use anyhow::ensure;
 use clap::Args;
 
-use super::csv::dates::DateOrder;
-use super::csv::notation::{DecimalMark, decimal_mark};
+use super::csv::{CsvOptions, DateOrder, DecimalMark, decimal_mark};
 use super::encoding;
 use super::field_paths::field_name;
 use super::format::{Format, Layout};
@@ -70,6 +69,11 @@ pub struct FormatArgs {
 }
 
 impl FormatArgs {
+    pub(super) fn csv_options(&self) -> CsvOptions {
+        let FormatArgs { quotes, decimal, date_order, header_line, keep_total, .. } = *self;
+        CsvOptions { quotes, decimal, missing: self.missing.clone(), date_order, header_line, keep_total }
+    }
+
     /// Rejects options that do not apply to a format.
     pub fn check(&self, format: Format) -> anyhow::Result<()> {
         ensure!(!self.whole_records || format != Format::Csv, "--whole-records requires JSON Lines");

@@ -129,7 +129,7 @@ impl ImportSource {
     /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred
     /// ones.
     pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
-        self.column_types = ColumnTypes::new(declared, &self.options.form);
+        self.column_types = ColumnTypes::new(declared, &self.options.form.csv_options());
         if self.path.is_some() {
             self.rows = Some(self.count().with_context(|| self.name())?);
         }

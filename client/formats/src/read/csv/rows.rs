@@ -5,16 +5,27 @@ use std::collections::VecDeque;
 use anyhow::{Context as _, bail, ensure};
 
 use super::column_type::{ColumnType, MissingWords};
+use super::dates::DateOrder;
 use super::delimiter::separator_line;
 use super::notation::DecimalMark;
 use super::type_counts::TypeCounts;
-use crate::csv::{Cell, CsvReader, CsvRowError, EXPORTED_KEY};
+use crate::csv::{Cell, CsvReader, CsvRowError, EXPORTED_KEY, Quoting};
 use crate::read::encoding::Input;
-use crate::read::read_options::FormatArgs;
 
 /// Number of rows that decide which of them has the names.
 const START_ROWS: usize = 30;
 const TOTAL_LABELS: &str = "total,totals,grand total,sum,summe,gesamt,gesamtsumme,insgesamt,totaal,totale,somme,suma,итого,合计,合計";
+
+/// The options of the same names in `flotilla import`.
+#[derive(Clone, Debug, Default)]
+pub struct CsvOptions {
+    pub(crate) quotes: Option<Quoting>,
+    pub(crate) decimal: Option<DecimalMark>,
+    pub(crate) missing: Vec<String>,
+    pub(crate) date_order: Option<DateOrder>,
+    pub(crate) header_line: Option<u64>,
+    pub(crate) keep_total: bool,
+}
 
 /// A row with its position and its text in the file.
 pub struct Row {
@@ -55,7 +66,7 @@ pub struct Rows {
 
 impl Rows {
     /// Also returns the column names and their line.
-    pub fn open(input: Input, delimiter: u8, form: &FormatArgs) -> anyhow::Result<(Rows, Vec<Cell>, u64)> {
+    pub fn open(input: Input, delimiter: u8, form: &CsvOptions) -> anyhow::Result<(Rows, Vec<Cell>, u64)> {
         let reader = CsvReader::new(input, delimiter).with_quoting(form.quotes);
         let mut rows =
             Rows { reader, ahead: VecDeque::new(), skips_total: false, is_export: false, notes: Vec::new() };

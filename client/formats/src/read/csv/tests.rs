@@ -8,7 +8,7 @@ fn input(text: &str) -> Input {
 }
 
 fn declaring(fields: &BTreeMap<String, FieldType>) -> ColumnTypes {
-    ColumnTypes::new(fields, &FormatArgs::default())
+    ColumnTypes::new(fields, &CsvOptions::default())
 }
 
 impl ColumnTypes {
