@@ -1,20 +1,15 @@
 //! Finds the inflections of a word in a field without a stemmer, such as `employees` for `employee`. So the
 //! texts of one field can have different languages, and a further language needs no new index.
 //!
-//! If a field has all languages, each applies only to the records that name it in [`LANGUAGE_FIELD`]. A set of
-//! languages then has a bit for each position in [`Language::ALL`], and [`OTHER_RECORDS`].
-
-use std::collections::BTreeSet;
+//! If a field has all languages, each applies only to the records that name it in [`LANGUAGE_FIELD`]. A set
+//! of languages then has a bit for each position in [`Language::ALL`], and [`OTHER_RECORDS`].
 
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::{Language, TermQuery};
-use crate::filter::{CompiledFilter, Filter};
-use crate::record::Value;
-use crate::schema::{CollectionSpec, FieldType};
+use super::Language;
 
-const LANGUAGE_FIELD: &str = "language";
-const OTHER_RECORDS: u32 = 1 << 31;
+pub(crate) const LANGUAGE_FIELD: &str = "language";
+pub(crate) const OTHER_RECORDS: u32 = 1 << 31;
 
 /// The letters of the articles, conjunctions and prepositions that an Arabic word can have before its stem.
 const ARABIC_PREFIX_LETTERS: &str = "الوفبك";
@@ -75,49 +70,6 @@ impl Inflections {
             let ((offset, char), _) = pairs.find(|((_, char), letter)| base_letter(*char) != **letter)?;
             Some(len.max(offset + char.len_utf8()))
         })
-    }
-}
-
-/// Returns the filter for the records with one of a set of languages.
-pub(crate) fn language_filter(set: u32) -> Filter {
-    let has_others = set & OTHER_RECORDS != 0;
-    let listed =
-        Language::ALL.into_iter().filter(|language| (set >> *language as u32 & 1 == 1) != has_others);
-    let filter =
-        Filter::In(LANGUAGE_FIELD.to_owned(), listed.map(|language| Value::from(language.name())).collect());
-    if has_others { Filter::Not(Box::new(filter)) } else { filter }
-}
-
-impl TermQuery {
-    /// Divides the records into groups in which the same words count, and returns the query for each. Returns
-    /// none if all words count in all records.
-    pub fn by_language(&self) -> Vec<(CompiledFilter, TermQuery)> {
-        let words = self.patterns().flat_map(|pattern| &pattern.slots).flatten();
-        let sets = BTreeSet::from_iter(words.map(|word| word.languages).filter(|set| *set != 0));
-        if sets.is_empty() {
-            return Vec::new();
-        }
-        let mut groups = vec![OTHER_RECORDS | ((1 << Language::ALL.len()) - 1)];
-        for set in sets {
-            groups = groups
-                .iter()
-                .flat_map(|group| [group & set, group & !set])
-                .filter(|group| *group != 0)
-                .collect();
-        }
-        let fields = [(LANGUAGE_FIELD.to_owned(), FieldType::Keyword)].into();
-        let spec = CollectionSpec { fields, ..CollectionSpec::default() };
-        let queries = groups.into_iter().filter_map(|group| {
-            let mut query = self.clone();
-            let variants = query.clauses.iter_mut().flat_map(|clause| &mut clause.variants);
-            for slot in
-                variants.flat_map(|variant| &mut variant.patterns).flat_map(|pattern| &mut pattern.slots)
-            {
-                slot.retain(|word| word.languages == 0 || word.languages & group != 0);
-            }
-            Some((CompiledFilter::new(&language_filter(group), &spec).ok()?, query))
-        });
-        queries.collect()
     }
 }
 

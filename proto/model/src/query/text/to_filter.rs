@@ -1,13 +1,16 @@
 //! Describes the matches of a full-text query by a filter, for totals, aggregations and orders by fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_meter as meter;
 
 use crate::charged_sort;
-use crate::filter::Filter;
-use crate::fulltext::inflections::language_filter;
+use crate::filter::{CompiledFilter, Filter};
+use crate::fulltext::inflections::{LANGUAGE_FIELD, OTHER_RECORDS};
 use crate::fulltext::{Clause, FieldCombination, Role, TermQuery, Word, WordSet};
+use crate::language::Language;
+use crate::record::Value;
+use crate::schema::{CollectionSpec, FieldType};
 
 impl TermQuery {
     /// Returns the filter for exactly the records that have a score.
@@ -65,5 +68,48 @@ impl TermQuery {
         });
         let unscored = clause.unscored.iter().map(|(field, set)| with_words(*field, set.clone()));
         Filter::any(listed.chain(unscored).collect())
+    }
+}
+
+/// Returns the filter for the records with one of a set of languages.
+fn language_filter(set: u32) -> Filter {
+    let has_others = set & OTHER_RECORDS != 0;
+    let listed =
+        Language::ALL.into_iter().filter(|language| (set >> *language as u32 & 1 == 1) != has_others);
+    let filter =
+        Filter::In(LANGUAGE_FIELD.to_owned(), listed.map(|language| Value::from(language.name())).collect());
+    if has_others { Filter::Not(Box::new(filter)) } else { filter }
+}
+
+impl TermQuery {
+    /// Divides the records into groups in which the same words count, and returns the query for each. Returns
+    /// none if all words count in all records.
+    pub fn by_language(&self) -> Vec<(CompiledFilter, TermQuery)> {
+        let words = self.patterns().flat_map(|pattern| &pattern.slots).flatten();
+        let sets = BTreeSet::from_iter(words.map(|word| word.languages).filter(|set| *set != 0));
+        if sets.is_empty() {
+            return Vec::new();
+        }
+        let mut groups = vec![OTHER_RECORDS | ((1 << Language::ALL.len()) - 1)];
+        for set in sets {
+            groups = groups
+                .iter()
+                .flat_map(|group| [group & set, group & !set])
+                .filter(|group| *group != 0)
+                .collect();
+        }
+        let fields = [(LANGUAGE_FIELD.to_owned(), FieldType::Keyword)].into();
+        let spec = CollectionSpec { fields, ..CollectionSpec::default() };
+        let queries = groups.into_iter().filter_map(|group| {
+            let mut query = self.clone();
+            let variants = query.clauses.iter_mut().flat_map(|clause| &mut clause.variants);
+            for slot in
+                variants.flat_map(|variant| &mut variant.patterns).flat_map(|pattern| &mut pattern.slots)
+            {
+                slot.retain(|word| word.languages == 0 || word.languages & group != 0);
+            }
+            Some((CompiledFilter::new(&language_filter(group), &spec).ok()?, query))
+        });
+        queries.collect()
     }
 }
