@@ -215,7 +215,12 @@ impl CompiledFilter {
     /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid
     /// condition.
     pub fn new(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-        compile(filter, spec, FilterPosition { depth: 1, list: None, is_exact: false }, &mut Count::default())
+        compile(
+            filter,
+            spec,
+            FilterPosition { depth: 1, list: None, is_exact: false },
+            &mut FilterSize::default(),
+        )
     }
 
     /// Returns whether a record without vectors matches.
@@ -275,7 +280,7 @@ struct FilterPosition<'a> {
 
 /// The size of the conditions so far.
 #[derive(Default)]
-struct Count {
+struct FilterSize {
     nodes: usize,
     regexes: usize,
 }
@@ -284,7 +289,7 @@ fn compile(
     filter: &Filter,
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    count: &mut Count,
+    count: &mut FilterSize,
 ) -> Result<CompiledFilter, Violation> {
     meter::charge(200);
     // A selector counts as a part of its condition.
@@ -310,7 +315,7 @@ fn compile_condition(
     filter: &Filter,
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    count: &mut Count,
+    count: &mut FilterSize,
 ) -> Result<CompiledFilter, Violation> {
     let deeper = FilterPosition { depth: position.depth + filter.level_step(), ..position };
     Ok(match filter {
@@ -434,7 +439,7 @@ fn compile_all(
     parts: &[Filter],
     spec: &CollectionSpec,
     position: FilterPosition<'_>,
-    count: &mut Count,
+    count: &mut FilterSize,
 ) -> Result<Vec<CompiledFilter>, Violation> {
     parts.iter().map(|part| compile(part, spec, position, count)).collect()
 }
