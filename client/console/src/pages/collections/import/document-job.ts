@@ -48,7 +48,7 @@ async function convert(file: File, stored: object[]): Promise<Conversion> {
   return parseJson(await response.text()) as Conversion;
 }
 
-/** Lets searches find inflections and identifiers. A key that may only write cannot, and still stores the file. */
+/** Lets searches find inflections and identifiers. A key that may only write still stores the file. */
 async function prepareSearch(name: string, isCode: boolean): Promise<void> {
   const { spec } = (await client().call("collections/get", { name })).collection!;
   const isPlain =
