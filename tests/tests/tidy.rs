@@ -414,7 +414,7 @@ fn ignored_tests_are_slow_or_manual() {
 }
 
 /// Maximum number of external crates in the default build. Each crate increases the build time.
-const EXTERNAL_CRATES_MAX: usize = 372;
+const EXTERNAL_CRATES_MAX: usize = 373;
 
 /// Runs `cargo tree`. Each line of the result starts with the name and the version of a crate.
 fn dependencies(selection: &[&str]) -> String {

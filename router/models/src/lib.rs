@@ -13,6 +13,6 @@ mod tokens;
 
 pub use endpoint::{Endpoint, EndpointConfig, client_builder};
 pub use error::Error;
-pub use model::{Model, ModelDescription, Outcome, Output, PASSAGE_TOKENS_MAX, Priority};
+pub use model::{Model, ModelDescription, Outcome, Output, PASSAGE_TOKENS_MAX, Priority, is_picture};
 pub use models::{Models, QUANTIZED_PREFIX};
 pub use tokens::{TokenCount, estimate_tokens};

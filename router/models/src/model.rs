@@ -160,3 +160,8 @@ pub(crate) fn check_count(texts: usize, results: usize) -> Result<(), Error> {
         Err(Error::Faulty(format!("returned {results} results for {texts} texts")))
     }
 }
+
+/// Whether the input of a model is a picture: a data URL, and nothing else.
+pub fn is_picture(input: &str) -> bool {
+    input.starts_with("data:image/") && input.contains(";base64,") && !input.contains([' ', '\n'])
+}

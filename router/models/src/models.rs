@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_meter as meter;
-use flotilla_model::schema::picture_start;
 use flotilla_port::schedule;
 use futures::{StreamExt as _, stream};
 use prometheus::{IntCounterVec, Opts, Registry};
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 use crate::model::{DEADLINE, check_count};
 use crate::paid_vectors::PaidVectors;
 use crate::splitting::{AfterRejection, BatchLimit, send_in_parts, text_bytes};
-use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
+use crate::{Error, Model, ModelDescription, Outcome, Output, Priority, is_picture};
 
 const PASSAGE_TOKENS_MIN: usize = 8;
 /// Maximum number of words whose tokens a call remembers.
@@ -69,7 +68,7 @@ impl Models {
         Models { by_name: Arc::new(by_name.collect()), ..Models::default() }
     }
 
-    /// Omits a model from the list and from the preload. Callers who know its name can use it.
+    /// Omits a model from the list and from the preload. Calls with its name still work.
     #[must_use]
     pub fn with_unlisted(self, name: Option<&'static str>) -> Models {
         Models { unlisted: name, ..self }
@@ -202,8 +201,8 @@ impl Models {
             let keys: Vec<_> = texts.iter().filter_map(key).collect();
             time_limit.enforce(name, async move {
                 let dims = model.describe().await?.dims;
-                let is_picture = |text: &String| picture_start(text) == Some(0);
-                if priority == Priority::Search && !model.reads_pictures() && texts.iter().any(is_picture) {
+                let has_picture = || texts.iter().any(|text| is_picture(text));
+                if priority == Priority::Search && !model.reads_pictures() && has_picture() {
                     return Err(Error::Rejected("reads no pictures; use a model such as SigLIP".to_owned()));
                 }
                 let count = texts.len();

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_model::schema::picture_start;
-use flotilla_models::{Error, ModelDescription, Output, QUANTIZED_PREFIX};
+use flotilla_models::{Error, ModelDescription, Output, QUANTIZED_PREFIX, is_picture};
 use ring::digest::{Context, SHA256};
 use rten::{NodeId, ThreadPool};
 
@@ -134,7 +133,7 @@ impl Encoder {
 
     /// Returns the vector of one text or picture, and the number of its tokens.
     pub fn embed(&self, text: &str, pool: &Arc<ThreadPool>) -> Result<(Output<Vec<f32>>, usize), Error> {
-        if self.pictures.is_some() && picture_start(text) == Some(0) {
+        if self.pictures.is_some() && is_picture(text) {
             let value = self.embed_picture(Some(text), pool)?;
             return Ok((Output { value, is_truncated: false }, self.settings.tokens_max));
         }

@@ -8,8 +8,8 @@ use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::{RERANKED_HIT_TOKENS_MIN, VECTORS_MAX};
 use flotilla_model::query::rerank::Reranker;
-use flotilla_model::schema::{CollectionSpec, check_max, picture_start};
-use flotilla_models::{Error, ModelDescription, Models, Outcome, Priority};
+use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_models::{Error, ModelDescription, Models, Outcome, Priority, is_picture};
 use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -111,7 +111,7 @@ pub(crate) async fn embed_with_prefix(
     memory.grow(texts.len() * prefix.len())?;
     for text in &mut texts {
         charge_pass(prefix.len() + text.len()).await;
-        if picture_start(text) != Some(0) {
+        if !is_picture(text) {
             *text = [prefix, text.as_str()].concat();
         }
     }

@@ -183,7 +183,7 @@ impl Store {
         let version = self.records.get(&record.key).map_or(0, |stored| stored.version);
         let is_met = match mode {
             v1::WriteMode::Upsert => true,
-            v1::WriteMode::InsertOnly => version == 0,
+            v1::WriteMode::InsertOnly | v1::WriteMode::Merge => version == 0,
             v1::WriteMode::UpdateOnly => version != 0,
             v1::WriteMode::IfVersion => version == record.version,
         };
