@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use arrow_array::cast::AsArray as _;
+use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, RecordBatch};
 use flotilla_formats::read::row::RowPosition;
 use flotilla_model::record::{Payload, Record};
@@ -70,7 +71,7 @@ impl Batch {
         let fits = |name: &str, column: &dyn Array| {
             let kind = name.strip_prefix(PAYLOAD_PREFIX).and_then(|name| spec.fields.get(name));
             match kind {
-                _ if column.data_type().is_nested() => false,
+                _ if column.data_type().is_nested() || has_infinity(column) => false,
                 None => !spec.strict,
                 Some(FieldType::Integer) => column.data_type().is_signed_integer(),
                 Some(FieldType::Float) => column.data_type().is_numeric(),
@@ -117,6 +118,13 @@ impl Batch {
     pub fn take_records(&mut self) -> impl Iterator<Item = (RowPosition, Record)> + use<> {
         std::mem::take(&mut self.places).into_iter().zip(std::mem::take(&mut self.records))
     }
+}
+
+fn has_infinity(column: &dyn Array) -> bool {
+    let long = column.as_primitive_opt::<Float64Type>();
+    let short = column.as_primitive_opt::<Float32Type>();
+    long.is_some_and(|floats| floats.values().iter().any(|float| float.is_infinite()))
+        || short.is_some_and(|floats| floats.values().iter().any(|float| float.is_infinite()))
 }
 
 /// Formats the reason why a record is invalid.

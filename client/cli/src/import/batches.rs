@@ -429,8 +429,8 @@ mod tests {
             .unwrap();
         let batches =
             Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10);
-        let field = Some(("words".to_owned(), "v".to_owned()));
-        let mut batches = Batches { field, ..batches };
+        let fields = vec![("words".to_owned(), "v".to_owned())];
+        let mut batches = Batches { fields, ..batches };
         let batch = batches.next_batch().unwrap().unwrap();
         assert_eq!(batches.without_vector.load(Ordering::Relaxed), 1);
         let vectors: Vec<Option<&Vector>> =

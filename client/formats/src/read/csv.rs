@@ -457,7 +457,10 @@ impl CsvColumn {
         {
             return None;
         }
+        let is_exported = self.notation.is_export && self.name == EXPORTED_KEY;
         match self.kind {
+            // An export writes a number as plain digits, so `$5` and `1 234` are texts.
+            _ if is_exported && notation::undecorated(text).is_some() => Some(Key::from_cell(text)),
             _ if self.is_text_among_integers(cell, missing) => Some(Key::from_cell(text)),
             ColumnType::Integer | ColumnType::Float => {
                 let value = self.kind.value(cell, self.notation, missing).ok()??;

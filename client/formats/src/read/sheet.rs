@@ -25,19 +25,26 @@ pub fn to_csv(workbook: Bytes, name: Option<&str>) -> anyhow::Result<(Bytes, Vec
     let has_others = sheets.iter().filter(|(cells, _)| !cells.is_empty()).count() > 1;
     let largest = sheets.into_iter().rev().max_by_key(|(cells, _)| cells.used_cells().count());
     let (cells, name) = largest.with_context(|| format!("set --sheet to one of {all}"))?;
-    let notes =
-        has_others.then(|| format!("reading the sheet `{name}` of {all}; --sheet selects another one"));
+    let note = || format!("reading the sheet `{name}` of {all}; --sheet selects another one");
+    let mut notes = Vec::from_iter(has_others.then(note));
     // Libraries write such files, but only in this format.
     let formulas =
         if matches!(workbook, Sheets::Xlsx(_)) { workbook.worksheet_formula(&name)? } else { Range::empty() };
     let (top, left) = formulas.start().unwrap_or_default();
+    let mut has_results = formulas.is_empty();
     for (row, column, _) in formulas.used_cells() {
         let position = (top + row as u32, left + column as u32);
+        has_results |= cells.get_value(position) != Some(&Data::Float(0.0));
         ensure!(
             cells.get_value(position).is_some_and(|value| *value != Data::Empty),
             "line {}: the formula in column {} has no result; open the file in a spreadsheet and save it",
             position.0 + 1,
             position.1 + 1
+        );
+    }
+    if !has_results {
+        notes.push(
+            "all formulas are 0; to compute them, open the file in a spreadsheet and save it".to_owned(),
         );
     }
     let styles = workbook.worksheet_style(&name)?;
@@ -50,7 +57,7 @@ pub fn to_csv(workbook: Bytes, name: Option<&str>) -> anyhow::Result<(Bytes, Vec
         });
         csv.extend([&texts.join(","), "\n"]);
     }
-    Ok((csv.into(), Vec::from_iter(notes)))
+    Ok((csv.into(), notes))
 }
 
 fn cell(value: &Data, format: &str) -> String {
@@ -72,9 +79,15 @@ fn cell(value: &Data, format: &str) -> String {
             }
         }
         Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => {
-            let seconds = (time.as_f64().abs() * 86_400.0).round() as u64;
+            let millis = (time.as_f64().abs() * 86_400_000.0).round() as u64;
+            let (seconds, millis) = if format.contains(".0") {
+                (millis / 1_000, millis % 1_000)
+            } else {
+                ((millis + 500) / 1_000, 0)
+            };
             let sign = if time.as_f64() < 0.0 { "-" } else { "" };
-            format!("{sign}{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+            let clock = [seconds / 3_600, seconds / 60 % 60, seconds % 60].map(|part| format!("{part:02}"));
+            format!("{sign}{}.{millis:03}", clock.join(":")).trim_suffix(".000").to_owned()
         }
         Data::DateTime(time) => {
             let (year, month, day, hour, minute, second, millis) = time.to_ymd_hms_milli();

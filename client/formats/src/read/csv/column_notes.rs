@@ -42,6 +42,10 @@ fn conversion_note(
         (ColumnType::Integer | ColumnType::Float, Some((example, unit))) => {
             (example, format!("a number without `{unit}`"))
         }
+        (ColumnType::Integer, None) => {
+            let (example, number) = count.with_marks.as_ref()?;
+            (example, number.clone())
+        }
         (ColumnType::Datetime | ColumnType::DatetimeText, _) => {
             let example = count.short_date.as_ref()?;
             (example, dates::to_iso(example, order.unwrap_or(DateOrder::Dmy))?.into_owned())
@@ -323,6 +327,7 @@ mod tests {
         for (cell, expected) in [
             ("1.000,50 €", "`1.000,50 €` is read as a number without `€`"),
             ("12,5 %", "`12,5 %` is read as a fraction of 1"),
+            ("2-", "`2-` is read as -2; to keep it as text"),
             ("12 kg", "cannot read `12 kg`; for numbers, remove the unit"),
         ] {
             let (_, notes) = import(&format!("id;x\n1;{cell}\n"), &[]);

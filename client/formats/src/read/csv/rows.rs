@@ -149,6 +149,14 @@ impl Rows {
 fn title_rows(rows: &[Row]) -> usize {
     let width = rows.iter().map(|row| row.values().count()).max().unwrap_or(0);
     let count = rows.iter().position(|row| row.values().count() == width).unwrap_or(0);
+    let followers = |of: &Row| {
+        let cells = of.texts().count();
+        rows[count + 1..].iter().filter(|row| row.texts().count() == cells).count()
+    };
+    // If the table continues after that row, the row only has too many cells.
+    if count > 0 && followers(&rows[count - 1]) > followers(&rows[count]) {
+        return title_rows(&rows[..count]);
+    }
     // Everything above an empty line can be a title.
     let gap = (1..=count).rfind(|index| rows[*index].line > rows[index - 1].line + 1).unwrap_or(0);
     let is_title = |row: &Row| {

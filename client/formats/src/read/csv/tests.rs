@@ -406,6 +406,16 @@ fn decimal_points_prove_that_commas_separate_groups() {
     assert_eq!(got[0], Ok(r#"{"m":1.5,"n":1234}"#.to_owned()));
 }
 
+#[test]
+fn exported_keys_keep_their_signs() {
+    for key in ["$5", "1 234", "5-"] {
+        let mut csv = open(&format!("key,n\n{key},1\n6,2\n"), &[]);
+        csv.set_key_column("key");
+        csv.next_row().unwrap();
+        assert_eq!(csv.key, Some(Key::from(key)));
+    }
+}
+
 /// Returns the keys in the column `id` of a file with semicolons.
 fn keys(text: &str) -> Vec<Option<Key>> {
     let mut kinds = ColumnTypes::default();
@@ -469,6 +479,13 @@ fn numbers_and_dates_in_other_notations_are_reported() {
     assert_eq!(examples, [["rate", "12 %"]]);
     let sampled = CsvRecordReader::open(input(text), b';', ColumnTypes::default(), 5).unwrap();
     assert_eq!(sampled.notes.len(), 2);
+}
+
+#[test]
+fn row_with_too_many_cells_is_not_the_header() {
+    let got = rows(open("land,2020,2021\nChile,1,2\nKorea, Rep.,5,6\nMali,7,8\n", &[]));
+    assert_eq!(got[0], Ok(r#"{"2020":1,"2021":2,"land":"Chile"}"#.to_owned()));
+    assert!(got[1].is_err() && got[2].is_ok(), "{got:?}");
 }
 
 #[test]

@@ -47,6 +47,8 @@ pub struct TypeCounts {
     pub short_date: Option<String>,
     /// The first number with a currency or a percent sign, and this unit.
     pub with_unit: Option<(String, char)>,
+    /// The first integer that may be a grade, a footnote or a phone number, and its digits.
+    pub with_marks: Option<(String, String)>,
     /// The numbers with this unit, and those with another one.
     same_units: u64,
     other_units: u64,
@@ -152,6 +154,11 @@ impl TypeCounts {
             if let Some((_, Some(unit))) = plain {
                 let is_same = self.with_unit.get_or_insert_with(|| (text.to_owned(), unit)).1 == unit;
                 *(if is_same { &mut self.same_units } else { &mut self.other_units }) += 1;
+            }
+            if let Some((number, None)) = &plain
+                && (text.ends_with(['-', ')']) || text.matches(' ').count() > 1)
+            {
+                self.with_marks.get_or_insert_with(|| (text.to_owned(), number.clone()));
             }
             self.add_other(plain.as_ref().map_or(text, |(number, _)| number));
         }
