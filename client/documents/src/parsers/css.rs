@@ -6,15 +6,17 @@ use cssparser::{ParseError, Parser, Token};
 use simplecss::{Element, Selector};
 
 /// Rules without one of these properties do not change the text.
-const PROPERTIES: &str = "background background-color background-image color display font-family font-size \
-    left list-style list-style-type max-height opacity overflow text-decoration text-decoration-line \
-    text-indent top vertical-align visibility";
+const PROPERTIES: &str = "animation animation-name background background-color background-image color \
+    display font-family font-size left list-style list-style-type max-height opacity overflow \
+    text-decoration text-decoration-line text-indent top vertical-align visibility";
 
 #[derive(Default)]
 pub struct StyleSheet<'a> {
     rules: Vec<(Selector<'a>, Vec<Declaration>)>,
     /// Other rules can show elements with these classes and ids, as in tabs and menus.
     switched: HashSet<&'a str>,
+    /// Whether a rule with an unknown condition or selector sets a background.
+    pub has_unknown_background: bool,
 }
 
 /// In lower case, except for the names of fonts.
@@ -49,6 +51,8 @@ impl<'a> StyleSheet<'a> {
                     self.switched.extend(last.split(is_sign).skip(1));
                 }
                 let selector = Selector::parse(text).filter(|_| applies);
+                self.has_unknown_background |=
+                    selector.is_none() && declarations.iter().any(|own| own.name.starts_with("background"));
                 self.rules.extend(selector.map(|selector| (selector, declarations.clone())));
             }
         }

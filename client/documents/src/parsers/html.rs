@@ -183,7 +183,9 @@ impl OpenElement {
             self.is_omitted |= last("display") == "none"
                 || last("overflow") == "hidden" && amount("max-height") == Some(0.0)
                 || ["left", "top", "text-indent"].into_iter().filter_map(amount).any(|at| at <= -999.0);
-            self.is_transparent |= amount("opacity") == Some(0.0) || last("color") == "transparent";
+            let is_still = [last("animation"), last("animation-name")].iter().all(|own| own.is_empty());
+            self.is_transparent |=
+                is_still && amount("opacity") == Some(0.0) || last("color") == "transparent";
             if !last("font-size").is_empty() {
                 self.has_no_size = amount("font-size") == Some(0.0);
             }
@@ -234,12 +236,13 @@ struct HtmlPage<'a> {
 
 impl<'a> HtmlPage<'a> {
     fn new(css: &'a str, is_on_paper: bool) -> HtmlPage<'a> {
+        let styles = StyleSheet::parse(css);
         let root = OpenElement {
             color: Some(BLACK),
-            background: is_on_paper.then_some(WHITE),
+            background: (is_on_paper && !styles.has_unknown_background).then_some(WHITE),
             ..Default::default()
         };
-        HtmlPage { styles: StyleSheet::parse(css), root, ..HtmlPage::default() }
+        HtmlPage { styles, root, ..HtmlPage::default() }
     }
 
     fn read(&mut self, token: Token) {

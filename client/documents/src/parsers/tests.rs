@@ -165,6 +165,8 @@ fn html_keeps_what_a_reader_sees() {
         ("<style>.tab{display:none} .tab.open{display:block}</style><p class=tab>a", "a"),
         ("<p style=font-size:0em><b>a</b><p style=left:-9999px>b<p>c <span style=color:#fff>d", "c"),
         ("<p style='background:navy;color:white'>a<p style='background:url(b);color:white'>b", "a\n\nb"),
+        ("<style>@media (min-width:9em){p{background:navy}} p{color:#fff}</style><p>a", "a"),
+        ("<p style='opacity:0;animation:fade 1s forwards'>a<p style=opacity:0>b", "a"),
         ("25<a epub:type=noteref href=#n>1</a>", "25[^1]"),
         ("<table><tr><td style=visibility:hidden>1<td>2</table>", "| 2"),
         ("3<sup>1</sup>&frasl;<sub>2</sub><ol reversed start=2><li>a<li>b</ol>", "3 1/2\n\n2. a\n1. b"),
