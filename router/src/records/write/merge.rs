@@ -22,12 +22,14 @@ use super::{MESSAGE_MEMORY_FACTOR, Write, WriteOutcome, check, check_and_apply};
 use crate::Router;
 use crate::nodes::deadline::{Deadline, with_partial_outcome};
 use crate::nodes::placement::PinnedPlacement;
+use crate::nodes::task::run_repeatable;
 use crate::request::record_request::RecordRequest;
 
 /// The memory of one path of a patch, in both copies.
 const PATH_BYTES: usize = 300;
 /// Derives the client of a step's request id, because partitions remember one write for each id.
 const STEP_CLIENT_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;
+const NEW_OUTSIDE: &str = "the record does not exist, and a new one must match the row filter of the caller";
 
 pub(super) async fn merge(
     router: &Router,
@@ -43,8 +45,17 @@ pub(super) async fn merge(
     };
     let mut memory = Reservation::empty();
     let mut patches = Vec::new();
+    let mut may_insert = Vec::new();
+    let row_filter = match request.read.restriction.as_deref() {
+        Some(caller) => Some(run_repeatable(|| caller.compile(&placement.spec)).await.map_err(invalid)?),
+        None => None,
+    };
     for (row, encoded) in records.iter().enumerate() {
         let record = decode_checked(&placement.spec, row, encoded).map_err(invalid)?;
+        may_insert.push(match &row_filter {
+            Some(filter) => run_repeatable(|| filter.matches(&record.key, &record.payload)).await,
+            None => true,
+        });
         let patch = patch_of(record, &format!("records[{row}]"), &placement.spec).map_err(invalid)?;
         let paths = patch.as_ref().map_or(0, |patch| patch.edit.set.len());
         memory.grow(encoded.len() * MESSAGE_MEMORY_FACTOR + paths * PATH_BYTES)?;
@@ -81,7 +92,12 @@ pub(super) async fn merge(
         }
         for conflict in outcome.conflicts {
             let Some(&row) = rows.get(conflict.index as usize) else { continue };
-            if inserts || step == 0 && conflict.version == 0 {
+            let is_new = step == 0 && conflict.version == 0;
+            if is_new && !may_insert[row] {
+                // An error would hide that the other rows are written.
+                let reason = NEW_OUTSIDE.to_owned();
+                total.conflicts.push(v1::Conflict { index: row as u32, reason, ..conflict });
+            } else if inserts || is_new {
                 pending.push(row);
             } else {
                 total.conflicts.push(v1::Conflict { index: row as u32, ..conflict });
