@@ -8,8 +8,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-import flotilla_db
 import pytest
+
+import flotilla_db
 from flotilla_db import Collection, Text, agg, stage
 
 Row = dict[str, Any]
