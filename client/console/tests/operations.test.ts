@@ -141,6 +141,10 @@ consoleTest("a new node is filled, scaled away, drained and removed", async ({ p
     notices.filter(({ node }) => node === id).map(({ code }) => code),
     ["node_drained"],
   );
+  await button(page, "Scale").click();
+  await dialog.getByLabel("Shard nodes").fill("4");
+  await dialog.getByText("Start 1 more node").waitFor();
+  await confirm(page, "Cancel");
   await button(page, `Remove node ${id}`).click();
   await confirm(page, "Remove");
   await eventually(async () => assert.equal((await columnTexts(page, "Nodes", "Node")).length, 3));

@@ -184,6 +184,14 @@ consoleTest("the map drops a deleted record, and keeps its selection", async ({ 
   await returnToPage(page);
   await clickButton(page, "Draw again");
   await page.getByRole("img", { name: "5 points in view" }).waitFor();
+
+  await page.getByText("Projected by").waitFor();
+  await points.delete([5]);
+  await points.upsert([{ key: 7, vectors: { default: [7, 1] } }]);
+  await returnToPage(page);
+  await page.getByRole("img", { name: "4 points in view" }).waitFor();
+  await clickButton(page, "Draw again");
+  await page.getByRole("img", { name: "5 points in view" }).waitFor();
 });
 
 consoleTest("an undo with a filter keeps later edits", async ({ page, open, db }) => {
@@ -196,6 +204,8 @@ consoleTest("an undo with a filter keeps later edits", async ({ page, open, db }
     .getByRole("row", { name: /Delete matching/ })
     .getByRole("button", { name: "Undo" })
     .click();
+  await page.getByLabel("Only these records").fill("n =");
+  await waitForText(page, /^Filter: column 4/);
   await page.getByLabel("Only these records").fill("n = 1");
   await eventually(async () => assert.match(await page.innerText("dialog"), /return\s+1\s.*change\s+0/s));
   await checkPage(page, "undo");
@@ -205,6 +215,31 @@ consoleTest("an undo with a filter keeps later edits", async ({ page, open, db }
     (await stock.get([1, 2])).map(({ payload }) => payload.n),
     [1, 20],
   );
+});
+
+consoleTest("a new embedding starts without a reranker, and has plain errors", async ({ page, open }) => {
+  const models = [{ name: "bge-reranker" }, { name: "letters" }];
+  await page.route("**/v1/collections/list_models*", (route) => route.fulfill({ json: { models } }));
+  await open("#/collections/articles/schema");
+  await clickButton(page, "Add embedding");
+  assert.equal(await page.getByLabel("Model", { exact: true }).inputValue(), "letters");
+  await page.getByLabel("Vector name").fill("default");
+  await page.getByLabel("Text fields").fill("title");
+  await clickButton(page, "Add");
+  await waitForText(page, /^The vector default: /);
+});
+
+consoleTest("an import reports an invalid name, and a lost creation", async ({ page, open }) => {
+  await open("#/import");
+  const file = { name: "a.txt", mimeType: "text/plain", buffer: Buffer.from("a") };
+  await page.getByLabel("Choose files").setInputFiles(file);
+  await page.getByLabel("Collection", { exact: true }).fill("Umsätze");
+  await waitForText(page, /^Use only A-Z/);
+  await page.getByRole("button", { name: "Create collection and import", disabled: true }).waitFor();
+  await page.getByLabel("Collection", { exact: true }).fill("sales");
+  (await holdCall(page, "collections/create", true))();
+  await clickButton(page, "Create collection and import");
+  await waitForText(page, /^It may have taken effect/);
 });
 
 consoleTest("the parts of a document are one hit", async ({ page, open, db }) => {

@@ -115,9 +115,13 @@ export function useCall<M extends UnaryMethod>(
   );
 }
 
-/** The names of the allowed models. Empty while they load, and for a server without models. */
+/** The server knows the task of a model only after it has loaded or called it. */
+export const RERANKER = /rerank|cross-encoder|ms-marco/i;
+
+/** The names of the allowed models, rerankers last. Empty while they load, and for a server without models. */
 export function useModels(): string[] {
-  return useCall("collections/list_models").data?.models.map(({ name }) => name) ?? [];
+  const names = useCall("collections/list_models").data?.models.map(({ name }) => name) ?? [];
+  return names.sort((a, b) => Number(RERANKER.test(a)) - Number(RERANKER.test(b)));
 }
 
 /** Whether a collection or an alias has this name. */

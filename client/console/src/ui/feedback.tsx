@@ -81,7 +81,10 @@ export function describeError(error: unknown): string {
       /^(?:spec|plan)\.([a-z])([a-z_]*?)(?:_ms)?\b/,
       (_, first, rest) => first.toUpperCase() + rest.replaceAll("_", " "),
     )
-    .replace(/^(spec: |add_fields\.|add_vectors\.)/, "");
+    .replace(/^add_(field|vector)s\[(.*?)\]/, "the $1 $2")
+    .replace(/^(spec: |add_(field|vector)s(\.|: ))|^name: (?=.* already exists)/, "")
+    .replace(/^filter\.expression:/, "Filter:")
+    .replace(/flotilla\.v1\.\w+\/\w+/, "the call");
   return sentence(plain);
 }
 

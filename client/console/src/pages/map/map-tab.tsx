@@ -105,7 +105,7 @@ function VectorMap({ name, info }: MapProps) {
         }
       >
         {sample?.keys.length && layout ? (
-          <MapView id={job.id} spec={spec} keys={sample.keys} layout={layout} />
+          <MapView id={job.id} spec={spec} keys={sample.keys} layout={layout} onMissing={job.expire} />
         ) : (
           <div class="map-placeholder">
             <EmptyState

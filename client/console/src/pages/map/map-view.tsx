@@ -2,7 +2,7 @@
 
 import type { v1 } from "flotilla-db";
 import { Table2 } from "lucide-preact";
-import { useMemo } from "preact/hooks";
+import { useEffect, useMemo } from "preact/hooks";
 
 import { useCall, useDebounced, useDraft, useParam } from "../../app";
 import { Button, ErrorNotice, formatCount, Loading, plural, Select, Swatch, truncate } from "../../ui";
@@ -42,13 +42,17 @@ interface MapViewProps {
   spec: v1.CollectionSpec;
   keys: v1.Key[];
   layout: Layout;
+  /** A record of the sample no longer exists. */
+  onMissing(): void;
 }
 
-export function MapView({ id, spec, keys, layout }: MapViewProps) {
+export function MapView({ id, spec, keys, layout, onMissing }: MapViewProps) {
   const { fields, best } = useColorFields(spec, keys);
   const [choice, setChoice] = useParam("color", best ?? NO_FIELD);
   const field = choice === NO_FIELD ? "" : choice;
   const values = useValues(spec, keys, field);
+  const isMissing = values.data !== undefined && values.data.size < keys.length;
+  useEffect(() => void (isMissing && onMissing()), [isMissing, layout]);
   const groups = useMemo<Group[]>(() => {
     const { data } = values;
     const all =

@@ -82,6 +82,11 @@ export function useMap(name: string, info: v1.GetCollectionResponse, options: Sa
     error,
     isRunning: isLoading,
     stop: () => setLatest({ ...state, run, isStopped: true }),
+    /** For a change that leaves the size of the collection equal. */
+    expire() {
+      lastMap.delete(client());
+      setLatest((previous) => ({ ...previous, records: undefined }));
+    },
     restart: () => setStarts(starts + 1),
   };
 }

@@ -149,7 +149,9 @@ export function ScaleDialog({ nodes, onClose }: { nodes: v1.Node[]; onClose(): v
   const status = useCall("cluster/status").data;
   const target = Number(text);
   const isValid = Number.isInteger(target) && target >= 1 && target <= NODES_MAX;
-  const isGrowth = isValid && target > shardNodes.length;
+  // Only the nodes that a scaling drains can become active again.
+  const usableCount = status?.target ? shardNodes.length : activeCount;
+  const isGrowth = isValid && target > usableCount;
   const advice = status?.desired_shard_nodes
     ? `Recommended: ${status.desired_shard_nodes}. ${sentence(status.desired_note)}`
     : "";
@@ -181,7 +183,7 @@ export function ScaleDialog({ nodes, onClose }: { nodes: v1.Node[]; onClose(): v
         value={text}
         onValue={setText}
       />
-      {isGrowth && <GrowthSteps nodes={shardNodes} count={target - shardNodes.length} />}
+      {isGrowth && <GrowthSteps nodes={shardNodes} count={target - usableCount} />}
     </GoalDialog>
   );
 }

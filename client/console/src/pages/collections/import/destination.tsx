@@ -3,11 +3,8 @@
 import { FlotillaError, type v1 } from "flotilla-db";
 import { useState } from "preact/hooks";
 
-import { client, useCall, useDebounced, useLoad, useParam } from "../../../app";
+import { client, RERANKER, useCall, useDebounced, useLoad, useParam } from "../../../app";
 import { Input, Prose, Select } from "../../../ui";
-
-/** The server knows the task of a model only after it has loaded or called it. */
-const RERANKER = /rerank|cross-encoder|ms-marco/i;
 
 /** Returns null if the collection does not exist. */
 async function findCollection(name: string, signal: AbortSignal): Promise<v1.CollectionSpec | null> {
@@ -44,8 +41,13 @@ export function useDestination(defaultName: string, prefersModel: boolean) {
   const [chosenModel, setModel] = useState<string>();
   const existing = target.data ?? undefined;
   const model = chosenModel ?? (prefersModel ? models.find((each) => !RERANKER.test(each)) : "") ?? "";
+  // A slash follows the name of a tenant.
+  const isInvalid = /^\.|[^\w./-]/.test(name);
   const isChecked =
-    target.data !== undefined && name === typedName.trim() && Boolean(allowed.data || allowed.error);
+    !isInvalid &&
+    target.data !== undefined &&
+    name === typedName.trim() &&
+    Boolean(allowed.data || allowed.error);
   const modelHint =
     allowed.data?.models.length === 0
       ? "To search by meaning, start the server with `--model`."
@@ -55,6 +57,7 @@ export function useDestination(defaultName: string, prefersModel: boolean) {
       <Input
         label="Collection"
         hint={isChecked ? `${existing ? "An existing" : "A new"} collection.` : "A new or an existing name."}
+        error={isInvalid && "Use only A-Z, a-z, 0-9, _, - and dots, and no dot at the start."}
         suggestions={similar.data?.collections.map(({ spec }) => spec!.name)}
         value={typedName}
         onValue={setTypedName}

@@ -6,6 +6,7 @@ import { collectionHref, useAction } from "../../../app";
 import {
   Button,
   Card,
+  ChangeError,
   describeError,
   ErrorNotice,
   formatBytes,
@@ -70,7 +71,7 @@ export function DocumentImport({ files, onReadAsTable, onReset }: DocumentImport
           The collection has no embedding of the field <code>text</code>. You can add one in its schema.
         </Notice>
       )}
-      <ErrorNotice error={start.error} />
+      <ChangeError error={start.error} />
       <div class="row">
         <Button variant="primary" disabled={!isChecked} busy={start.isRunning} onClick={start.run}>
           {existing ? "Import documents" : "Create collection and import"}
