@@ -107,15 +107,13 @@ consoleTest("a hit shows its text as it is", async ({ page, open, db }) => {
     "c.py": "def _deliver_all(): pass",
   };
   await open("#/import");
-  await page
-    .getByLabel("Choose files")
-    .setInputFiles(
-      Object.entries(files).map(([name, text]) => ({
-        name,
-        mimeType: "text/plain",
-        buffer: Buffer.from(text),
-      })),
-    );
+  await page.getByLabel("Choose files").setInputFiles(
+    Object.entries(files).map(([name, text]) => ({
+      name,
+      mimeType: "text/plain",
+      buffer: Buffer.from(text),
+    })),
+  );
   await clickButton(page, "Create collection and import");
   await waitForText(page, "Imported 3 documents.");
   const { collection } = await db.call("collections/get", { name: "documents" });
