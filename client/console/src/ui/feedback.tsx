@@ -77,6 +77,7 @@ export function describeError(error: unknown): string {
   const message = truncate(error instanceof Error ? error.message : String(error), 1_000);
   // The user has filled in a form, and does not know the structure of its request.
   const plain = message
+    .replace(/^spec\.vectors\[(.*?)\]\.dims/, "the dimensions of the vector $1")
     .replace(
       /^(?:spec|plan)\.([a-z])([a-z_]*?)(?:_ms)?\b/,
       (_, first, rest) => first.toUpperCase() + rest.replaceAll("_", " "),

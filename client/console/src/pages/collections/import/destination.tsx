@@ -21,11 +21,13 @@ async function findCollection(name: string, signal: AbortSignal): Promise<v1.Col
 /** Letters lose their accents, and other characters become underscores. */
 function collectionName(text: string): string {
   const plain = text.replaceAll("ß", "ss").normalize("NFKD").replace(/\p{M}/gu, "");
+  // Two files with names in another script must not share a collection.
+  const hash = [...text].reduce((sum, letter) => (sum * 31 + letter.codePointAt(0)!) % 1_000_000, 0);
   return (
     plain
       .replace(/[^\w-]+/g, "_")
       .replace(/^[_-]+|_+$/g, "")
-      .slice(0, 60) || "table"
+      .slice(0, 60) || `table_${hash}`
   );
 }
 
