@@ -145,7 +145,7 @@ async fn facets_and_highlights_accompany_any_search() {
         let args: SearchArgs =
             crate::tests::parsed(&words.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
         let search = args.request(args.build_query(&client).await.unwrap());
-        let result = client.search("docs", search).await.unwrap();
+        let result = client.search("docs", search.unwrap()).await.unwrap();
         args.table(&result, 0.0).replace('─', "").split_whitespace().collect::<Vec<_>>().join(" ")
     };
     // The word is in the records 1, 6, ..., 116, except the deleted ones 36 and 91.
