@@ -77,6 +77,7 @@ fn undo_takes_back_exactly_an_import() {
     let exit = |code, line: &str| {
         let mut command = command(crate::binary(), &line.split(' ').collect::<Vec<_>>());
         command.env("FLOTILLA_URL", server.url()).current_dir(dir.path());
+        command.stdin(std::fs::File::open(dir.path().join("cut.jsonl")).unwrap());
         let finished = run(command).unwrap();
         assert_eq!(finished.code, Some(code), "{line}: {finished:?}");
         finished
@@ -98,7 +99,11 @@ fn undo_takes_back_exactly_an_import() {
         let expected = ok(&format!("export --collection {name}"));
         ok(&format!("import --collection {name} --records wrong.csv --key id --batch 20"));
         assert!(ok(&format!("undo {name} --yes")).contains("0 added, 10 changed, 290 removed"));
-        let stopped = exit(1, &format!("import {name} --records cut.jsonl --key id --batch 10 --workers 1"));
+        let cut = format!("import {name} --key id --batch 10 --workers 1 --records");
+        exit(1, &format!("{cut} cut.jsonl"));
+        assert_eq!(ok(&format!("export --collection {name}")), expected);
+        // Only a stream cannot be checked before its first write.
+        let stopped = exit(1, &format!("{cut} - --format jsonl"));
         assert!(stopped.stderr.contains(&format!("`flotilla undo {name}` takes back")), "{stopped:?}");
         ok(&format!("undo {name} --yes"));
         assert_eq!(ok(&format!("export --collection {name}")), expected);

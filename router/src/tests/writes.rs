@@ -88,9 +88,9 @@ async fn upsert_stream_counts_conflicts() {
 #[tokio::test]
 async fn unknown_write_mode_is_rejected() {
     let mut harness = TestRouter::with_collection().await;
-    let request = v1::UpsertRequest { mode: 4, ..upsert((0..1).map(record)) };
+    let request = v1::UpsertRequest { mode: 5, ..upsert((0..1).map(record)) };
     let error = harness.records.upsert(request).await.unwrap_err();
-    assert_eq!((error.code(), error.message()), (Code::InvalidArgument, "mode: must be 0 to 3, got 4"));
+    assert_eq!((error.code(), error.message()), (Code::InvalidArgument, "mode: must be 0 to 4, got 5"));
     assert_eq!(harness.fake.seen("write").len(), 0);
 }
 
