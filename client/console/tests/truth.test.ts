@@ -192,6 +192,12 @@ consoleTest("the map drops a deleted record, and keeps its selection", async ({ 
   await page.getByRole("img", { name: "4 points in view" }).waitFor();
   await clickButton(page, "Draw again");
   await page.getByRole("img", { name: "5 points in view" }).waitFor();
+
+  await page.getByText("Projected by").waitFor();
+  assert.equal(await page.getByText("has changed since").count(), 0);
+  await points.upsert([{ key: 7, vectors: { default: [-7, 1] } }]);
+  await returnToPage(page);
+  await page.getByText("has changed since").waitFor();
 });
 
 consoleTest("an undo with a filter keeps later edits", async ({ page, open, db }) => {

@@ -80,7 +80,8 @@ function VectorMap({ name, info }: MapProps) {
             </Button>
           }
         >
-          The collection has changed since this sample. The map omits deleted records, and lacks new ones.
+          The collection has changed since this sample. The map omits deleted records, and lacks other
+          changes.
         </Notice>
       )}
       <Warnings warnings={sample?.warnings} />
@@ -105,7 +106,7 @@ function VectorMap({ name, info }: MapProps) {
         }
       >
         {sample?.keys.length && layout ? (
-          <MapView id={job.id} spec={spec} keys={sample.keys} layout={layout} onMissing={job.expire} />
+          <MapView id={job.id} spec={spec} sample={sample} layout={layout} onChanged={job.expire} />
         ) : (
           <div class="map-placeholder">
             <EmptyState

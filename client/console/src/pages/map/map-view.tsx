@@ -12,6 +12,7 @@ import { textFields } from "../collections/schema";
 import { addPaths, previewText, valueAt } from "../collections/values";
 import { CATEGORIES_MAX, formatValue, type Group, groupPoints } from "./groups";
 import type { Layout } from "./projection";
+import type { Sample } from "./sample";
 import { Scatter, type SelectionProps } from "./scatter";
 import { useValues } from "./use-map";
 
@@ -40,19 +41,20 @@ interface MapViewProps {
   /** Identifies the options of the sample. */
   id: string;
   spec: v1.CollectionSpec;
-  keys: v1.Key[];
+  sample: Sample;
   layout: Layout;
-  /** A record of the sample no longer exists. */
-  onMissing(): void;
+  /** A record of the sample was changed or deleted. */
+  onChanged(): void;
 }
 
-export function MapView({ id, spec, keys, layout, onMissing }: MapViewProps) {
+export function MapView({ id, spec, sample, layout, onChanged }: MapViewProps) {
+  const { keys } = sample;
   const { fields, best } = useColorFields(spec, keys);
   const [choice, setChoice] = useParam("color", best ?? NO_FIELD);
   const field = choice === NO_FIELD ? "" : choice;
-  const values = useValues(spec, keys, field);
-  const isMissing = values.data !== undefined && values.data.size < keys.length;
-  useEffect(() => void (isMissing && onMissing()), [isMissing, layout]);
+  const values = useValues(spec, sample, field);
+  const isChanged = values.data?.isChanged;
+  useEffect(() => void (isChanged && onChanged()), [isChanged, layout]);
   const groups = useMemo<Group[]>(() => {
     const { data } = values;
     const all =

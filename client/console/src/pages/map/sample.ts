@@ -77,6 +77,7 @@ export async function readRecords(
 
 export interface Sample {
   keys: v1.Key[];
+  versions?: Map<v1.Key, v1.Int64 | undefined>;
   /** The number of records that have the vector and match the filter. */
   total: number;
   warnings: string[];
@@ -89,13 +90,14 @@ export async function readSample(
   onProgress: (share: number) => void,
 ): Promise<{ sample: Sample; rows: Float32Array[] }> {
   const wanted = await sampleKeys(source, options);
-  const sample: Sample = { ...wanted, keys: [] };
+  const sample: Sample = { ...wanted, keys: [], versions: new Map() };
   const rows: Float32Array[] = [];
   const isComplete = await readRecords(source, { keys: wanted.keys, with_vectors: true }, (records) => {
-    for (const { key, vectors } of records) {
+    for (const { key, version, vectors } of records) {
       const vector: StoredVector | undefined = vectors[options.vector];
       if (vector) {
         sample.keys.push(key);
+        sample.versions!.set(key, version);
         rows.push(toFeatures(vector, options.params));
       }
     }

@@ -91,20 +91,22 @@ export function useMap(name: string, info: v1.GetCollectionResponse, options: Sa
   };
 }
 
-/** Loads the value of a field, if any, for each record that still exists. */
-export function useValues(spec: v1.CollectionSpec, keys: v1.Key[], field: string) {
-  async function load(signal: AbortSignal): Promise<Map<v1.Key, PointValue>> {
+/** Loads the value of a field, if any, for each record that still exists, and notices changed records. */
+export function useValues(spec: v1.CollectionSpec, { keys, versions }: Sample, field: string) {
+  async function load(signal: AbortSignal) {
+    let unchanged = 0;
     const values = new Map<v1.Key, PointValue>();
     const source = { db: client(), collection: spec.name, signal };
     const isComplete = await readRecords(source, { keys, fields: field ? [field] : [] }, (records) => {
-      for (const { key, payload } of records) {
+      for (const { key, version, payload } of records) {
+        unchanged += Number(version === versions?.get(key));
         values.set(key, pointValue(valueAt(payload, field), spec.fields[field]));
       }
     });
     if (!isComplete) {
       throw new Error(`The values of ${field} exceed ${TRANSFER_BYTES_MAX / 1e6} MB. Choose another field.`);
     }
-    return values;
+    return Object.assign(values, { isChanged: unchanged < keys.length });
   }
   return useLoad(load, [keys, field]);
 }
