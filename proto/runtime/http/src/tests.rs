@@ -122,7 +122,10 @@ fn errors_name_the_field_and_the_value() {
         (r#"{"colection": "c"}"#, "colection: is not a field of UpsertRequest; did you mean `collection`?"),
         (r#"{"ttl_ms": 1, "ttl_ms": 2}"#, "ttl_ms: occurs twice"),
         (r#"{"ttl_ms": 1.5}"#, "ttl_ms: must be an integer from 0 to 18446744073709551615, got 1.5"),
-        (r#"{"mode": "x"}"#, r#"mode: must be one of upsert, insert_only, update_only, if_version, merge, got "x""#),
+        (
+            r#"{"mode": "x"}"#,
+            r#"mode: must be one of upsert, insert_only, update_only, if_version, merge, got "x""#,
+        ),
         (r#"{"condition": {"all": [], "any": []}}"#, "condition.any: cannot be combined with `all`"),
         (r#"{"records": [{}, {"key": -1}]}"#, "records[1].key: must be a text or an integer from 0 to"),
         (r#"{"records": [null]}"#, "records[0]: must be an object, got null"),
