@@ -25,7 +25,7 @@ consoleTest(
     await clickButton(page, "Add embedding");
     await clickButton(page, "Add field");
     await page.getByLabel("Field name").fill("text");
-    await page.getByLabel("Type").selectOption("text");
+    await page.getByLabel("Type", { exact: true }).selectOption("text");
     await checkPage(page, "create-embedding");
     await clickButton(page, "Create");
     await page.getByRole("link", { name: "Search" }).click();

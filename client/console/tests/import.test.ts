@@ -174,7 +174,7 @@ consoleTest("a dropped CSV file is searched by meaning, and gets a field", async
   await page.getByRole("link", { name: "Schema" }).click();
   await clickButton(page, "Add field");
   await page.getByLabel("Field name").fill("owner.age");
-  await page.getByLabel("Type").selectOption("integer");
+  await page.getByLabel("Type", { exact: true }).selectOption("integer");
   await checkPage(page, "add-field");
   await clickButton(page, "Add");
   await page.getByRole("row", { name: "owner.age integer" }).waitFor();
