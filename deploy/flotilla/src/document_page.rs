@@ -10,15 +10,13 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use flotilla_documents::process::{self, ParserProcess};
 use flotilla_documents::{DocumentPart, Format, check_name, update_uploaded};
-use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_port::receive::{BodyReceiver, ReservedBuffer};
-use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Caller, Right};
+use flotilla_proto::access::{Authenticator, Right};
 use tokio::sync::Semaphore;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The method in the audit log.
 const METHOD: &str = "POST /documents/convert";
@@ -48,8 +46,7 @@ pub(crate) async fn answer(
     request: Request,
 ) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
-    let caller = authenticator.as_ref().map(|authenticator| authorize(authenticator, &head)).transpose()?;
-    RequestAccount::open(Owner::new(caller.as_deref(), authenticator.is_some()))?;
+    crate::table_page::authorize(authenticator.as_ref(), &head, METHOD, Right::Write)?;
     if !has_parser_command() {
         return Err(Status::unimplemented("only the program `flotilla` converts documents"));
     }
@@ -84,14 +81,6 @@ pub(crate) async fn answer(
     });
     let json = conversion.await.map_err(|error| Status::internal(error.to_string()))??;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
-}
-
-fn authorize(authenticator: &Arc<dyn Authenticator>, head: &Parts) -> Result<Arc<Caller>, Status> {
-    let caller = authenticator.caller(&head.headers, &head.extensions).inspect_err(|_| {
-        let outcome = Code::Unauthenticated;
-        authenticator.record(&AuditRecord { caller: None, method: METHOD, collection: None, outcome });
-    })?;
-    Ok(AuthorizedCall::new(authenticator, caller, METHOD, Right::Write)?.caller)
 }
 
 async fn receive(body: Body) -> Result<ReservedBuffer, Status> {
